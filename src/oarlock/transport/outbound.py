@@ -106,7 +106,6 @@ class Link:
         self._connection: Dialed | None = None
         self._connected_at = 0.0
         self._trying = False
-        self._flush_scheduled = False
         self._task: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
         self._loop = asyncio.get_running_loop()
@@ -150,15 +149,13 @@ class Link:
         self._dropped += messages
 
     def send(self, frame: bytes, messages: int) -> None:
-        """Queue a frame; drop it if the queue is full."""
+        """Send a frame, or queue it if the socket takes no more; drop it if the queue is full."""
         if self._queued_bytes + len(frame) > self._queue_bytes_max and self._queue:
             self._dropped += messages
             return
         self._queue.append((frame, messages))
         self._queued_bytes += len(frame)
-        if not self._flush_scheduled and self._connection is not None:
-            self._flush_scheduled = True
-            self._loop.call_soon(self._flush)
+        self._flush()
 
     def set_hello(self, hello: Hello) -> None:
         """Set the first message of all future connections."""
@@ -197,7 +194,6 @@ class Link:
 
     def _flush(self) -> None:
         """Write the queued frames in few large writes, as long as the socket keeps up."""
-        self._flush_scheduled = False
         connection = self._connection
         if connection is None or connection.closing:
             return
