@@ -32,7 +32,7 @@ from oarlock.machine import MachineAdapter, StateMachine, encode_open
 from oarlock.monitoring.health import Health
 from oarlock.raft import Config
 from oarlock.raft.types import NOBODY, Change
-from oarlock.runtime import COMMIT_DELAY, OwnEntry, RuntimeLimits, SnapshotPolicy, Status
+from oarlock.runtime import COMMIT_DELAY, SPARE_INTERVAL, OwnEntry, RuntimeLimits, SnapshotPolicy, Status
 from oarlock.tls import Certificates
 from oarlock.transport import parse_peer_url
 
@@ -151,6 +151,7 @@ class Replica(Requests[M]):
                 election_timeout=election_timeout,
                 heartbeat_interval=heartbeat_interval,
                 commit_delay=COMMIT_DELAY,
+                spare_interval=SPARE_INTERVAL,
                 lease_reads=lease_reads,
             ),
             monitor=pages,

@@ -26,6 +26,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     commit_delay: float = 0.0
     """Seconds that a new commit index may wait for the next entries, which take it along to the followers.
     It is sent at once to a follower whose own clients wait for it."""
+    spare_interval: float = 0.0
+    """Least number of seconds between two messages with entries for a *spare* follower: one that the latest
+    commit did not need. It then stores several batches with one write. It gets entries at once if its own
+    clients wait for them."""
     append_bytes_max: int = 1024 * 1024
     """Largest size of the entries in one AppendEntries (10.2.2). A single larger entry is sent alone."""
     inflight_messages_max: int = 256
@@ -72,8 +76,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
                 f"heartbeat_interval ({self.heartbeat_interval} s) must be above 0 and below "
                 f"election_timeout ({self.election_timeout} s)"
             )
-        if not self.commit_delay >= 0:
-            raise UsageError(f"commit_delay must be at least 0 s, not {self.commit_delay}")
+        for name in ("commit_delay", "spare_interval"):
+            if not getattr(self, name) >= 0:
+                raise UsageError(f"{name} must be at least 0 s, not {getattr(self, name)}")
         for name in (
             "append_bytes_max",
             "inflight_messages_max",

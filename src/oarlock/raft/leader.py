@@ -91,7 +91,7 @@ def step(raft: Raft, message: Message) -> None:
 def timeout(raft: Raft) -> None:
     """Send heartbeats if they are due, and step down if no quorum answers any more (6.2)."""
     if raft.now < leading_of(raft).work_due:
-        return  # only a commit index is due, which `flush` sends
+        return  # only something that `flush` has held back is due
     if not has_quorum(raft):
         raft.become_follower(raft.term, NOBODY, "no quorum answered for an election timeout")
         return
@@ -160,28 +160,34 @@ def _change_for_another(raft: Raft, message: ChangeMembership) -> None:
 def flush(raft: Raft) -> None:
     """Send each follower the entries that it lacks, or a new round or commit index if it lacks none.
 
-    A new commit index may wait for the next entries: see `Config.commit_delay`.
+    A new commit index may wait for the next entries (`Config.commit_delay`), and entries for a spare follower
+    may wait for more (`Config.spare_interval`).
     """
-    leading = leading_of(raft)
+    leading, log = leading_of(raft), raft.log
     delay = raft.config.commit_delay
     send_commit = not delay or raft.now >= leading.commit_due
     delayed = False
+    leading.spare_due = math.inf
     for peer, progress in leading.progress.items():
-        if progress.next_index <= raft.log.base_index and progress.state is not ProgressState.SNAPSHOT:
+        if progress.next_index <= log.base_index and progress.state is not ProgressState.SNAPSHOT:
             progress.become_snapshot()
         if progress.state is ProgressState.SNAPSHOT:
             if progress.round_sent < leading.round and not snapshots.offer(raft, peer, progress):
                 _send_append(raft, peer, progress, ())
             continue
-        while progress.next_index <= raft.log.last_index and progress.may_send(raft.config):
-            entries, size = raft.log.batch(
-                progress.next_index, raft.log.last_index, raft.config.append_bytes_max
-            )
+        if progress.spare and progress.next_index <= log.last_index:
+            due = progress.entries_sent_at + raft.config.spare_interval
+            if raft.now < due and _can_wait(leading, progress):
+                leading.spare_due = min(leading.spare_due, due)
+                continue
+        while progress.next_index <= log.last_index and progress.may_send(raft.config):
+            entries, size = log.batch(progress.next_index, log.last_index, raft.config.append_bytes_max)
             _send_append(raft, peer, progress, entries)
             progress.sent(entries[-1].index, size)
+            progress.entries_sent_at = raft.now
         if progress.round_sent < leading.round:
             _send_append(raft, peer, progress, ())
-        elif progress.state is ProgressState.REPLICATE and progress.commit_sent < raft.commit_index:
+        elif progress.state is ProgressState.REPLICATE and progress.commit_sent < log.commit_index:
             if send_commit or progress.commit_sent < progress.awaits:
                 _send_append(raft, peer, progress, ())
             else:
@@ -193,6 +199,17 @@ def flush(raft: Raft) -> None:
     leading.round_flushed = leading.round
     if leading.reconfiguring:
         reconfiguration.forget_removed(raft)
+
+
+def _can_wait(leading: LeaderState, progress: Progress) -> bool:
+    """Whether nothing waits for a follower: neither its clients, nor a round, nor a change of the cluster."""
+    return (
+        progress.state is ProgressState.REPLICATE
+        and progress.commit_sent >= progress.awaits
+        and progress.round_sent == leading.round
+        and leading.transfer is None
+        and not leading.reconfiguring
+    )
 
 
 def _send_append(raft: Raft, peer: NodeId, progress: Progress, entries: tuple[Entry, ...]) -> None:
@@ -278,6 +295,8 @@ def advance_commit(raft: Raft) -> None:
         return
     leading.uncommitted_bytes -= raft.log.bytes_between(raft.commit_index + 1, index)
     log_changes.commit(raft, index)
+    for progress in leading.progress.values():
+        progress.spare = progress.match_index < index
     if leading.reads_before_first_commit:
         reads.first_entry_committed(raft)
     if leading.reconfiguring:

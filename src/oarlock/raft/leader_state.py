@@ -52,6 +52,8 @@ class LeaderState:
         """Index of the no-op entry that began this term. Reads and membership changes wait until it is
         committed (6.4, 4.1)."""
         self.heartbeat_due = heartbeat_due
+        self.spare_due = math.inf
+        """When a spare follower gets what is being held back for it."""
         self.commit_due = math.inf
         """When to send the commit index that waits for the next entries; infinite if none waits."""
         self.round = 1
@@ -82,7 +84,7 @@ class LeaderState:
     @property
     def deadline(self) -> float:
         """When the leader has to do something next."""
-        return min(self.work_due, self.commit_due)
+        return min(self.work_due, self.commit_due, self.spare_due)
 
     @property
     def work_due(self) -> float:

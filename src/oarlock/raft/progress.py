@@ -115,6 +115,10 @@ class Progress:
         self.awaits: Index = 0
         """The last index that clients of the follower wait for: their own writes, and what their reads
         need."""
+        self.spare = False
+        """Whether the latest commit did not need the follower: see `Config.spare_interval`."""
+        self.entries_sent_at = -math.inf
+        """When entries were last sent to the follower."""
         self.heard_at = now
         """When the follower last answered in this term."""
         self.leaving_until = math.inf

@@ -15,6 +15,9 @@ from oarlock.raft.trace import Event
 COMMIT_DELAY = 0.002
 """The core's `commit_delay` in every running member. Under load, the next entries nearly always follow
 sooner, which saves each follower a message, and the leader a system call for each."""
+SPARE_INTERVAL = 0.005
+"""The core's `spare_interval` in every running member. A message with its write and acknowledgement costs as
+much as some fifty entries in it."""
 
 
 class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):

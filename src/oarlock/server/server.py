@@ -35,7 +35,7 @@ from oarlock.kv.errors import StoreDamaged
 from oarlock.monitoring.health import catch_up
 from oarlock.monitoring.pages import StatusPages
 from oarlock.raft import Config
-from oarlock.runtime import COMMIT_DELAY, Host, OwnEntry, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime import COMMIT_DELAY, SPARE_INTERVAL, Host, OwnEntry, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.status import AlarmStatus
 from oarlock.server import certificates
 from oarlock.server.addresses import check_free, listen, places_of
@@ -254,6 +254,7 @@ class Server:
                 election_timeout=settings.election_timeout,
                 heartbeat_interval=settings.heartbeat_interval,
                 commit_delay=COMMIT_DELAY,
+                spare_interval=SPARE_INTERVAL,
                 lease_reads=settings.lease_reads,
                 strict_reconfiguration=settings.strict_reconfig_check,
             ),
