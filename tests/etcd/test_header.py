@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.etcd.header import Headers, varint
+from oarlock.etcd.header import Headers
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.kv import Store
+from oarlock.kv.protobuf import varint
 from tests.etcd.single import LocalReplica
 
 

@@ -19,6 +19,7 @@ from oarlock.etcd_pb import rpc_pb2
 from oarlock.grpc import Channel, RpcError, StatusCode
 from oarlock.kv import PUT, RangeResult, Store
 from oarlock.kv.apply import costly_writes
+from oarlock.kv.requests import Put
 from tests.etcd.single import SingleMember, limits_with
 
 
@@ -49,7 +50,7 @@ async def test_a_write_is_logged_as_the_bytes_that_arrived(member: SingleMember,
     await channel.unary("/etcdserverpb.KV/Put", message)
     data, request, timeout = member.replica.proposed[0]
     assert (data, timeout) == (PUT + message, 3.5)
-    assert request == rpc_pb2.PutRequest(key=b"key", value=b"value")
+    assert request == Put(key=b"key", value=b"value")
 
 
 @pytest.mark.parametrize("method", ["KV/Put", "KV/DeleteRange", "KV/Range", "Cluster/MemberList"])

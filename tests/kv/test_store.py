@@ -31,6 +31,7 @@ from oarlock.kv import (
     state,
 )
 from oarlock.kv.file import environment, mapped_file
+from oarlock.kv.requests import Put
 from oarlock.machine.ports import Command
 from tests.kv.conftest import Feeder, pairs, put_command
 
@@ -157,7 +158,7 @@ def test_a_malformed_command_gets_an_error_and_the_batch_continues(kv: Feeder, d
 
 
 def test_a_decoded_request_is_used_instead_of_the_bytes(kv: Feeder) -> None:
-    request = rpc_pb2.PutRequest(key=b"k", value=b"v")
+    request = Put(key=b"k", value=b"v")
     kv.store.apply([Command(1, 1, b"", request)], 1)
     assert kv.keys(b"k") == [b"k"]
 

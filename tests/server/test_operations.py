@@ -11,7 +11,7 @@ import pytest
 
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.kv import DELETE_RANGE, LEASE_EXPIRE, LEASE_GRANT, PUT, TXN
-from oarlock.kv.transaction import Transaction
+from oarlock.kv.requests import Transaction
 from oarlock.machine.ports import Command, TakesLong
 from oarlock.server import operations
 from oarlock.server.operations import CountedStore

@@ -35,7 +35,7 @@ _MUTATIONS = (
         "lease_renewed_in_memory_only",
         "a renewal is part of the replicated state",
         Leases.renew,
-        "put(key, _record.pack(ttl, time + 1000 * ttl, filed), db=leases)",
+        "put(key, _record.pack(ttl, time + 1000 * ttl, filed))",
         "pass",
     ),
     Mutation(

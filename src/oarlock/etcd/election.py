@@ -11,13 +11,14 @@ from contextlib import suppress
 from typing import NoReturn
 
 from oarlock.etcd.handlers import parsed
-from oarlock.etcd.header import Headers, field
+from oarlock.etcd.header import Headers
 from oarlock.etcd.lock import Lines, created, leaving, single, while_served
 from oarlock.etcd.watching.audience import Interest
 from oarlock.etcd.watching.internal_watch import Subscription
 from oarlock.etcd_pb import election_pb2, rpc_pb2
 from oarlock.grpc import RpcError, Server, ServerStream, StatusCode
 from oarlock.kv import Compacted
+from oarlock.kv.protobuf import field
 
 
 class ElectionService:

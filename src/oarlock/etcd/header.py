@@ -8,34 +8,13 @@ from __future__ import annotations
 
 from oarlock.etcd.ports import ReplicaPort
 from oarlock.etcd_pb import rpc_pb2
+from oarlock.kv.protobuf import varint
 
 _REVISION_TAG = b"\x18"
 _TERM_TAG = b"\x20"
 _LAST = [bytes((low,)) for low in range(0x80)]
 _MORE = [bytes((low | 0x80,)) for low in range(0x80)]
 """The first byte of a varint: the low seven bits of the number, and a bit that says whether more follow."""
-
-
-def varint(value: int) -> bytes:
-    """Protobuf's variable-length encoding of a number ≥ 0."""
-    if value < 0x80:
-        return bytes((value,))
-    if value < 0x4000:
-        return bytes((value & 0x7F | 0x80, value >> 7))
-    if value < 0x200000:
-        return bytes((value & 0x7F | 0x80, value >> 7 & 0x7F | 0x80, value >> 14))
-    out = bytearray()
-    while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
-
-
-def field(tag: bytes, data: bytes) -> bytes:
-    """A length-delimited protobuf field."""
-    size = len(data)
-    return b"%b%c%b" % (tag, size, data) if size < 0x80 else b"%b%b%b" % (tag, varint(size), data)
 
 
 class Headers:

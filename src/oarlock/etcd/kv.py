@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 
 from oarlock.etcd.errors import MALFORMED, NO_SPACE, REQUEST_TOO_LARGE, failure, status_of
 from oarlock.etcd.handlers import parsed
-from oarlock.etcd.header import Headers, field, varint
+from oarlock.etcd.header import Headers
 from oarlock.etcd.scheduling.admission import Admission
 from oarlock.etcd.scheduling.turns import Turns
 from oarlock.etcd.scheduling.worker import Worker
@@ -37,14 +37,10 @@ from oarlock.kv import (
 from oarlock.kv.apply.txn_rules import decode_txn
 from oarlock.kv.apply.writer import check_put
 from oarlock.kv.auth.rights import Access
-from oarlock.kv.transaction import Transaction
+from oarlock.kv.protobuf import field, varint
+from oarlock.kv.requests import Put, Transaction, decode_put, plain_get, plain_get_in_txn
 
-_PutRequest = rpc_pb2.PutRequest.FromString
 _RangeRequest = rpc_pb2.RangeRequest.FromString
-_KEY_TAG = 0x0A
-"""The first byte of a `RangeRequest`, before the length of the key."""
-_SERIALIZABLE = b"\x38\x01"
-"""The option `serializable` in a `RangeRequest`."""
 _READS = {rpc_pb2.RangeRequest}
 """All that a reading transaction has. As in etcd, a nested transaction always counts as a write."""
 Request = TypeVar("Request")
@@ -89,7 +85,7 @@ class KvService(Service):
 
     def put(self, call: Call, message: bytes) -> None:
         try:
-            request = _PutRequest(message)
+            request = decode_put(message)
         except DecodeError:
             return call.fail(*MALFORMED)
         reads = request.prev_kv or request.ignore_value or request.ignore_lease
@@ -138,13 +134,11 @@ class KvService(Service):
     # ---- Range
 
     def range(self, call: Call, message: bytes) -> None:
-        # Most requests have only a key, whose length is below 128. They need not be decoded.
-        if len(message) > 2 and message[0] == _KEY_TAG and 0 < (size := message[1]) < 0x80:
-            if len(message) == 2 + size:
-                done = partial(self._answer_get, call, message[2:])
-                return self._replica.read_barrier(done, self._limits.timeout)
-            if len(message) == 4 + size and message.endswith(_SERIALIZABLE):
-                return self._answer_get(call, message[2:-2], None)
+        if get := plain_get(message):
+            key, serializable = get
+            if serializable:
+                return self._answer_get(call, key, None)
+            return self._replica.read_barrier(partial(self._answer_get, call, key), self._limits.timeout)
         try:
             request = _RangeRequest(message)
         except DecodeError:
@@ -172,7 +166,7 @@ class KvService(Service):
 
     def _reply_get(self, call: Call, pair: bytes | None) -> None:
         head = self._headers.encode(self._store.revision)
-        call.reply(head if pair is None else b"%b\x12%b%b\x20\x01" % (head, varint(len(pair)), pair))
+        call.reply(_encode_get(head, pair))
 
     def _answer_range(self, call: Call, request: rpc_pb2.RangeRequest, error: BaseException | None) -> None:
         if error is not None:
@@ -223,6 +217,11 @@ class KvService(Service):
     # ---- Txn
 
     def txn(self, call: Call, message: bytes) -> None:
+        if get := plain_get_in_txn(message):
+            key, serializable = get
+            if serializable:
+                return self._answer_txn_get(call, key, None)
+            return self._replica.read_barrier(partial(self._answer_txn_get, call, key), self._limits.timeout)
         try:
             request = decode_txn(message, self._limits.txn_operations)
         except DecodeError:
@@ -238,7 +237,7 @@ class KvService(Service):
             return self._replica.read_barrier(done, self._limits.timeout)
         if len(message) > self._limits.request_bytes:
             return call.fail(*REQUEST_TOO_LARGE)
-        if rpc_pb2.PutRequest in kinds and not self._room.for_more(len(message)):
+        if Put in kinds and not self._room.for_more(len(message)):
             return call.fail(*NO_SPACE)
         decoded = request if len(message) <= DECODED_BYTES else None
         command = self._gate.signed(call, TXN + message)
@@ -249,6 +248,17 @@ class KvService(Service):
             call.reply(_encode_txn(self._headers.encode(result.revision), result))
         else:
             call.fail(*status_of(failure(result, error)))
+
+    def _answer_txn_get(self, call: Call, key: bytes, error: BaseException | None) -> None:
+        """Answer a transaction that reads one key: at once if its pair is small, otherwise like any other."""
+        store = self._store
+        if error is None and store.auth is None:
+            pair = store.get(key)
+            if pair is None or len(pair) <= TINY_BYTES:
+                store.count_txn_get()
+                found = field(b"\x0a", _encode_get(_inner_head(store.revision), pair))
+                return call.reply(self._headers.encode(store.revision) + _SUCCEEDED + field(b"\x1a", found))
+        self._answer_txn(call, Transaction((), [rpc_pb2.RangeRequest(key=key)], ()), error)
 
     def _answer_txn(self, call: Call, request: Transaction, error: BaseException | None) -> None:
         """Answer a transaction that only reads."""
@@ -267,6 +277,17 @@ class KvService(Service):
 
 _EMPTY_HEAD = b"\x0a\x00"
 """The header of a nested transaction's response: etcd only fills in the outermost one."""
+_SUCCEEDED = b"\x10\x01"
+
+
+def _inner_head(revision: int) -> bytes:
+    """The header of an operation in a transaction, which has only a revision."""
+    return field(b"\x0a", b"\x18" + varint(revision))
+
+
+def _encode_get(head: bytes, pair: bytes | None) -> bytes:
+    """An encoded `RangeResponse` for a single key."""
+    return head if pair is None else b"".join((head, b"\x12", varint(len(pair)), pair, b"\x20\x01"))
 
 
 def _encode_put(head: bytes, result: PutResult) -> bytes:
@@ -297,10 +318,10 @@ def encode_range(head: bytes, found: RangeResult) -> bytes:
 
 def _encode_txn(head: bytes, result: TxnResult) -> bytes:
     """An encoded `TxnResponse`."""
-    parts = [head]
-    if result.succeeded:
-        parts.append(b"\x10\x01")
-    parts.extend([field(b"\x1a", _encode_operation(inner)) for inner in result.results])
+    parts = [head, _SUCCEEDED] if result.succeeded else [head]
+    for inner in result.results:
+        operation = _encode_operation(inner)
+        parts += (b"\x1a", varint(len(operation)), operation)
     return b"".join(parts)
 
 
@@ -308,7 +329,7 @@ def _encode_operation(result: PutResult | RangeResult | DeleteResult | TxnResult
     """An encoded `ResponseOp`."""
     if isinstance(result, TxnResult):
         return field(b"\x22", _encode_txn(_EMPTY_HEAD, result))
-    head = field(b"\x0a", b"\x18" + varint(result.revision))  # with only a revision
+    head = _inner_head(result.revision)
     if isinstance(result, PutResult):
         return field(b"\x12", _encode_put(head, result))
     if isinstance(result, RangeResult):

@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError, Message
 from oarlock.errors import RequestError
 from oarlock.etcd.errors import LEASE_TTL_TOO_LARGE, NO_SPACE, failure, status_of
 from oarlock.etcd.handlers import awaited, parsed
-from oarlock.etcd.header import Headers, varint
+from oarlock.etcd.header import Headers
 from oarlock.etcd.ports import ReplicaPort
 from oarlock.etcd.scheduling.worker import Worker
 from oarlock.etcd.service_base import Parts, Service
@@ -45,6 +45,7 @@ from oarlock.kv import (
     LeaseResult,
 )
 from oarlock.kv.lease_table import Leases
+from oarlock.kv.protobuf import UINT64, varint
 from oarlock.kv.store import Store
 
 _log = logging.getLogger("oarlock.etcd")
@@ -59,7 +60,8 @@ TIMEOUT_SECONDS = 2.5
 """Timeout of a renewal. It ends before the shortest leases expire, so that their clients can still ask
 another member, and usually outlasts an election."""
 
-_UINT64 = (1 << 64) - 1
+_REQUEST_BYTES = 11
+"""The largest request for a renewal that has nothing but an ID."""
 
 Result = TypeVar("Result")
 OnRenewed = Callable[[int, int, LeaseResult | BaseException], None]
@@ -132,13 +134,16 @@ class LeaseService(Service):
         """Make a renewal, if the caller's rights need no check. Return whether it is made or has begun."""
         if self._store.auth is not None:
             return False  # the caller's rights have to be checked first
-        try:
-            request = rpc_pb2.LeaseKeepAliveRequest.FromString(message)
-        except DecodeError:
-            return False
-        stream.begun = client = stream.begun or _Client(stream, self._headers)
+        client: _Client = stream.begun or _Client(stream, self._headers)
+        if message != client.request:
+            try:
+                client.requested_id = rpc_pb2.LeaseKeepAliveRequest.FromString(message).ID
+            except DecodeError:
+                return False
+            client.request = message if len(message) <= _REQUEST_BYTES else None
+        stream.begun = client
         client.unanswered += 1
-        self._renewals.add(request.ID, client.renewed)
+        self._renewals.add(client.requested_id, client.renewed)
         return True
 
     # ---- Looking up
@@ -280,19 +285,22 @@ class _Client:
         """The task that serves the stream, once there is one."""
         self._idle: asyncio.Future[None] | None = None
         self.unanswered = 0
-        self._lease_id, self._id_field = 0, b""
-        """The last renewed lease, and its ID as a field: most clients renew only one."""
+        self.request: bytes | None = None
+        """The last request, which asked for `requested_id`: most clients renew only one lease."""
+        self.requested_id = 0
+        self._lease_id, self._ttl, self._fields = 0, 0, b""
+        """The last answer: its lease, its TTL, and both as fields."""
         self.problem: BaseException | None = None
         """The error for which this class ended the stream, if it did."""
 
     def renewed(self, lease_id: int, ttl: int, outcome: LeaseResult | BaseException) -> None:
         self.unanswered -= 1
         if isinstance(outcome, LeaseResult):
-            if lease_id != self._lease_id:
-                self._lease_id = lease_id
-                self._id_field = b"\x10" + varint(lease_id & _UINT64) if lease_id else b""
-            left = b"\x18" + varint(ttl) if ttl else b""
-            self._stream.write(self._headers.encode(outcome.revision) + self._id_field + left)
+            if lease_id != self._lease_id or ttl != self._ttl:
+                self._lease_id, self._ttl = lease_id, ttl
+                self._fields = b"\x10" + varint(lease_id & UINT64) if lease_id else b""
+                self._fields += b"\x18" + varint(ttl) if ttl else b""
+            self._stream.write(self._headers.encode(outcome.revision) + self._fields)
         elif self.problem is None:
             self.problem = outcome
             if self.handler is None:

@@ -10,13 +10,14 @@ from functools import partial
 from oarlock.errors import OarlockError
 from oarlock.etcd.errors import status_of
 from oarlock.etcd.handlers import parsed
-from oarlock.etcd.header import Headers, field
+from oarlock.etcd.header import Headers
 from oarlock.etcd.kv import encode_range
 from oarlock.etcd.scheduling.worker import Worker
 from oarlock.etcd.service_base import Parts, Service
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.grpc import RpcError, Server, ServerStream
 from oarlock.kv import RangeResult
+from oarlock.kv.protobuf import field
 
 PART_BYTES = 1 << 20
 """Size at which a part is sent: gRPC clients accept 4 MiB by default, and the largest pair has 1.5 MiB."""

@@ -11,13 +11,14 @@ import random
 
 from oarlock.etcd.access.gate import Gate
 from oarlock.etcd.handlers import parsed
-from oarlock.etcd.header import Headers, varint
+from oarlock.etcd.header import Headers
 from oarlock.etcd.limits import Limits
 from oarlock.etcd.watching.audience import NO_END, Interest, Watcher
 from oarlock.etcd.watching.events import Batch
 from oarlock.etcd.watching.hub import Hub
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.grpc import Server, ServerStream
+from oarlock.kv.protobuf import varint
 
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
 EMPTY_RANGE = "mvcc: watcher range is empty"

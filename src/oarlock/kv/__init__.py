@@ -5,7 +5,7 @@ results. Semantics follow etcd 3.5. A good reading order:
 
 - `records` (the layout), `scan` (reading the index), `ranges` (range requests)
 - `lease_table`, `alarm_table`, `auth` (users, roles and what they permit)
-- `commands` (what is replicated), `transaction`, and `apply`, which carries them out
+- `commands` (what is replicated), `requests`, `protobuf`, and `apply`, which carries them out
 - `file` (the file, its space on the disk, and copies of it)
 - `hashing` and `slices` (comparing members), `damage`
 - `history` (changes for watchers), `state` (the position in the log), `reads`, `store` (the whole)

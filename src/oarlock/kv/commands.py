@@ -21,8 +21,8 @@ from google.protobuf.message import DecodeError
 from oarlock.errors import DECODE_ERRORS
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.kv.errors import MalformedCommand
+from oarlock.kv.requests import Transaction, decode_put, plain_put
 from oarlock.kv.results import Statement
-from oarlock.kv.transaction import Transaction
 
 PUT = b"\x01"
 DELETE_RANGE = b"\x02"
@@ -82,7 +82,7 @@ class RenewToken(msgspec.Struct, frozen=True, array_like=True):
 
 
 _DECODERS: dict[int, Callable[[bytes], Any]] = {
-    PUT[0]: rpc_pb2.PutRequest.FromString,
+    PUT[0]: decode_put,
     DELETE_RANGE[0]: rpc_pb2.DeleteRangeRequest.FromString,
     TXN[0]: Transaction.decode,
     COMPACT[0]: rpc_pb2.CompactionRequest.FromString,
@@ -126,7 +126,10 @@ def signature(data: bytes) -> tuple[str, int]:
 
 def decode(data: bytes) -> Any:
     """The request in a command, signed or not. Raises `MalformedCommand`."""
-    if data[:1] == SIGNED and len(data) >= _signature.size:
+    kind = data[:1]
+    if kind == PUT and (put := plain_put(data, 1)):
+        return put
+    if kind == SIGNED and len(data) >= _signature.size:
         data = data[_signature.size + _signature.unpack_from(data)[2] :]
     if not data:
         raise MalformedCommand("an empty command")

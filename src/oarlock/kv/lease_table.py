@@ -134,16 +134,17 @@ class Leases:
 
     def renew(self, lease_ids: Iterable[int], time: int) -> list[int]:
         """Renew leases. Returns the TTL of each in seconds, 0 for one that does not exist."""
-        get, put, leases = self._txn.get, self._txn.put, self._leases
+        cursor = self._txn.cursor(self._leases)  # it stays at each lease, so the put needs no second search
+        get, put = cursor.get, cursor.put
         ttls = []
         for lease_id in lease_ids:
             key = pack_id(lease_id)
-            found = get(key, None, leases)
+            found = get(key)
             if found is None:
                 ttls.append(0)
                 continue
             ttl, _, filed = _record.unpack(found)
-            put(key, _record.pack(ttl, time + 1000 * ttl, filed), db=leases)
+            put(key, _record.pack(ttl, time + 1000 * ttl, filed))
             ttls.append(ttl)
         return ttls
 

@@ -28,10 +28,10 @@ from oarlock.kv.file.mapped_file import MappedFile
 from oarlock.kv.hashing import Hasher
 from oarlock.kv.history import News
 from oarlock.kv.lease_table import Leases
+from oarlock.kv.requests import Transaction
 from oarlock.kv.results import HistoryHash, RangeResult, TxnResult
 from oarlock.kv.scan import Index
 from oarlock.kv.slices import LACKS_REVISIONS, Slice, hash_slice
-from oarlock.kv.transaction import Transaction
 
 ANSWERS_BYTES_MAX = 256 << 20
 """Limit of the pairs that one read returns, which takes four times as much memory while it is encoded and
@@ -92,6 +92,9 @@ class ReadableFile(MappedFile):
         except DAMAGE as error:
             self.on_damage(error)
             raise
+
+    def count_txn_get(self) -> None:
+        """Take note that `get` has answered a transaction. A store with metrics counts that."""
 
     @_reports_damage
     def history(self, start: int, stop: int, count: int, size: int) -> tuple[News, int]:

@@ -122,7 +122,10 @@ def answer_bytes(result: Any) -> int:
     if kind is PutResult:
         return len(result.prev_kv or b"")
     if kind is TxnResult:
-        return sum([answer_bytes(each) for each in result.results])
+        size = 0
+        for each in result.results:
+            size += answer_bytes(each)
+        return size
     if kind is RangeResult:
         return sum(map(len, result.kvs))
     return sum(map(len, result.prev_kvs)) if kind is DeleteResult else 0

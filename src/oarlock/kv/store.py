@@ -23,7 +23,6 @@ import lmdb
 
 from oarlock.errors import DataDirError, DiskFailure, OutcomeUnknown, StorageError, invariant
 from oarlock.kv import alarm_table, state
-from oarlock.kv import commands as log_commands
 from oarlock.kv.apply import compaction
 from oarlock.kv.apply.dispatch import execute
 from oarlock.kv.apply.writer import Writer
@@ -31,7 +30,7 @@ from oarlock.kv.auth.rights import Auth
 from oarlock.kv.auth.tables import Accounts
 from oarlock.kv.auth.tokens import Tokens
 from oarlock.kv.damage import DAMAGE
-from oarlock.kv.errors import KvError, StoreDamaged
+from oarlock.kv.errors import StoreDamaged
 from oarlock.kv.file import environment
 from oarlock.kv.file.defragmentation import Place, defragment
 from oarlock.kv.file.environment import DATA_FILE, INITIAL_MAP_BYTES, LOCK_FILE
@@ -49,9 +48,6 @@ REMOVAL_STEP = 200
 KEYS_AT_ONCE = 10_000
 """Keys that one batch may visit on the event loop, at 1 to 3 µs each. A larger batch runs in a worker
 thread."""
-
-Request = tuple[Any, int, bytes]
-"""A command: the decoded request, the cluster's clock, and its encoded bytes."""
 
 
 class Store(ReadableFile):
@@ -155,21 +151,20 @@ class Store(ReadableFile):
             invariant(commands[-1].index <= applied_index, "the applied index is behind its commands")
         elif applied_index == self.applied_index:
             return []
-        requests = [(_request(command), command.time, command.data) for command in commands]
         try:
-            results, writer = self._transact(lambda: self._write(requests, applied_index, self.keys_at_once))
+            results, writer = self._transact(lambda: self._write(commands, applied_index, self.keys_at_once))
         except TooManyKeys:
             pass  # leave this block first: the error's traceback keeps the transaction alive
         else:
             self._applied(writer, applied_index)
             return results
-        raise TakesLong(partial(self._apply_beside, requests, applied_index))
+        raise TakesLong(partial(self._apply_beside, commands, applied_index))
 
     async def _apply_beside(
-        self, requests: list[Request], applied_index: int, in_thread: InThread
+        self, commands: Sequence[Command], applied_index: int, in_thread: InThread
     ) -> list[Any]:
         def work() -> tuple[list[Any], Writer]:
-            return self._write(requests, applied_index, None)
+            return self._write(commands, applied_index, None)
 
         results, writer = await self._transact_beside(work, in_thread)
         self._applied(writer, applied_index)
@@ -231,9 +226,9 @@ class Store(ReadableFile):
             return defragment(txn, self._tables, place, at_most)
 
     def _write(
-        self, requests: list[Request], applied_index: int, keys_max: int | None
+        self, commands: Sequence[Command], applied_index: int, keys_max: int | None
     ) -> tuple[list[Any], Writer]:
-        """Apply requests. Raises `TooManyKeys` if they visit more than `keys_max` keys."""
+        """Apply commands. Raises `TooManyKeys` if they visit more than `keys_max` keys."""
         with self._env.begin(write=True) as txn:
             writer = Writer(
                 txn,
@@ -245,11 +240,10 @@ class Store(ReadableFile):
                 self._make_room,
             )
             writer.reader.left = keys_max
-            if self.observer is not None:
-                writer.keep_news()
+            writer.keeps_news = self.observer is not None
             results, left = [], ANSWERS_BYTES_MAX
-            for request, time, data in requests:
-                result = execute(writer, request, time, data)
+            for command in commands:
+                result = execute(writer, command)
                 if type(result) is not PutResult or result.prev_kv is not None:
                     left -= answer_bytes(result)
                     if left < 0:
@@ -353,13 +347,3 @@ class Store(ReadableFile):
             self.auth = Auth.of(Accounts(txn, self._tables.auth))
             self.alarms = alarm_table.load(txn, self._tables.meta)
             self.removal_due = compaction.is_due(txn, self._tables, self.compact_revision)
-
-
-def _request(command: Command) -> Any:
-    """The decoded request, or the `KvError` for a command that cannot be decoded."""
-    if command.request is not None:
-        return command.request
-    try:
-        return log_commands.decode(command.data)
-    except KvError as error:
-        return error

@@ -18,7 +18,7 @@ from oarlock import __version__
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.kv.commands import decode
 from oarlock.kv.errors import KvError
-from oarlock.kv.transaction import Transaction
+from oarlock.kv.requests import Put, Transaction
 from oarlock.lab.recorder import Recorder
 from oarlock.lab.run import EVENTS_MAX, FORMAT, Event, Run, State
 from oarlock.machine import Command, Machine
@@ -278,12 +278,12 @@ def command_text(data: bytes) -> str:
 
 def _request_text(request: Any) -> str:
     match request:
-        case rpc_pb2.PutRequest():
+        case Put():
             return f"{_word(request.key)}={_word(request.value)}"
         case rpc_pb2.DeleteRangeRequest():
             return f"delete {_word(request.key)}"
         case Transaction():
-            puts = [each for each in request.success if isinstance(each, rpc_pb2.PutRequest)]
+            puts = [each for each in request.success if isinstance(each, Put)]
             return f"if: {', '.join(map(_request_text, puts))}" if puts else "transaction"
         case _:
             return type(request).__name__.removesuffix("Request")

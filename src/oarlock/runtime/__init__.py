@@ -11,7 +11,14 @@ interfaces to storage and transport.
 
 from oarlock.runtime.ports import LogStorage, SnapshotStorage, Transport
 from oarlock.runtime.runtime import Runtime
-from oarlock.runtime.settings import COMMIT_DELAY, SPARE_INTERVAL, Host, OwnEntry, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime.settings import (
+    COMMIT_DELAY,
+    SPARE_INTERVAL,
+    Host,
+    OwnEntry,
+    RuntimeLimits,
+    SnapshotPolicy,
+)
 from oarlock.runtime.status import Status
 
 __all__ = [

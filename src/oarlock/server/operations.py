@@ -20,7 +20,7 @@ from oarlock.etcd_pb import rpc_pb2
 from oarlock.kv import DeleteResult, Expire, KvError, PutResult, RangeResult, Store, TxnResult
 from oarlock.kv.commands import GrantToken, decode
 from oarlock.kv.records import is_deletion
-from oarlock.kv.transaction import Transaction
+from oarlock.kv.requests import Put, Transaction
 from oarlock.machine.ports import Command, InThread
 from oarlock.runtime.observations import Histogram
 
@@ -30,8 +30,13 @@ KEYS_AT_ONCE: Final = 5000
 """Keys to count without a break, which takes about two milliseconds."""
 PAUSE_SECONDS: Final = 0.1
 """Seconds between two such steps."""
-_NAMES: Final[dict[type, str]] = {Expire: "LeaseRevoke", GrantToken: "Authenticate", Transaction: "Txn"}
-"""etcd's names for commands that are not requests of its API. The others are named after their request."""
+_NAMES: Final[dict[type, str]] = {
+    Expire: "LeaseRevoke",
+    GrantToken: "Authenticate",
+    Put: "Put",
+    Transaction: "Txn",
+}
+"""etcd's names for commands that are not protobuf messages. The others are named after their request."""
 
 
 class Operations:
@@ -90,7 +95,9 @@ class Operations:
         """Count the operations that led to a result, and return their number."""
         kind = type(result)
         if kind is TxnResult:
-            operations = sum([self.count(each) for each in result.results])
+            operations = 0
+            for each in result.results:
+                operations += self.count(each)
             self.txns += operations > 1
             return operations
         if kind is PutResult:
@@ -123,10 +130,11 @@ class CountedStore(Store):
             self.operations.add(commands, results, time.monotonic() - began)
         return results
 
-    async def _apply_beside(self, requests: list[Any], applied_index: int, in_thread: InThread) -> list[Any]:
+    async def _apply_beside(
+        self, commands: Sequence[Command], applied_index: int, in_thread: InThread
+    ) -> list[Any]:
         began = time.monotonic()
-        results = await super()._apply_beside(requests, applied_index, in_thread)
-        commands = [Command(applied_index, 0, data, request, clock) for request, clock, data in requests]
+        results = await super()._apply_beside(commands, applied_index, in_thread)
         self.operations.add(commands, results, time.monotonic() - began)
         return results
 
@@ -134,6 +142,9 @@ class CountedStore(Store):
         result = super().read_txn(request, at_most, bytes_max)
         self.operations.count(result)
         return result
+
+    def count_txn_get(self) -> None:
+        self.operations.ranges += 1
 
     def count_keys(self) -> int | None:
         """The number of keys, or None until the first count is complete. Call it on the event loop.

@@ -16,7 +16,7 @@ from oarlock.etcd_pb import rpc_pb2
 from oarlock.grpc import Channel, RpcError, StatusCode
 from oarlock.kv import TXN
 from oarlock.kv.apply import costly_writes
-from oarlock.kv.transaction import Transaction
+from oarlock.kv.requests import Transaction
 from tests.etcd.single import SingleMember
 from tests.polling import eventually
 

@@ -9,7 +9,7 @@ import pytest
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.kv import TooManyKeys
 from oarlock.kv.apply import costly_writes
-from oarlock.kv.transaction import Transaction
+from oarlock.kv.requests import Put, Transaction
 from tests.kv.conftest import Feeder
 
 Compare = rpc_pb2.Compare
@@ -20,8 +20,8 @@ OLD = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", revision=11)
 ONE = rpc_pb2.RangeRequest(key=b"k1")
 DELETE = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l")
 DELETE_AND_TELL = rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True)
-PUT = rpc_pb2.PutRequest(key=b"x", value=b"v")
-PUT_AND_TELL = rpc_pb2.PutRequest(key=b"big", prev_kv=True)
+PUT = Put(key=b"x", value=b"v")
+PUT_AND_TELL = Put(key=b"big", prev_kv=True)
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def txn(*requests: Any) -> Transaction:
         (txn(PUT), 4 / 100),
         (txn(PUT_AND_TELL), 300 / 1000),
         (PUT_AND_TELL, 300 / 1000),
-        (rpc_pb2.PutRequest(key=b"big", ignore_value=True), 300 / 1000),
+        (Put(key=b"big", ignore_value=True), 300 / 1000),
         (DELETE, 14 / 100),
         (DELETE_AND_TELL, 14 / 100),
         (rpc_pb2.DeleteRangeRequest(key=b"big", prev_kv=True), 300 / 1000),

@@ -18,7 +18,7 @@ from oarlock.kv import (
     TooManyKeys,
     TxnResult,
 )
-from oarlock.kv.transaction import Transaction
+from oarlock.kv.requests import Transaction
 from tests.kv.conftest import Feeder, pairs
 
 Compare = rpc_pb2.Compare

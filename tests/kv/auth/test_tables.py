@@ -16,7 +16,7 @@ from oarlock.kv import DELETE_RANGE, Store, commands
 from oarlock.kv.auth.errors import AuthReason, AuthRefused
 from oarlock.kv.auth.rights import Caller
 from oarlock.kv.commands import GrantToken, RenewToken
-from oarlock.kv.transaction import Transaction
+from oarlock.kv.requests import Transaction
 from oarlock.machine.ports import Command
 from tests.kv.conftest import Feeder, put_command
 

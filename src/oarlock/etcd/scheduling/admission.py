@@ -25,7 +25,7 @@ from oarlock.etcd.scheduling.fair_queue import FairQueue
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.grpc import Call
 from oarlock.kv import Store, TooManyKeys
-from oarlock.kv.apply.costly_writes import Write
+from oarlock.kv.apply.costly_writes import Write, is_trivial
 from oarlock.kv.commands import decode
 
 UNDER_WAY_MAX = 0.25
@@ -84,7 +84,8 @@ class Admission:
 
         `call` fails if the write is too much work, or if the queue is full and this client fills most of it.
         """
-        if self._work_up_to(SMALL, write) is not None:  # the replica limits how many commands wait
+        if is_trivial(write) or self._work_up_to(SMALL, write) is not None:
+            # The replica limits how many commands wait.
             return self._replica.propose(command, on_done, decoded, self._timeout)
         work = None
         if self._waiting:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from operator import attrgetter
 
-from oarlock.etcd.header import field
+from oarlock.kv.protobuf import field
 
 _DELETE = b"\x08\x01"
 _KV, _PREV_KV = b"\x12", b"\x1a"

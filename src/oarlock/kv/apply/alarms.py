@@ -9,12 +9,12 @@ from oarlock.kv.alarm_table import DISK_FULL, Alarms, store
 from oarlock.kv.apply.writer import Writer
 from oarlock.kv.commands import Expire
 from oarlock.kv.errors import Corrupt, NoSpace
+from oarlock.kv.requests import Put, Transaction
 from oarlock.kv.results import AlarmResult
-from oarlock.kv.transaction import Transaction
 
 _Request = rpc_pb2.AlarmRequest
 _CHANGING = (
-    rpc_pb2.PutRequest,
+    Put,
     rpc_pb2.DeleteRangeRequest,
     Transaction,
     rpc_pb2.CompactionRequest,
@@ -61,5 +61,5 @@ def check(active: Alarms, request: Any) -> None:
 def stores_something(request: Any) -> bool:
     """Whether the request stores more than a deletion does: a put, a lease, or a put in a transaction."""
     if isinstance(request, Transaction):
-        return rpc_pb2.PutRequest in request.kinds()
-    return isinstance(request, rpc_pb2.PutRequest | rpc_pb2.LeaseGrantRequest)
+        return Put in request.kinds()
+    return isinstance(request, Put | rpc_pb2.LeaseGrantRequest)

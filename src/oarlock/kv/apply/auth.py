@@ -24,8 +24,8 @@ from oarlock.kv.auth.ranges import is_sound
 from oarlock.kv.auth.rights import Access, Caller
 from oarlock.kv.auth.tables import ROOT, has_role
 from oarlock.kv.commands import GrantToken, RenewToken, signature
+from oarlock.kv.requests import Put, Transaction
 from oarlock.kv.results import AuthResult
-from oarlock.kv.transaction import Transaction
 
 
 def enable(writer: Writer, request: rpc_pb2.AuthEnableRequest) -> AuthResult:
@@ -231,7 +231,7 @@ CARRIED_OUT_BY: dict[type, Callable[[Writer, Any], Any]] = {
 }
 
 _ALLOWED_BY: dict[type, Callable[[Access, Any], None]] = {
-    rpc_pb2.PutRequest: Access.put,
+    Put: Access.put,
     rpc_pb2.DeleteRangeRequest: Access.delete_range,
     Transaction: Access.txn,
     rpc_pb2.LeaseRevokeRequest: lambda access, request: access.lease(request.ID),

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from oarlock.etcd_pb import rpc_pb2
+from oarlock.kv.requests import Put, Transaction
 from oarlock.kv.scan import Index, TooManyKeys
-from oarlock.kv.transaction import Transaction
 
 KEYS_MAX = 250_000
 """Keys that one write may visit, at 1 to 4 µs each. In total that stays below the second after which the
@@ -23,14 +23,29 @@ BYTES_MAX = 128 << 20
 """Bytes of all pairs that one write may read."""
 PUT_KEYS = 4
 """A put counts as much as visiting this number of keys."""
+_FEW = 8
+"""Compares and puts that are not worth an estimate."""
 
-Write = Transaction | rpc_pb2.DeleteRangeRequest | rpc_pb2.PutRequest
+Write = Transaction | rpc_pb2.DeleteRangeRequest | Put
 Part = tuple[int, bytes, bytes, int, bool]
 """Fixed cost in keys; key, range_end and revision of the range; and whether its pairs are read, not only
 found."""
 
 _BY_VALUE = (rpc_pb2.Compare.VALUE, rpc_pb2.Compare.LEASE)
 """Targets of a compare that has to read pairs."""
+
+
+def is_trivial(write: Write) -> bool:
+    """Whether a write is a transaction of a few compares and puts that read no pairs, whatever is stored."""
+    if type(write) is not Transaction or write.failure or len(write.compares) + len(write.success) > _FEW:
+        return False
+    for compare in write.compares:
+        if compare.range_end or compare.target in _BY_VALUE:
+            return False
+    for put in write.success:
+        if type(put) is not Put or put.prev_kv or put.ignore_value or put.ignore_lease:
+            return False
+    return True
 
 
 def work_of(
@@ -75,7 +90,7 @@ def _parts_of(write: Any) -> Iterator[Part]:
             yield 1, compare.key, compare.range_end, 0, compare.target in _BY_VALUE
         for operation in (*write.success, *write.failure):
             yield from _parts_of(operation)
-    elif kind is rpc_pb2.PutRequest:
+    elif kind is Put:
         # The previous pair is read if it is returned, or partly kept.
         yield PUT_KEYS, write.key, b"", 0, write.prev_kv or write.ignore_value or write.ignore_lease
     elif kind is rpc_pb2.RangeRequest:

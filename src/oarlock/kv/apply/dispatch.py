@@ -9,12 +9,14 @@ from oarlock.etcd_pb import rpc_pb2
 from oarlock.kv.apply import alarms, auth, leases, txn
 from oarlock.kv.apply.compaction import compact
 from oarlock.kv.apply.writer import Writer
+from oarlock.kv.commands import decode
 from oarlock.kv.errors import KvError, MalformedCommand
+from oarlock.kv.requests import Put, Transaction
 from oarlock.kv.results import Statement
-from oarlock.kv.transaction import Transaction
+from oarlock.machine.ports import Command
 
 _CARRIED_OUT_BY: dict[type, Callable[[Writer, Any], Any]] = {
-    rpc_pb2.PutRequest: Writer.put,
+    Put: Writer.put,
     rpc_pb2.DeleteRangeRequest: Writer.delete_range,
     Transaction: txn.carry_out,
     rpc_pb2.CompactionRequest: compact,
@@ -26,25 +28,18 @@ _CARRIED_OUT_BY: dict[type, Callable[[Writer, Any], Any]] = {
 """Type of request → function. Each raises `KvError` before it writes anything, or returns the result."""
 
 
-def execute(writer: Writer, request: Any, time: int, data: bytes) -> Any:
-    """The result of one decoded command, or the `KvError` that refuses it.
-
-    Args:
-        request: may itself be a `KvError`, if the command could not be decoded.
-        time: the cluster's clock at this command, in milliseconds.
-        data: the encoded command, whose signature names the user.
-    """
-    carry_out = _CARRIED_OUT_BY.get(type(request))
-    if carry_out is None:
-        if isinstance(request, KvError):
-            return request
-        return MalformedCommand(f"{type(request).__name__} is no command")
-    writer.time = time
+def execute(writer: Writer, command: Command) -> Any:
+    """The result of one command, or the `KvError` that refuses it."""
+    writer.time = command.time
     try:
+        request = decode(command.data) if command.request is None else command.request
+        carry_out = _CARRIED_OUT_BY.get(type(request))
+        if carry_out is None:
+            return MalformedCommand(f"{type(request).__name__} is no command")
         if writer.alarms:
             alarms.check(writer.alarms, request)
         if writer.auth is not None:
-            auth.check(writer, request, data)
+            auth.check(writer, request, command.data)
         result = carry_out(writer, request)
     except KvError as error:
         return error.with_traceback(None)  # a traceback would keep the whole batch in memory

@@ -21,12 +21,13 @@ from oarlock.kv import ranges
 from oarlock.kv.apply.writer import Writer
 from oarlock.kv.errors import Compacted, FutureRevision, KeyNotFound, KvError
 from oarlock.kv.records import history_of
+from oarlock.kv.requests import Put, Transaction
 from oarlock.kv.results import TxnResult, answer_bytes
 from oarlock.kv.scan import NO_END, Index, TooManyKeys
-from oarlock.kv.transaction import Transaction
 
 _Compare = rpc_pb2.Compare
-_Put = rpc_pb2.PutRequest
+
+_MOD, _VALUE = _Compare.MOD, _Compare.VALUE  # protobuf searches for these on each use
 _Range = rpc_pb2.RangeRequest
 _decode = kv_pb2.KeyValue.FromString
 
@@ -91,7 +92,7 @@ def carry_out(writer: Writer, transaction: Transaction) -> TxnResult:
     """Run a transaction that may write. Raises `KvError` before anything is written."""
     succeeded = _holds(writer.reader, transaction)
     chosen = transaction.success if succeeded else transaction.failure
-    if len(chosen) == 1 and type(chosen[0]) is _Put and not chosen[0].ignore_value:
+    if len(chosen) == 1 and type(chosen[0]) is Put and not chosen[0].ignore_value:
         # The most common case: such a put checks everything itself before it writes.
         result = writer.put(chosen[0])
         return TxnResult(result.revision, succeeded, [result])
@@ -137,7 +138,7 @@ def _compare_holds(index: Index, compare: rpc_pb2.Compare, at_most: int, bytes_m
     """
     target, result = compare.target, compare.result
     entries = index.find(compare.key, compare.range_end, 0, at_most)
-    if not entries and target == _Compare.VALUE:
+    if not entries and target == _VALUE:
         return False
     name, test = _TARGETS.get(target), _TESTS.get(result)
     if test is None:
@@ -147,7 +148,9 @@ def _compare_holds(index: Index, compare: rpc_pb2.Compare, at_most: int, bytes_m
     wanted = getattr(compare, name)
     if not entries:
         return test(0, wanted)
-    if target <= _Compare.MOD:
+    if target <= _MOD:
+        if len(entries) == 1:
+            return test(history_of(entries[0])[target], wanted)
         return all(test(history_of(entry)[target], wanted) for entry in entries)
     # These may be all pairs of the store: too many for the memory at once.
     records = index.records(entries, bytes_max) if bytes_max else map(index.record, entries)
@@ -163,7 +166,7 @@ def _check(writer: Writer, operations: Sequence[Any]) -> None:
     deleted_from = None
     """The first key that earlier deletions remove: only deletions without an end can overlap a later put."""
     for operation in operations:
-        if type(operation) is _Put:
+        if type(operation) is Put:
             if operation.ignore_value or operation.ignore_lease:
                 gone = deleted_from is not None and operation.key >= deleted_from
                 if gone or writer.reader.current(operation.key) is None:
@@ -192,7 +195,7 @@ def _do(writer: Writer, branch: _Branch) -> TxnResult:
     results: list[Any] = []
     for operation in branch.operations:
         kind = type(operation)
-        if kind is _Put:
+        if kind is Put:
             results.append(writer.put(operation))
         elif kind is _Range:
             results.append(ranges.read(writer.reader, operation, writer.current))

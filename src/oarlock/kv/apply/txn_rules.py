@@ -18,7 +18,7 @@ from oarlock.etcd_pb import rpc_pb2
 from oarlock.kv.apply.writer import check_put
 from oarlock.kv.errors import DuplicateKey, KeyNotFound, KeyNotProvided, TooManyOperations
 from oarlock.kv.ranges import check_range
-from oarlock.kv.transaction import Transaction
+from oarlock.kv.requests import Put, Transaction
 
 NESTED_FACTOR = 64
 """Limit of all operations of a transaction, as a multiple of the limit for one list. Members answer nobody
@@ -38,20 +38,13 @@ def decode_txn(message: bytes, operations_max: int) -> Transaction:
             errors of single requests: KeyNotProvided, ValueProvided, LeaseProvided, InvalidSortOption.
     """
     transaction = Transaction.decode(message, NESTED_FACTOR * operations_max)
-    _check_operations(transaction, operations_max)
-    if _may_conflict(transaction.success) or _may_conflict(transaction.failure):
+    if _check_operations(transaction, operations_max) > 1:
         _written_by(transaction)
     return transaction
 
 
-def _may_conflict(branch: Sequence[Any]) -> bool:
-    """Whether a branch writes more than once, or contains another transaction. Most do neither."""
-    writes = [type(operation) for operation in branch if type(operation) is not rpc_pb2.RangeRequest]
-    return len(writes) > 1 or writes == [Transaction]
-
-
-def _check_operations(transaction: Transaction, operations_max: int) -> None:
-    """Check each operation separately."""
+def _check_operations(transaction: Transaction, operations_max: int) -> int:
+    """Check each operation separately. Return the largest number of writes that can be executed together."""
     compares, success, failure = transaction.compares, transaction.success, transaction.failure
     longest = max(len(compares), len(success), len(failure))
     if longest > operations_max:
@@ -59,19 +52,28 @@ def _check_operations(transaction: Transaction, operations_max: int) -> None:
     for compare in compares:
         if not compare.key:
             raise KeyNotProvided
-    for operation in (*success, *failure):
+    writes = _check_branch(success, operations_max - longest)
+    return max(writes, _check_branch(failure, operations_max - longest)) if failure else writes
+
+
+def _check_branch(operations: Sequence[Any], nested_max: int) -> int:
+    writes = 0
+    for operation in operations:
         kind = type(operation)
-        if kind is rpc_pb2.PutRequest:
+        if kind is Put:
             check_put(operation)
+            writes += 1
         elif kind is rpc_pb2.RangeRequest:
             check_range(operation)
         elif kind is rpc_pb2.DeleteRangeRequest:
             if not operation.key:
                 raise KeyNotProvided
+            writes += 1
         elif kind is Transaction:
-            _check_operations(operation, operations_max - longest)
+            writes += _check_operations(operation, nested_max)
         else:
             raise KeyNotFound
+    return writes
 
 
 class _Keys:
@@ -123,7 +125,7 @@ def _written(operations: Iterable[Any]) -> _Written:
     deleted = _Keys()
     own, nested = [], []
     for operation in operations:
-        if type(operation) is rpc_pb2.PutRequest:
+        if type(operation) is Put:
             own.append(operation.key)
         elif type(operation) is Transaction:
             nested.append(operation)

@@ -11,7 +11,6 @@ that ends several leases counts as one command for each lease.)
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from oarlock.etcd_pb import kv_pb2, rpc_pb2
@@ -20,6 +19,7 @@ from oarlock.kv.auth.tables import Accounts
 from oarlock.kv.auth.tokens import Tokens
 from oarlock.kv.errors import KeyNotFound, KeyNotProvided, LeaseProvided, ValueProvided
 from oarlock.kv.lease_table import Leases
+from oarlock.kv.protobuf import UINT64, field, varint
 from oarlock.kv.records import (
     CREATED_AT,
     LEASED,
@@ -32,6 +32,7 @@ from oarlock.kv.records import (
     stored_key,
     unpack_history,
 )
+from oarlock.kv.requests import Put
 from oarlock.kv.results import DeleteResult, PutResult, Statement
 from oarlock.kv.scan import Index
 
@@ -41,8 +42,6 @@ if TYPE_CHECKING:
     from oarlock.kv.alarm_table import Alarms
     from oarlock.kv.history import News
 
-_KeyValue = kv_pb2.KeyValue
-_encode = kv_pb2.KeyValue.SerializeToString
 _decode = kv_pb2.KeyValue.FromString
 
 _DELETED_AT_ONCE = 1000
@@ -52,14 +51,11 @@ _DELETION_BYTES = 250
 record, and the index page with a second entry, which is rewritten. Measured with keys of 10 to 400 bytes."""
 _DELETION_KEYS = 4
 
-
-@lru_cache(maxsize=1024)
-def _before_key(size: int) -> bytes:
-    """The start of a record whose key has `size` bytes."""
-    return _encode(_KeyValue(key=bytes(size)))[:-size]
+# The tags of the fields of a record, which is a `KeyValue`. Fields that are empty or 0 are left out.
+_KEY, _CREATED, _MODIFIED, _VERSION, _VALUE, _LEASE = b"\x0a", b"\x10", b"\x18", b"\x20", b"\x2a", b"\x30"
 
 
-def check_put(request: rpc_pb2.PutRequest) -> None:
+def check_put(request: Put) -> None:
     """Raise the errors of a put that do not depend on the state.
 
     They are `KeyNotProvided`, `ValueProvided` and `LeaseProvided`.
@@ -81,29 +77,25 @@ class Writer:
         revision: the store's main revision before the current command.
         alarms: the active alarms.
         sub: number of changes that the current command has made so far.
-        leases: the stored leases.
         reader: reads keys, including the changes of this batch.
         compacted: the revision of the latest compaction; -1 if there was none.
         statements: the members' reports for the corruption check in this batch, each with its time on the
             cluster's clock.
         disks: the reports about disks in this batch: a member's ID, and whether its disk is full.
-        news: the changes of keys for watchers. They are only collected after a call of `keep_news`.
+        news: the changes of keys for watchers. They are only collected if `keeps_news` is set.
         auth: the users' rights, including changes of this batch; None while access control is off.
         make_room: called before a large change with its rough size in bytes, so that the file can grow first.
     """
 
     __slots__ = (
-        "_append",
-        "_get",
         "_index",
-        "_keeps_news",
-        "_put",
+        "_leases",
         "_revisions",
         "alarms",
         "auth",
         "compacted",
         "disks",
-        "leases",
+        "keeps_news",
         "make_room",
         "news",
         "reader",
@@ -125,14 +117,11 @@ class Writer:
         auth: Auth | None,
         make_room: Callable[[int], None],
     ) -> None:
-        self._get = txn.get
-        self._put = txn.put
         self._revisions, self._index = txn.cursor(tables.revisions), txn.cursor(tables.index)
-        self._append: Callable[..., bool] = self._revisions.put
+        self._leases: Leases | None = None
         self.txn = txn
         self.tables = tables
         self.reader = Index(txn, tables)
-        self.leases = Leases(txn, tables)
         self.revision = revision
         self.compacted = compacted
         self.alarms = alarms
@@ -143,18 +132,13 @@ class Writer:
         self.sub = 0
         self.time = 0
         self.news: News = []
-        self._keeps_news = False
+        self.keeps_news = False
 
-    def keep_news(self) -> None:
-        """Record changes in `news` from now on, for an observer."""
-        append, news = self._append, self.news
-
-        def append_and_tell(revision: bytes, record: bytes, **options: bool) -> bool:
-            news.append((revision, record))
-            return append(revision, record, **options)
-
-        self._append = append_and_tell
-        self._keeps_news = True
+    @property
+    def leases(self) -> Leases:
+        if self._leases is None:
+            self._leases = Leases(self.txn, self.tables)
+        return self._leases
 
     @property
     def accounts(self) -> Accounts:
@@ -183,9 +167,8 @@ class Writer:
         """Keep a member's reported hash, to be compared with this member's after the batch."""
         self.statements = (*self.statements, (said, self.time))
 
-    def put(self, request: rpc_pb2.PutRequest) -> PutResult:
+    def put(self, request: Put) -> PutResult:
         """Put a pair. Raises `KvError` before anything is written."""
-        # Reading a message's field costs as much as a small call, so each is read only once.
         key, keep_value, keep_lease = request.key, request.ignore_value, request.ignore_lease
         wants_previous, lease = request.prev_kv, request.lease
         if not key or keep_value or keep_lease:
@@ -193,7 +176,7 @@ class Writer:
         if lease:
             self.leases.check(lease)
         stored = key if len(key) <= SHORT_KEY else stored_key(key)
-        entry = self._get(stored, None, self.tables.index)
+        entry = self._index.get(stored)  # the cursor stays there, so the new entry needs no second search
         main, sub = self.revision + 1, self.sub
         created, version = main, 1
         previous = None
@@ -216,18 +199,19 @@ class Writer:
                 created -= LEASED
                 if before.lease != lease:
                     self.leases.detach(before.lease, stored)
-        pair = _KeyValue()
-        pair.key = key
-        pair.create_revision = created
-        pair.mod_revision = main
-        pair.version = version
-        pair.value = value
+        parts = [_KEY, varint(len(key)), key, _CREATED, varint(created)]
+        parts += (_MODIFIED, varint(main), _VERSION, varint(version))
+        if value:
+            parts += (_VALUE, varint(len(value)), value)
         if lease:
-            pair.lease = lease
+            parts += (_LEASE, varint(lease & UINT64))
             self.leases.attach(lease, stored)
             created += LEASED
-        self._append(revision_key(main, sub), _encode(pair), append=True)
-        self._put(stored, pack_entry(MAIN_TOP - main, SUB_TOP - sub, created, version), db=self.tables.index)
+        revision, record = revision_key(main, sub), b"".join(parts)
+        self._revisions.put(revision, record, append=True)
+        self._index.put(stored, pack_entry(MAIN_TOP - main, SUB_TOP - sub, created, version))
+        if self.keeps_news:
+            self.news.append((revision, record))
         self.sub = sub + 1
         return PutResult(main, previous if wants_previous else None)
 
@@ -258,12 +242,9 @@ class Writer:
             if entry[CREATED_AT] & 0x80:  # the highest bit of create_revision is `LEASED`
                 self.leases.detach(_decode(reader.record(entry)).lease, stored)
         keys = [item[0] if len(item[0]) <= SHORT_KEY else reader.key(*item) for item in found]
-        # A deletion's record contains the key and mod_revision. Protobuf writes fields one after the other,
-        # so the part after the key is the same for all of them.
-        behind = _encode(_KeyValue(mod_revision=main))
+        modified = _MODIFIED + varint(main)  # a deletion's record has only the key and this
         graves = [
-            (revision_key(main, sub), _before_key(len(key)) + key + behind)
-            for sub, key in enumerate(keys, first)
+            (revision_key(main, sub), field(_KEY, key) + modified) for sub, key in enumerate(keys, first)
         ]
         last = SUB_TOP - first
         entries = [
@@ -272,6 +253,6 @@ class Writer:
         ]
         self._revisions.putmulti(graves, append=True)
         self._index.putmulti(entries)
-        if self._keeps_news:
+        if self.keeps_news:
             self.news += graves
         self.sub = first + len(found)

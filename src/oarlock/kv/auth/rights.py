@@ -19,8 +19,8 @@ from oarlock.kv.auth.ranges import ENDLESS, Ranges
 from oarlock.kv.auth.tables import ROOT, Accounts, has_role
 from oarlock.kv.lease_table import pack_id
 from oarlock.kv.records import SHORT_KEY
+from oarlock.kv.requests import Put, Transaction
 from oarlock.kv.scan import Index
-from oarlock.kv.transaction import Transaction
 
 if TYPE_CHECKING:
     from oarlock.kv.records import Tables
@@ -150,7 +150,7 @@ class Access:
             raise AuthRefused(AuthReason.DENIED)
         return rights
 
-    def put(self, request: rpc_pb2.PutRequest) -> None:
+    def put(self, request: Put) -> None:
         self.write(request.key)
         if request.lease:
             self.lease(request.lease)
@@ -207,7 +207,7 @@ class Access:
 
 _IN_TXN: dict[type, Callable[[Access, Any], None]] = {
     rpc_pb2.RangeRequest: Access.range,
-    rpc_pb2.PutRequest: Access.put,
+    Put: Access.put,
     rpc_pb2.DeleteRangeRequest: Access.delete_range,
     Transaction: Access.txn,
 }

@@ -265,13 +265,17 @@ def describe(data: bytes) -> str:
         pass
     from google.protobuf.message import Message  # here, because `storm` also works without it
 
+    from oarlock.etcd_pb.rpc_pb2 import PutRequest
     from oarlock.kv.commands import decode
     from oarlock.kv.errors import KvError
+    from oarlock.kv.requests import Put
 
     try:
         request = decode(data)
     except KvError:
         return f"{len(data)} bytes"
+    if isinstance(request, Put):
+        request = PutRequest(**msgspec.structs.asdict(request))  # which leaves out what is not set
     if isinstance(request, Message):
         fields = ", ".join(f"{field.name}={value!r}" for field, value in request.ListFields())
         return _short(f"{type(request).__name__}({' '.join(fields.split())})")
