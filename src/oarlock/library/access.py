@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -82,7 +82,7 @@ class Access(ABC):
         """A future that is done when the member was removed from the cluster."""
 
     @abstractmethod
-    async def submit(self, command: bytes, timeout: float) -> Any:
+    def submit(self, command: bytes, timeout: float) -> Awaitable[Any]:
         """Replicate an encoded command that belongs to no session, and return its result."""
 
     @abstractmethod
@@ -207,7 +207,9 @@ class LocalAccess(Access):
 
     def working(self) -> Runtime:
         """Return the runtime, for callers in any thread. Raises `Stopped` after the end, too."""
-        runtime = self.started()
+        return self._unless_stopped(self.started())
+
+    def _unless_stopped(self, runtime: Runtime) -> Runtime:
         if self._closed:
             raise Stopped(CLOSED)
         if runtime.failed.done():
@@ -217,6 +219,8 @@ class LocalAccess(Access):
         return runtime
 
     def running(self) -> Runtime:
+        if self._runtime is not None and self._own_loop.is_here:  # which it is not in a forked child
+            return self._unless_stopped(self._runtime)
         runtime = self.working()
         self._own_loop.check()
         return runtime
@@ -226,11 +230,11 @@ class LocalAccess(Access):
 
     # ---- Requests
 
-    async def submit(self, command: bytes, timeout: float) -> Any:
-        return await self.send(command, timeout)
+    def submit(self, command: bytes, timeout: float) -> Awaitable[Any]:
+        return self.running().submit(command, True, timeout)
 
     async def send(self, command: bytes, timeout: float) -> Any:
-        return await self.running().submit(command, request=True, timeout=timeout)
+        return await self.submit(command, timeout)
 
     async def query(self, question: Question, timeout: float, max_staleness: float) -> Any:
         ask = prepare_query(question.machine, question.method, question.args, question.kwargs)

@@ -7,7 +7,8 @@ from typing import Concatenate, Generic, ParamSpec, TypeVar, cast
 
 from oarlock.errors import UsageError
 from oarlock.library.access import Access, Question
-from oarlock.machine import StateMachine, check_method, encode_call, name_of_part
+from oarlock.machine import StateMachine, check_method, name_of_part
+from oarlock.machine.calls import Spec, spec_of_command
 
 M = TypeVar("M", bound=StateMachine)
 Part = TypeVar("Part", bound=StateMachine)
@@ -30,6 +31,8 @@ class Requests(Generic[M]):
         self._prefix = prefix
         self._timeout = timeout
         self._max_staleness = max_staleness
+        self._checked: tuple[object, Spec] | None = None
+        """The command that was last submitted: programs often repeat one."""
 
     def within(self, seconds: float) -> Requests[M]:
         """Set another timeout: ``await replica.within(0.5).submit(Counter.add, 5)``."""
@@ -81,9 +84,13 @@ class Requests(Generic[M]):
             UsageError: This is not a command of the state machine, or an argument or the result does not
                 match its annotation.
         """
-        check_method(self.machine, command)
-        data = encode_call(command, args, kwargs, self.machine, prefix=self._prefix)
-        return cast(R, await self._access.submit(data, self._timeout))
+        checked = self._checked
+        if checked is None or checked[0] is not command:
+            check_method(self.machine, command)
+            checked = self._checked = command, spec_of_command(command, self.machine)
+        data = checked[1].encode(self._prefix, args, kwargs)
+        result: R = await self._access.submit(data, self._timeout)
+        return result
 
     async def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Read the state linearizably: the result includes every command that was answered before this call.

@@ -11,6 +11,7 @@ import inspect
 import types
 import typing
 from collections.abc import Callable
+from operator import contains
 from typing import Any
 
 import msgspec
@@ -25,6 +26,8 @@ from oarlock.machine.round_trip import ATOMS, comparison_for, may_lose_zones, wi
 _SPECS = "__oarlock_specs__"
 _ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
+_EXACT = frozenset({type(None), bool, int, str, bytes})
+"""Types that need no trial: MessagePack either refuses a value of them, or keeps it exactly."""
 _encoder = msgspec.msgpack.Encoder(enc_hook=fields_of)
 
 
@@ -78,6 +81,17 @@ class Spec:
         self._comparisons = [(place, compare) for place, compare in enumerate(comparisons) if compare]
         self._compare_result = comparison_for(result)
         self._required = sum(1 for parameter in parameters if parameter.default is parameter.empty)
+        self._exact = [_atoms_in(hints.get(name, Any)) & _EXACT for name in self._names]
+        """For each parameter, the types whose values certainly match it, and arrive unchanged."""
+
+    def encode(self, prefix: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        """Encode a call without a session. Raises `UsageError` as `pack` does."""
+        if not kwargs and len(args) == len(self._exact) and all(map(contains, self._exact, map(type, args))):
+            try:
+                return _encoder.encode((prefix + self.name, args))
+            except _ENCODE_ERRORS:
+                pass  # `pack` explains it
+        return _encoder.encode((prefix + self.name, self.pack(args, kwargs)[0]))
 
     def pack(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[list[msgspec.Raw], list[Any]]:
         """Encode arguments. Return the encoded arguments, and the values that the method will receive.
@@ -115,8 +129,8 @@ class Spec:
             )
         arguments: list[Any] = []
         try:
-            for decoder, value in zip(self._types, raw, strict=False):
-                arguments.append(decoder.decode(value))
+            for value in raw:
+                arguments.append(self._types[len(arguments)].decode(value))
         except (msgspec.DecodeError, ValueError) as error:  # a ValueError for text that is not UTF-8
             name = self._names[len(arguments)]
             raise UsageError(f"{self._qualname}: argument {name} does not match: {_reason(error)}") from None
@@ -180,6 +194,12 @@ def spec_of(function: Callable[..., Any], machine: object = None) -> Spec:
     return specs[kind]
 
 
+def spec_of_command(function: Callable[..., Any], machine: object) -> Spec:
+    """Like `spec_of`. Raises `UsageError` if the function is not a command."""
+    _check_kind(function, "command")
+    return spec_of(function, machine)
+
+
 class Call(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A call of a command, as the log stores it: the command's name and arguments, and its client session."""
 
@@ -217,11 +237,10 @@ def encode_call(
     Raises:
         UsageError: The function is not a command, or the arguments do not match its annotations.
     """
-    _check_kind(function, "command")
-    spec = spec_of(function, machine)
-    raw, _ = spec.pack(args, kwargs)
+    spec = spec_of_command(function, machine)
     if session == 0:
-        return _encoder.encode((prefix + spec.name, raw))
+        return spec.encode(prefix, args, kwargs)
+    raw, _ = spec.pack(args, kwargs)
     return _encoder.encode(Call(prefix + spec.name, raw, session, serial, lowest))
 
 
@@ -235,9 +254,7 @@ def encode_query(
 ) -> bytes:
     """Encode a call of a query, for a member in another process. See `encode_call`."""
     _check_kind(function, "query")
-    spec = spec_of(function, machine)
-    raw, _ = spec.pack(args, kwargs)
-    return _encoder.encode((prefix + spec.name, raw))
+    return spec_of(function, machine).encode(prefix, args, kwargs)
 
 
 def encode_in_session(call: bytes, session: int, serial: int, lowest: int) -> bytes:

@@ -89,8 +89,9 @@ def check_method(machine: StateMachine, function: Callable[..., Any]) -> None:
     """Raise `UsageError` unless the function is a method of the state machine, taken from its class."""
     name = getattr(function, "__name__", "")
     function = original_function(function)
-    if any(original_function(base.__dict__.get(name)) is function for base in type(machine).__mro__):
-        return
+    for base in type(machine).__mro__:
+        if original_function(base.__dict__.get(name)) is function:
+            return
     label = type(machine).__name__
     if inspect.ismethod(function):
         raise UsageError(f"{name} is bound to an object: pass it as {label}.{name}, taken from the class")
