@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Callable
+from typing import Any
 
 from oarlock.errors import invariant
 from oarlock.grpc.deadlines import Wheel
@@ -21,6 +22,8 @@ logger = logging.getLogger("oarlock.grpc")
 
 OnDone = Callable[[bytes | None, RpcError | None], None]
 """Called once, with either the response or the error."""
+_NOT_CONNECTED: Any = None
+"""The connection of a call until `ClientConnection.open` gives it one."""
 
 
 class Outcome:
@@ -68,13 +71,13 @@ class OutgoingCall(Stream):
     `id` is the ID of the call's HTTP/2 stream. It is 0 while the call still waits for a stream.
     """
 
-    id: int = 0
-    done: bool = False
-    deadline: float | None = None
     _wheel: Wheel
-    _bucket: int = 0
 
     def __init__(self, method: str, metadata: CallMetadata, max_message_bytes: int) -> None:
+        Stream.__init__(self, _NOT_CONNECTED, 0)
+        self.done = False
+        self.deadline: float | None = None
+        self._bucket = 0
         self.method = method
         self.metadata = metadata
         self._max_message_bytes = max_message_bytes
@@ -143,15 +146,12 @@ class OutgoingCall(Stream):
 class ClientCall(OutgoingCall):
     """One unary gRPC call of a client, as returned by `Channel.call`. It can be cancelled."""
 
-    _message: bytes | None = None
-    _reader: MessageReader | None = None
-
     def __init__(
         self, method: str, metadata: CallMetadata, max_message_bytes: int, request: bytes, on_done: OnDone
     ) -> None:
-        self.method = method
-        self.metadata = metadata
-        self._max_message_bytes = max_message_bytes
+        OutgoingCall.__init__(self, method, metadata, max_message_bytes)
+        self._message: bytes | None = None
+        self._reader: MessageReader | None = None
         self._request = request
         self._on_done = on_done
 

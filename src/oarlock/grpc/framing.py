@@ -83,16 +83,17 @@ class MessageReader:
         encoding: the ``grpc-encoding`` of the stream.
 
     Attributes:
+        held: number of bytes held of the unfinished message.
         inflated: total size of the messages decompressed since the caller last set this to 0.
     """
 
-    __slots__ = ("_buffer", "_encoding", "_max_message", "inflated")
+    __slots__ = ("_buffer", "_encoding", "_max_message", "held", "inflated")
 
     def __init__(self, max_message: int, encoding: bytes = b"") -> None:
         self._buffer = bytearray()
         self._max_message = max_message
         self._encoding = encoding
-        self.inflated = 0
+        self.held = self.inflated = 0
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the messages that ``data`` completes.
@@ -122,14 +123,10 @@ class MessageReader:
             pos = end
         if pos:
             del buffer[:pos]
+        self.held = len(buffer)
         return messages
 
     @property
     def expected(self) -> int:
         """Size of the unfinished message with its prefix; 0 if it is unknown or there is no such message."""
         return PREFIX_SIZE + PREFIX.unpack_from(self._buffer)[1] if len(self._buffer) >= PREFIX_SIZE else 0
-
-    @property
-    def held(self) -> int:
-        """Number of bytes held of the unfinished message."""
-        return len(self._buffer)

@@ -46,24 +46,21 @@ class GrpcCall(Stream):
     Attributes:
         deadline: when the client stops waiting, in `loop.time()`; None if it never does.
         cancelled: whether the client no longer waits: it cancelled, its deadline passed, or it disconnected.
+        route: how to handle the call. It is resolved once per header block.
+        began: when the call arrived, in `time.monotonic()`; 0 if the server does not time this call.
     """
 
     deadline: float | None = None
     cancelled: bool = False
-    _bucket: int = 0
     _held: int = 0
-    _kept: int = 0
     _headers_sent: bool = False
 
     def __init__(self, connection: Connection, stream_id: int, block: HeaderBlock) -> None:
-        self.connection = connection
-        self.id = stream_id
+        Stream.__init__(self, connection, stream_id)
         self.block = block
-
-    @property
-    def route(self) -> Route:
-        """How to handle the call. Resolved once per header block."""
-        return self.block.memo  # type: ignore[no-any-return]
+        self.route: Route = block.memo
+        self.began = 0.0
+        self._bucket = self._kept = 0
 
     @property
     def method(self) -> str:
@@ -158,13 +155,8 @@ class GrpcCall(Stream):
 
 
 class UnaryCall(GrpcCall):
-    """One unary RPC on the server. `oarlock.grpc.Call` describes it for handlers.
+    """One unary RPC on the server. `oarlock.grpc.Call` describes it for handlers."""
 
-    Attributes:
-        began: when the call arrived, in `time.monotonic()`; 0 if the server does not time this call.
-    """
-
-    began: float = 0.0
     _reader: MessageReader | None = None
     _message: bytes | None = None  # a complete message whose END_STREAM has not arrived yet
     _large: bool = False  # see `oarlock.http2.intake`
@@ -185,7 +177,7 @@ class UnaryCall(GrpcCall):
             self.connection.fail(ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "answers are not being read"))
 
     def on_data(self, data: bytes, end: bool) -> None:
-        route: Route = self.block.memo
+        route = self.route
         if end and self._reader is None and len(data) >= PREFIX_SIZE:
             flags, size = PREFIX.unpack_from(data)
             if not flags and size == len(data) - PREFIX_SIZE and size <= route.host.max_message_bytes:
@@ -296,7 +288,8 @@ class StreamingCall(StreamBase, GrpcCall):
             self.on_writable()  # wakes the senders, which then see that the call has ended
 
     def finish(self) -> None:
-        self._send_initial_headers()
+        if not self._headers_sent:
+            self._send_initial_headers()
         self.release()
         self.send_headers(_OK_TRAILERS, end=True)
 
@@ -365,20 +358,20 @@ class StreamingCall(StreamBase, GrpcCall):
     def write(self, message: bytes, shared: bytes = b"") -> None:
         if self.closed or self.local_closed:
             return
-        self._send_initial_headers()
+        if not self._headers_sent:
+            self._send_initial_headers()
         self._awaits_answer = False
-        self.block.memo.tally.sent += 1
+        self.route.tally.sent += 1
         head = PREFIX.pack(0, len(message) + len(shared)) + message
         if len(shared) < WORTH_SHARING:
-            self.send_data(head + shared)
+            self.connection.output.data(self, head + shared, False)
         else:
             self.send_data(head)
             self.send_data(shared)
 
     def _send_initial_headers(self) -> None:
-        if not self._headers_sent:
-            self._headers_sent = True
-            self.send_headers(_HEADERS)
+        self._headers_sent = True
+        self.send_headers(_HEADERS)
 
     # Ends
 

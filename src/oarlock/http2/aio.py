@@ -163,7 +163,7 @@ class _ServerShell(Shell):
     def data_received(self, data: bytes) -> None:
         self._listener.received += len(data)
         if self.connection is not None:
-            super().data_received(data)
+            Shell.data_received(self, data)
         else:
             self._first_bytes += data
             self._detect()

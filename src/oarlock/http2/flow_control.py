@@ -124,8 +124,8 @@ class Output:
         """
         size = len(data)
         if not stream.queued:
-            limit = min(self.window, self.initial_window + stream.window_delta, self.room)
-            if size <= limit or not size:
+            fits = size <= self.window and size <= self.initial_window + stream.window_delta
+            if (fits and size <= self.room) or not size:
                 self._emit(stream, data, end)
                 if end:
                     self._finish(stream)

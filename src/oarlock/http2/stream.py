@@ -9,7 +9,9 @@ The state of a stream consists of three flags::
     local_closed    the application has finished sending; data and END_STREAM may still be queued
     closed          the connection has forgotten the stream; there are no more callbacks
 
-Most fields have their initial value in the class, which makes it cheap to create a stream."""
+Rarely used fields have their initial value in the class, which makes it cheap to create a stream. Those that
+every request uses do not, because Python reads and writes such attributes several times more slowly.
+"""
 
 from __future__ import annotations
 
@@ -29,26 +31,22 @@ CONNECTION_LOST: Final = -1
 class Stream:
     """One HTTP/2 request and its response. On a closed stream, all methods do nothing."""
 
-    remote_closed: bool = False
-    local_closed: bool = False
-    closed: bool = False
-
     responded: bool = False
     """On the client: whether the final response headers have arrived, so that the next ones are trailers."""
 
-    fast_data: bool = True
+    fast_data: bool
     """Whether DATA may use the fast path: the peer's side is open, and no content-length must be checked."""
 
     length_left: int | None = None
     """Bytes of the body that are missing according to content-length; None if that was not declared."""
 
-    recv_used: int = 0
+    recv_used: int
     """Used part of the receive window: bytes received and not yet returned to the peer."""
 
-    recv_unreported: int = 0
+    recv_unreported: int
     """Consumed bytes that are not yet returned by a WINDOW_UPDATE. Invariant: at most `recv_used`."""
 
-    window_delta: int = 0
+    window_delta: int
     """Send window minus the peer's SETTINGS_INITIAL_WINDOW_SIZE. A change of that setting thus changes the
     window of every open stream without visiting it (section 6.9.2)."""
 
@@ -58,7 +56,7 @@ class Stream:
     queue_offset: int = 0
     """Number of bytes of the first queued piece that are already sent."""
 
-    queued: int = 0
+    queued: int
     """Number of bytes in `queue` that are still to be sent."""
 
     full: bool = False
@@ -83,6 +81,9 @@ class Stream:
     def __init__(self, connection: Connection, stream_id: int) -> None:
         self.connection = connection
         self.id = stream_id
+        self.remote_closed = self.local_closed = self.closed = False
+        self.fast_data = True
+        self.recv_used = self.recv_unreported = self.window_delta = self.queued = 0
 
     def count_length(self, size: int, end: bool) -> None:
         """Check the body against its declared content-length (8.1.1). Raises `StreamFault`."""
