@@ -8,6 +8,7 @@ import pytest
 
 from oarlock.errors import UsageError
 from oarlock.raft.config import Config
+from oarlock.raft.leader import LARGE_COMMIT
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, ChangeMembership, Propose, ReadIndex
 from oarlock.raft.raft import Raft
 from oarlock.raft.types import Change
@@ -55,6 +56,14 @@ def test_a_commit_index_travels_alone_after_the_delay() -> None:
     raft.timeout(raft.deadline)
     assert commits(sent(raft)) == {2: 3, 3: 3}
     assert raft.deadline > raft.now + DELAY
+
+
+@pytest.mark.parametrize(("count", "told"), [(LARGE_COMMIT - 1, []), (LARGE_COMMIT, [2, 3])])
+def test_a_large_commit_is_announced_at_once(count: int, told: list[int]) -> None:
+    raft = leader()
+    raft.propose([b"a"] * count, raft.now)
+    sent(raft)
+    assert commits(commit(raft)) == dict.fromkeys(told, 2 + count)
 
 
 def test_a_follower_learns_at_once_that_its_own_command_is_committed() -> None:

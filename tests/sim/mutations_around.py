@@ -186,8 +186,8 @@ REPLICA = (
         "sent_again_over_a_snapshot",
         "a command that a snapshot may include is not sent again: its outcome is unknown",
         Proposals.skipped,
-        'self._finish(number, None, OutcomeUnknown("a snapshot may include the command"))',
-        "proposal.sent_in = _QUEUED\n            self._queue.appendleft(number)",
+        'self._finish(tag, None, OutcomeUnknown("a snapshot may include the command"))',
+        "proposal.sent_in = _QUEUED\n            self._queue.appendleft(tag)",
     ),
     Mutation(
         "timeout_taken_for_a_failure",

@@ -14,14 +14,14 @@ survive a restart: see `Raft.send` and `Raft.send_after_stored`.
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
+
+import msgspec
 
 from oarlock.raft.log import RaftLog
 from oarlock.raft.types import Entry, HardState, Index, NodeId, Term
 
 
-@dataclass(slots=True)
-class _Write:
+class _Write(msgspec.Struct, gc=False):
     """A write in progress, and what will be durable when it completes."""
 
     number: int
@@ -75,10 +75,10 @@ class Durability:
             The hard state and the entries, or None and no entries if there is nothing to store.
         """
         log = self._log
-        entries = log.slice(self._next_index, log.last_index)
         latest = (term, voted_for)
-        if not entries and latest == self._handed_out and not anyway:
+        if log.last_index < self._next_index and latest == self._handed_out and not anyway:
             return None, ()
+        entries = log.slice(self._next_index, log.last_index)
         self._writes.append(_Write(number, term, voted_for, log.last_index if entries else 0, now))
         self._handed_out = latest
         self._next_index = log.last_index + 1

@@ -55,7 +55,8 @@ def _hear_leader(raft: Raft, message: AppendEntries | InstallSnapshot) -> None:
         raise WireError(
             f"{message.sender:x} claims to lead term {raft.term}, in which {raft.leader_id:x} leads"
         )
-    raft.become_follower(raft.term, message.sender, "heard the leader")
+    if raft.leader_id == NOBODY:
+        raft.become_follower(raft.term, message.sender, "heard the leader")
     raft.clock.led_at = raft.now
     raft.timer.heard_leader(raft.now)
     raft.rearm_election()

@@ -46,6 +46,10 @@ from oarlock.raft.types import NOBODY, Entry, EntryKind, Index, NodeId
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
+LARGE_COMMIT = 200
+"""Number of entries whose commit is announced at once. A follower then applies them while the leader does,
+and not while the leader waits for it to acknowledge the next ones."""
+
 
 def start(raft: Raft) -> None:
     """Begin to lead. The no-op entry is needed to commit entries of earlier terms (3.6.2)."""
@@ -188,7 +192,8 @@ def flush(raft: Raft) -> None:
         if progress.round_sent < leading.round:
             _send_append(raft, peer, progress, ())
         elif progress.state is ProgressState.REPLICATE and progress.commit_sent < log.commit_index:
-            if send_commit or progress.commit_sent < progress.awaits:
+            large = log.commit_index - progress.commit_sent >= LARGE_COMMIT
+            if send_commit or large or progress.commit_sent < progress.awaits:
                 _send_append(raft, peer, progress, ())
             else:
                 delayed = True

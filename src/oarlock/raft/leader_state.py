@@ -7,7 +7,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from oarlock.errors import invariant
+from oarlock.errors import InvariantViolated
 from oarlock.raft.messages import Propose
 from oarlock.raft.progress import Progress
 from oarlock.raft.types import Index, Milliseconds, NodeId
@@ -106,8 +106,9 @@ class LeaderState:
 
 def leading_of(raft: Raft) -> LeaderState:
     """Return the leader's state of a member that leads."""
-    invariant(raft.leading is not None, "only a leader does this")
-    return raft.leading  # type: ignore[return-value]
+    if raft.leading is None:
+        raise InvariantViolated("only a leader does this")
+    return raft.leading
 
 
 def stamp(raft: Raft) -> Milliseconds:

@@ -11,14 +11,16 @@ Removed entries were applied. A follower that still needs them gets a snapshot (
 
 from __future__ import annotations
 
+from array import array
+from bisect import bisect_right
 from collections.abc import Sequence
+from itertools import accumulate
 
 from oarlock.errors import DataLost, StorageError, invariant
 from oarlock.raft.types import Entry, Index, LogBase, Term
 
 _BATCH_ENTRIES_MAX = 16384
 """Largest number of entries in a batch. It limits the time to build and decode a batch of tiny entries."""
-_NO_BATCH = (0, 0, 0)
 
 
 class RaftLog:
@@ -50,6 +52,8 @@ class RaftLog:
             term = entry.term
         self.base_index: Index = base.index
         self.base_term: Term = base.term
+        self.last_index: Index = base.index + len(self._entries)
+        """Index of the last entry."""
         if commit_index > self.last_index:
             raise DataLost(
                 f"the stored log ends at index {self.last_index}, but index {commit_index} was committed: "
@@ -59,10 +63,9 @@ class RaftLog:
         self.commit_index: Index = max(commit_index, base.index)
         self.next_to_apply: Index = applied_index + 1
         """Index of the next entry for the state machine."""
-        self.bytes: int = _bytes(self._entries)
-        """Size of the data of the entries in memory."""
-        self._last_batch_key: tuple[Index, Index, int] = _NO_BATCH
-        self._last_batch: tuple[tuple[Entry, ...], int] = ((), 0)
+        self._totals = array("q", [0])
+        """A running total of the entries' sizes: up to the base, and up to each entry in memory."""
+        self._add_sizes(self._entries)
 
     @property
     def first_index(self) -> Index:
@@ -70,9 +73,9 @@ class RaftLog:
         return self.base_index + 1
 
     @property
-    def last_index(self) -> Index:
-        """Index of the last entry."""
-        return self.base_index + len(self._entries)
+    def bytes(self) -> int:
+        """Size of the data of the entries in memory."""
+        return self._totals[-1] - self._totals[0]
 
     @property
     def last_term(self) -> Term:
@@ -95,37 +98,27 @@ class RaftLog:
         """Return the entries from `low` to `high`, both included, or none if `high` is lower."""
         if high < low:
             return ()
-        invariant(low > self.base_index, f"index {low} is not in the log any more")
+        invariant(low > self.base_index, "the entries are not in the log any more")
         return tuple(self._entries[low - self.base_index - 1 : high - self.base_index])
 
     def batch(self, low: Index, high: Index, bytes_max: int) -> tuple[tuple[Entry, ...], int]:
         """Return entries from `low` to at most `high`, and their size.
 
-        The size is at most `bytes_max`, except for a single larger entry. The last batch is cached, because
-        followers that keep up need the same one.
+        The size is at most `bytes_max`, except for a single larger entry.
         """
-        if self._last_batch_key == (low, high, bytes_max):
-            return self._last_batch
-        invariant(low > self.base_index, f"index {low} is not in the log any more")
-        begin = low - self.base_index - 1
-        entries = self._entries[begin : min(high - self.base_index, begin + _BATCH_ENTRIES_MAX)]
-        size = _bytes(entries)
-        if size > bytes_max:
-            size = end = 0
-            for entry in entries:
-                if size + len(entry.data) > bytes_max and end:
-                    break
-                size += len(entry.data)
-                end += 1
-            del entries[end:]
-        self._last_batch_key = (low, high, bytes_max)
-        self._last_batch = (tuple(entries), size)
-        return self._last_batch
+        invariant(low > self.base_index, "the entries are not in the log any more")
+        totals, begin = self._totals, low - self.base_index - 1
+        end = min(high - self.base_index, begin + _BATCH_ENTRIES_MAX, len(totals) - 1)
+        if end <= begin:
+            return (), 0
+        if totals[end] - totals[begin] > bytes_max:
+            end = max(bisect_right(totals, totals[begin] + bytes_max, begin, end) - 1, begin + 1)
+        return tuple(self._entries[begin:end]), totals[end] - totals[begin]
 
     @property
     def has_committed(self) -> bool:
         """Whether `take_committed` would return entries."""
-        return min(self.commit_index, self.stored_index) >= self.next_to_apply
+        return self.commit_index >= self.next_to_apply and self.stored_index >= self.next_to_apply
 
     def take_committed(self, bytes_max: int) -> tuple[tuple[Entry, ...], int]:
         """Return the next entries for the state machine, each one once and in order, and their size.
@@ -150,15 +143,19 @@ class RaftLog:
         invariant(entries[0].index == self.last_index + 1, "entries are appended without a gap")
         invariant(entries[0].term >= self.last_term, "terms never decrease along the log")
         self._entries.extend(entries)
-        self.bytes += _bytes(entries)
+        self.last_index += len(entries)
+        self._add_sizes(entries)
+
+    def _add_sizes(self, entries: Sequence[Entry]) -> None:
+        self._totals.extend(accumulate([len(entry.data) for entry in entries], initial=self._totals.pop()))
 
     def truncate(self, index: Index) -> None:
         """Remove the entry at `index` and all that follow, because they conflict with the leader's (3.5)."""
         invariant(index > self.commit_index, f"index {index} is committed and must not be truncated")
-        self.bytes -= self.bytes_between(index, self.last_index)
+        del self._totals[index - self.base_index :]
+        self.last_index = min(self.last_index, index - 1)
         del self._entries[index - self.base_index - 1 :]
         self.stored_index = min(self.stored_index, index - 1)
-        self._last_batch_key = _NO_BATCH
 
     def compact(self, index: Index) -> None:
         """Remove the entries up to `index` from memory. That entry becomes the base."""
@@ -166,20 +163,18 @@ class RaftLog:
             return
         invariant(index <= min(self.commit_index, self.stored_index), f"index {index} is still needed")
         term = self.entry(index).term
-        self.bytes -= self.bytes_between(self.first_index, index)
+        del self._totals[: index - self.base_index]
         del self._entries[: index - self.base_index]
         self.base_index, self.base_term = index, term
-        self._last_batch_key = _NO_BATCH
 
     def restart(self, base: LogBase) -> None:
         """Remove all entries, because a snapshot replaces them (5.1). The next entry follows `base`."""
         invariant(base.index > self.commit_index, "a snapshot that replaces the log is ahead of it")
         self._entries.clear()
         self.base_index, self.base_term = base.index, base.term
-        self.commit_index = self.stored_index = base.index
+        self.commit_index = self.stored_index = self.last_index = base.index
         self.next_to_apply = base.index + 1
-        self.bytes = 0
-        self._last_batch_key = _NO_BATCH
+        self._totals = array("q", [0])
 
     def surplus(self, limit: Index, entries_kept: int, bytes_kept: int) -> Index:
         """Return the index up to which entries can be removed to keep about this much, at most `limit`."""
@@ -222,9 +217,5 @@ class RaftLog:
     def bytes_between(self, low: Index, high: Index) -> int:
         """Return the size of the entries from `low` to `high`, both included, that are in memory."""
         begin = max(low - self.base_index - 1, 0)
-        return _bytes(self._entries[begin : max(high - self.base_index, 0)])
-
-
-def _bytes(entries: Sequence[Entry]) -> int:
-    """Return the size of the data. A list is faster here than a generator, and this runs often."""
-    return sum([len(entry.data) for entry in entries])
+        end = min(high, self.last_index) - self.base_index
+        return self._totals[end] - self._totals[begin] if begin < end else 0

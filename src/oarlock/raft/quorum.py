@@ -42,7 +42,7 @@ def agreed(configuration: Configuration, values: Mapping[NodeId, Value], default
 
 
 def _agreed_half(voters: Sequence[NodeId], values: Mapping[NodeId, Value], default: Value) -> Value:
-    ordered = sorted((values.get(voter, default) for voter in voters), reverse=True)
+    ordered = sorted([values.get(voter, default) for voter in voters], reverse=True)
     return ordered[majority(len(ordered)) - 1] if ordered else default
 
 

@@ -14,7 +14,7 @@ import math
 import random as random_module
 from collections.abc import Callable, Collection, Sequence
 
-from oarlock.errors import NotLeader, invariant
+from oarlock.errors import InvariantViolated, NotLeader, invariant
 from oarlock.raft import (
     candidate,
     follower,
@@ -158,7 +158,8 @@ class Raft(MemberState):
         Raises:
             WireError: a correct member would not send this message. At most its term was adopted.
         """
-        invariant(message.to == self.id, f"a message for {message.to:x} was delivered to {self.id:x}")
+        if message.to != self.id:
+            raise InvariantViolated(f"a message for {message.to:x} was delivered to {self.id:x}")
         self.now = now
         if self.trace is not None:
             self.trace(trace.MessageReceived(self.id, message))
@@ -167,7 +168,7 @@ class Raft(MemberState):
                 return
         elif message.term < self.term and not term_rule.handle_earlier_term(self, message):
             return
-        if isinstance(message, PreVote | RequestVote):
+        if isinstance(message, (PreVote, RequestVote)):
             votes.judge(self, message)
         elif isinstance(message, ProposeReply):
             self.outbox.rejected_batches.append(message)
@@ -177,7 +178,7 @@ class Raft(MemberState):
             self.outbox.take_snapshot |= message.granted
             if message.needed:
                 snapshot_sources.asked(self, message.needed)
-        elif self.role is Role.LEADER:
+        elif self.leading is not None:
             leader.step(self, message)
         elif self.role is Role.FOLLOWER:
             follower.step(self, message)
@@ -362,10 +363,8 @@ class Raft(MemberState):
 
     def applied(self, index: Index) -> None:
         """Take note that the state machine has applied everything up to `index`."""
-        invariant(
-            self.applied_index <= index < self.log.next_to_apply,
-            f"index {index} was reported as applied before it was returned, or after a later one",
-        )
+        if not self.applied_index <= index < self.log.next_to_apply:
+            raise InvariantViolated(f"{index} was applied before it was returned, or after a later index")
         self.applied_index = index
         if index >= self.snapshots.installing:
             self.snapshots.installing = 0
@@ -373,7 +372,7 @@ class Raft(MemberState):
 
     def ready(self) -> Ready | None:
         """Return what the driver has to do now, or None. `oarlock.raft.ready` defines the order."""
-        if self.role is Role.LEADER:
+        if self.leading is not None:
             leader.flush(self)
         outbox = self.outbox
         hard_state, entries = self.durable.next_write(

@@ -114,7 +114,7 @@ class Applier:
         self,
         ready: Ready,
         commands: list[Command],
-        ours: list[tuple[int, int]],
+        ours: list[tuple[int, bytes]],
         began: float,
         results: list[Any],
     ) -> None:
@@ -134,7 +134,7 @@ class Applier:
         self,
         ready: Ready,
         commands: list[Command],
-        ours: list[tuple[int, int]],
+        ours: list[tuple[int, bytes]],
         began: float,
         obstacle: TakesLong | DiskFull,
     ) -> None:

@@ -21,14 +21,14 @@ class Expiry:
 
     def __init__(self, sweep: Callable[[float], float]) -> None:
         self._sweep = sweep
-        self._due = math.inf
+        self.due = math.inf
         self._timer: asyncio.TimerHandle | None = None
 
     def watch(self, deadline: float) -> None:
         """Take a new deadline into account."""
-        if deadline < self._due:
+        if deadline < self.due:
             self.close()
-            self._due = deadline
+            self.due = deadline
             self._timer = asyncio.get_running_loop().call_at(deadline, self._fire)
 
     def close(self) -> None:
@@ -39,7 +39,7 @@ class Expiry:
     def _fire(self) -> None:
         # Reset first, because `sweep` makes callbacks, which may add new deadlines.
         self._timer = None
-        self._due = math.inf
+        self.due = math.inf
         self.watch(self._sweep(asyncio.get_running_loop().time()))
 
 

@@ -22,8 +22,9 @@ import math
 import struct
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Any
+
+import msgspec
 
 from oarlock.errors import Busy, NotLeader, OutcomeUnknown, RequestTimeout, Stopped, UsageError
 from oarlock.machine import Command
@@ -42,8 +43,7 @@ _BATCHES_MAX = 1024
 """Number of forwarded batches that are remembered. If an older one is refused, its callers time out."""
 
 
-@dataclass(slots=True, eq=False)
-class _Proposal:
+class _Proposal(msgspec.Struct):
     data: bytes
     """The command, after its tag."""
     on_done: OnDone
@@ -73,7 +73,6 @@ class Proposals:
         self, origin: int, first_batch: int, *, count_max: int, bytes_max: int, batch_bytes_max: int
     ) -> None:
         self._origin = origin
-        self._origin_bytes = origin.to_bytes(8, "big")
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._batch_bytes_max = batch_bytes_max
@@ -81,12 +80,12 @@ class Proposals:
         self._bytes = 0
         self.failed = 0
         """Number of proposals that failed or whose outcome is unknown."""
-        self._waiting: dict[int, _Proposal] = {}
-        """All unanswered proposals by number, the oldest first."""
-        self._queue: deque[int] = deque()
-        """Numbers of QUEUED proposals. Some may have been answered meanwhile."""
+        self._waiting: dict[bytes, _Proposal] = {}
+        """All unanswered proposals by tag, the oldest first."""
+        self._queue: deque[bytes] = deque()
+        """Tags of QUEUED proposals. Some may have been answered meanwhile."""
         self._batch = first_batch
-        self._batches: dict[int, tuple[int, ...]] = {}
+        self._batches: dict[int, tuple[bytes, ...]] = {}
         """The proposals in each forwarded batch, in case it is refused."""
         self._applied_term: Term = 0
         self._refused_in: Term = 0
@@ -113,7 +112,7 @@ class Proposals:
             Busy: too many proposals wait already. Nothing was done.
             UsageError: the command is too large.
         """
-        size = len(data) + _TAG.size
+        size = len(data) + TAG_BYTES
         if size > self._batch_bytes_max:
             limit = self._batch_bytes_max - _TAG.size
             raise UsageError(f"the command has {len(data)} bytes; the limit is {limit}")
@@ -121,20 +120,20 @@ class Proposals:
             raise Busy(f"{len(self._waiting)} commands with {self._bytes} bytes wait already: retry later")
         self._number += 1
         deadline = now + timeout
-        self._waiting[self._number] = _Proposal(
-            _TAG.pack(self._origin, self._number) + data, on_done, request, timeout, deadline, only_in
-        )
+        tag = _TAG.pack(self._origin, self._number)
+        self._waiting[tag] = _Proposal(tag + data, on_done, request, timeout, deadline, only_in)
         self._bytes += size
-        self._queue.append(self._number)
-        self._expiry.watch(deadline)
+        self._queue.append(tag)
+        if deadline < self._expiry.due:
+            self._expiry.watch(deadline)
 
     def send(self, raft: Raft, now: float) -> None:
         """Append what is queued if this member leads, or forward it to the leader if one is known."""
         while self._queue and raft.leader_id != NOBODY and raft.term > self._refused_in:
-            numbers, commands = self._next_batch(raft.term)
-            if not numbers:
+            tags, proposals = self._next_batch(raft.term)
+            if not tags:
                 return
-            batch = 0
+            batch, commands = 0, [proposal.data for proposal in proposals]
             try:
                 if raft.leader_id == raft.id:
                     raft.propose(commands, now)
@@ -142,67 +141,63 @@ class Proposals:
                     self._batch += 1
                     batch = self._batch
                     raft.forward(batch, commands, now)
-                    self._remember_batch(batch, tuple(numbers))
+                    self._remember_batch(batch, tuple(tags))
             except NotLeader:
-                self._queue.extendleft(reversed(numbers))
+                self._queue.extendleft(reversed(tags))
                 return
             except Busy as busy:
-                for number in numbers:
-                    self._finish(number, None, busy)
+                for tag in tags:
+                    self._finish(tag, None, busy)
                 continue
-            for number in numbers:
-                proposal = self._waiting[number]
+            for proposal in proposals:
                 proposal.sent_in = raft.term
                 proposal.batch = batch
 
     def refused(self, batch: int, busy: bool) -> None:
         """Handle the leader's refusal of a forwarded batch, which was certainly not appended."""
-        for number in reversed(self._batches.pop(batch, ())):
-            proposal = self._waiting.get(number)
+        for tag in reversed(self._batches.pop(batch, ())):
+            proposal = self._waiting.get(tag)
             if proposal is None or proposal.sent_in == _QUEUED or proposal.batch != batch:
                 continue  # it was answered or sent again meanwhile, so this refusal no longer matters
             if busy:
-                self._finish(number, None, Busy("the leader has too many uncommitted entries: retry later"))
+                self._finish(tag, None, Busy("the leader has too many uncommitted entries: retry later"))
             else:
                 self._refused_in = max(self._refused_in, proposal.sent_in)
                 proposal.sent_in = _QUEUED
-                self._queue.appendleft(number)
+                self._queue.appendleft(tag)
 
-    def commands(self, entries: Sequence[Entry]) -> tuple[list[Command], list[tuple[int, int]]]:
+    def commands(self, entries: Sequence[Entry]) -> tuple[list[Command], list[tuple[int, bytes]]]:
         """Return the commands among committed entries. Those of this process get their request object.
 
-        The second list has the position and the number of each command of this process, for `applied`.
+        The second list has the position and the tag of each command of this process, for `applied`.
         """
-        origin, waiting = self._origin_bytes, self._waiting
+        waiting = self._waiting
         commands: list[Command] = []
-        ours: list[tuple[int, int]] = []
+        ours: list[tuple[int, bytes]] = []
         for entry in entries:
             if entry.kind is not COMMAND:
                 continue
             data = entry.data
             request = None
-            if data[:8] == origin:
-                number = int.from_bytes(data[8:16], "big")
-                proposal = waiting.get(number)
-                if proposal is not None:
-                    request = proposal.request
-                    ours.append((len(commands), number))
-            commands.append(Command(entry.index, entry.term, data[16:], request, entry.time))
+            if waiting and (proposal := waiting.get(tag := data[:TAG_BYTES])) is not None:
+                request = proposal.request
+                ours.append((len(commands), tag))
+            commands.append(Command(entry.index, entry.term, data[TAG_BYTES:], request, entry.time))
         return commands, ours
 
-    def applied(self, ours: Sequence[tuple[int, int]], results: Sequence[Any], term: Term) -> None:
+    def applied(self, ours: Sequence[tuple[int, bytes]], results: Sequence[Any], term: Term) -> None:
         """Answer the callers, because committed entries up to one of `term` were applied.
 
         Args:
             ours: the second list that `commands` returned.
             results: the result of each command.
         """
-        for place, number in ours:
+        for place, tag in ours:
             result = results[place]
             if isinstance(result, BaseException):
-                self._finish(number, None, result)
+                self._finish(tag, None, result)
             else:
-                self._finish(number, result, None)
+                self._finish(tag, result, None)
         if term > self._applied_term:
             self._lost_before(term)
 
@@ -213,73 +208,75 @@ class Proposals:
         it again could apply it twice.
         """
         self._applied_term = max(self._applied_term, term)
-        for number, proposal in list(self._waiting.items()):
+        for tag, proposal in list(self._waiting.items()):
             if _QUEUED < proposal.sent_in <= term:
-                self._finish(number, None, OutcomeUnknown("a snapshot may include the command"))
+                self._finish(tag, None, OutcomeUnknown("a snapshot may include the command"))
 
     def close(self) -> None:
         """Answer all callers, because the replica is stopping."""
         self._expiry.close()
-        for number, proposal in list(self._waiting.items()):
+        for tag, proposal in list(self._waiting.items()):
             sent = proposal.sent_in != _QUEUED
-            self._finish(number, None, Stopped("the replica is stopping", outcome_unknown=sent))
+            self._finish(tag, None, Stopped("the replica is stopping", outcome_unknown=sent))
 
     def _lost_before(self, term: Term) -> None:
         """Queue again, in order, what was sent before `term` and not applied: it never will be."""
         self._applied_term = term
-        lost = [number for number, proposal in self._waiting.items() if 0 < proposal.sent_in < term]
-        for number in reversed(lost):
-            self._waiting[number].sent_in = _QUEUED
-            self._queue.appendleft(number)
+        lost = [tag for tag, proposal in self._waiting.items() if 0 < proposal.sent_in < term]
+        for tag in reversed(lost):
+            self._waiting[tag].sent_in = _QUEUED
+            self._queue.appendleft(tag)
 
-    def _next_batch(self, term: Term) -> tuple[list[int], list[bytes]]:
-        numbers: list[int] = []
-        commands: list[bytes] = []
+    def _next_batch(self, term: Term) -> tuple[list[bytes], list[_Proposal]]:
+        tags: list[bytes] = []
+        proposals: list[_Proposal] = []
         size = 0
         while self._queue:
-            proposal = self._waiting.get(self._queue[0])
+            tag = self._queue.popleft()
+            proposal = self._waiting.get(tag)
             if proposal is None:
-                self._queue.popleft()  # it was answered meanwhile
-                continue
+                continue  # it was answered meanwhile
             if proposal.only_in not in (ANY, term):
-                self._finish(self._queue.popleft(), None, NotLeader())
+                self._finish(tag, None, NotLeader())
                 continue
             size += len(proposal.data)
-            if numbers and size > self._batch_bytes_max:
+            if size > self._batch_bytes_max and tags:
+                self._queue.appendleft(tag)
                 break
-            numbers.append(self._queue.popleft())
-            commands.append(proposal.data)
-        return numbers, commands
+            tags.append(tag)
+            proposals.append(proposal)
+        return tags, proposals
 
-    def _remember_batch(self, batch: int, numbers: tuple[int, ...]) -> None:
-        self._batches[batch] = numbers
+    def _remember_batch(self, batch: int, tags: tuple[bytes, ...]) -> None:
+        self._batches[batch] = tags
         # Refusals arrive soon or never, so the oldest batches are dropped once all their proposals are
         # answered. A batch whose callers have long timeouts must not keep all later ones, so their number is
         # limited.
         while self._batches:
             oldest = next(iter(self._batches))
-            unanswered = any(number in self._waiting for number in self._batches[oldest])
+            unanswered = any(tag in self._waiting for tag in self._batches[oldest])
             if unanswered and len(self._batches) <= _BATCHES_MAX:
                 break
             del self._batches[oldest]
 
     def _expire(self, now: float) -> float:
         earliest = math.inf
-        for number, proposal in list(self._waiting.items()):
+        for tag, proposal in list(self._waiting.items()):
             if proposal.deadline <= now:
                 sent = proposal.sent_in != _QUEUED
-                self._finish(number, None, RequestTimeout(proposal.timeout, outcome_unknown=sent))
+                self._finish(tag, None, RequestTimeout(proposal.timeout, outcome_unknown=sent))
             else:
                 earliest = min(earliest, proposal.deadline)
         # Without a leader, `send` does not remove them.
-        self._queue = deque(number for number in self._queue if number in self._waiting)
+        self._queue = deque(tag for tag in self._queue if tag in self._waiting)
         return earliest
 
-    def _finish(self, number: int, result: Any, error: BaseException | None) -> None:
-        proposal = self._waiting.pop(number, None)
+    def _finish(self, tag: bytes, result: Any, error: BaseException | None) -> None:
+        proposal = self._waiting.pop(tag, None)
         if proposal is not None:
             self._bytes -= len(proposal.data)
-            self.failed += error is not None
+            if error is not None:
+                self.failed += 1
             try:
                 proposal.on_done(result, error)
             except Exception as raised:

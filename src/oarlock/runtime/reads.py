@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
+
+import msgspec
 
 from oarlock.errors import Busy, NotLeader, RequestTimeout, Stopped
 from oarlock.raft import Index, Raft
@@ -17,8 +18,7 @@ from oarlock.runtime.deadlines import Expiry, report
 OnReady = Callable[[BaseException | None], None]
 
 
-@dataclass(slots=True, eq=False)
-class _Read:
+class _Read(msgspec.Struct):
     on_ready: OnReady
     timeout: float
     deadline: float
@@ -69,8 +69,10 @@ class Reads:
         if self._count >= self._count_max:
             raise Busy(f"{self._count} reads wait already: retry later")
         self._count += 1
-        self._queue.append(_Read(on_ready, timeout, now + timeout))
-        self._expiry.watch(now + timeout)
+        deadline = now + timeout
+        self._queue.append(_Read(on_ready, timeout, deadline))
+        if deadline < self._expiry.due:
+            self._expiry.watch(deadline)
 
     def ask(self, raft: Raft, now: float) -> None:
         """Ask the leader for a confirmation for the queued reads. Without a leader, they stay queued."""

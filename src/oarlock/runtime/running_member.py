@@ -85,7 +85,8 @@ class RunningMember:
 
     @property
     def term(self) -> Term:
-        return self.raft.term
+        # Every answer asks for it, so a started member skips the property `raft`.
+        return (self._ready_loop or self).raft.term
 
     @property
     def role(self) -> Role:

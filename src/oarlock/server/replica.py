@@ -41,7 +41,7 @@ class MemberReplica(Runtime):
         if self._storage.blocked:
             return on_done(None, NoRoom("the disk of this member is full"))
         try:
-            super().propose(data, on_done, request, timeout, only_in)
+            Runtime.propose(self, data, on_done, request, timeout, only_in)
         except (RequestError, UsageError) as error:
             on_done(None, error)
 
@@ -52,7 +52,7 @@ class MemberReplica(Runtime):
         max_staleness: float = 0.0,
     ) -> None:
         try:
-            super().read_barrier(on_ready, timeout, max_staleness)
+            Runtime.read_barrier(self, on_ready, timeout, max_staleness)
         except RequestError as error:
             on_ready(error)
 

@@ -17,7 +17,8 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from random import Random, SystemRandom
-from typing import NamedTuple
+
+import msgspec
 
 from oarlock.errors import DataDirError, DiskFailure, DiskFull, invariant
 from oarlock.raft.types import Entry, HardState, Index, LogBase, Recovered
@@ -40,7 +41,7 @@ FEW_APPENDS = 8
 """Up to this number, appends are merged without checking their size: the core limits the size of each."""
 
 
-class Append(NamedTuple):
+class Append(msgspec.Struct, frozen=True):
     """A hard state and entries that wait to be written to the log."""
 
     hard_state: HardState | None
@@ -173,7 +174,7 @@ class DiskStorage:
 
     def compact(self, index: Index) -> None:
         """Let the worker delete old segments: see `oarlock.runtime.ports.LogStorage.compact`."""
-        self._submit(_NOTHING._replace(compact=index))
+        self._submit(msgspec.structs.replace(_NOTHING, compact=index))
 
     def _submit(self, append: Append) -> None:
         invariant(

@@ -63,18 +63,14 @@ class ThreadWorker(Generic[T]):
         self._thread.join()
 
     def _run(self, work: Callable[[list[T]], Callable[[], None]], afterwards: Callable[[], None]) -> None:
-        get, get_nowait = self._queue.get, self._queue.get_nowait
         stopping = False
         while not stopping:
-            item = get()
             batch: list[T] = []
-            try:
-                while item is not None:
-                    batch.append(item)
-                    item = get_nowait()
-                stopping = True
-            except queue.Empty:
-                pass
+            while (item := self._queue.get()) is not None:
+                batch.append(item)
+                if self._queue.empty():
+                    break
+            stopping = item is None
             if batch:
                 self._deliver(work(batch))
                 afterwards()

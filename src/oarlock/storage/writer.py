@@ -96,8 +96,8 @@ class LogWriter:
 
         With `base`, they replace the whole log, which then starts after `base`.
         """
-        problem = self._state.problem(entries, base)
-        invariant(problem is None, f"entries leave a gap in the log: {problem}")
+        if problem := self._state.problem(entries, base):
+            raise InvariantViolated(f"entries leave a gap in the log: {problem}")
         kind, payload = RecordKind.BATCH, encode_batch(hard_state, entries)
         if base is not None:
             kind, payload = RecordKind.RESET, encode_base(base) + payload

@@ -16,9 +16,9 @@ from __future__ import annotations
 
 import enum
 import struct
-from typing import NamedTuple
 
 import google_crc32c
+import msgspec
 
 from oarlock.errors import WireError, invariant
 
@@ -54,7 +54,7 @@ class FrameKind(enum.IntEnum):
     """An empty frame that the receiver sends back at once: see `oarlock.transport.echoes`."""
 
 
-class Frame(NamedTuple):
+class Frame(msgspec.Struct, frozen=True, gc=False):
     """A frame that another member sent, and whose checksum was correct."""
 
     version: int

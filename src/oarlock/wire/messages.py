@@ -78,10 +78,10 @@ def _cut(message: Message) -> Message:
 
 def _problem(message: Message) -> str | None:
     """Return what is wrong with a decoded message, or None."""
-    for name in message.__struct_fields__:
-        value = getattr(message, name)
-        if type(value) is int and not 0 <= value <= NUMBER_MAX:
-            return f"{name} is {value}"
+    values = msgspec.structs.astuple(message)
+    for value in values:
+        if type(value) is int and value < 0:  # MessagePack has no numbers above `NUMBER_MAX`
+            return f"{message.__struct_fields__[values.index(value)]} is {value}"
     if type(message) is AppendEntries:
         return entries_problem(message.entries, message.previous_index + 1)
     if type(message) is InstallSnapshot:

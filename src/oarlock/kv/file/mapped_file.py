@@ -270,7 +270,7 @@ class MappedFile:
 
     def _is_tight(self) -> bool:
         headroom = self._headroom()
-        if any(capture.open for capture in self._captures):
+        if self._captures and any(capture.open for capture in self._captures):
             headroom //= 2  # growing would end the copy, so it waits for as long as possible
         return self._map_size - self.size < headroom
 
