@@ -262,8 +262,7 @@ class Store(ReadableFile):
     def prepare(self, chunks: Iterable[bytes]) -> Prepared:
         """Build a separate store from the chunks of another store's capture. Runs in a worker thread.
 
-        A store that was prepared earlier and not installed is dropped. Nothing is synced, as in all of the
-        store.
+        A store that was prepared earlier and not installed is dropped.
 
         Raises:
             StorageError: the chunks are not a complete store of a known format, or there is no space.

@@ -73,6 +73,37 @@ def test_a_copy_is_the_state_when_it_was_captured_whatever_is_written_meanwhile(
     assert kv.store.hash(revision) == digest
 
 
+@pytest.mark.parametrize("rescued_pages", [0, 30, 10_000])
+@pytest.mark.parametrize("seed", range(4))
+def test_writes_during_a_copy_change_none_of_its_bytes(
+    kv: Feeder, seed: int, rescued_pages: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot, "PIECE_BYTES", 1 << 14)
+    monkeypatch.setattr(snapshot, "RESCUED_BYTES_MAX", rescued_pages * 4096)
+    dice = random.Random(seed)
+    kv.apply(*[put_command(b"k%d" % number) for number in range(3000)])
+    churn(kv, dice, 20)
+    undisturbed = copy_of(kv.store)
+    capture = kv.store.capture()
+    for piece, expected in zip(capture.chunks(), undisturbed, strict=True):
+        assert piece == expected
+        for _ in range(dice.randrange(4)):
+            kv.apply(*[put_command(b"k%d" % dice.randrange(3000)) for _ in range(3)])
+    capture.close()
+
+
+def test_a_busy_store_reuses_its_pages_during_a_copy(kv: Feeder, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(snapshot, "PIECE_BYTES", 1 << 14)
+    dice = random.Random(1)
+    kv.apply(*[put_command(b"k%d" % number, bytes(300)) for number in range(5000)])
+    before = kv.store.size
+    capture = kv.store.capture()
+    for _ in capture.chunks():
+        kv.apply(*[put_command(b"k%d" % dice.randrange(5000)) for _ in range(10)])
+    capture.close()
+    assert kv.store.size < 1.3 * before  # with a pin that stays, it is more than four times as large
+
+
 def test_an_installed_store_continues_after_the_copy_and_survives_reopening(
     kv: Feeder, other: Store, tmp_path: Path
 ) -> None:

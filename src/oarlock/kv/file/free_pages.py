@@ -12,7 +12,8 @@ from __future__ import annotations
 import os
 import struct
 from array import array
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 from oarlock.errors import invariant
@@ -35,38 +36,37 @@ _BRANCH = 0x01
 _ELSEWHERE = 0x01
 """Flag of a node whose value has pages of its own; the node contains their number."""
 
+Read = Callable[[int, int], bytes]
+"""Reads the file, with the size and the offset as in `os.pread`."""
+
 
 def count(file: Path, page_size: int) -> int:
     """The number of free pages. Call it between two transactions, on the writing thread. Raises `OSError`."""
     fd = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
+    read = partial(os.pread, fd)
     try:
-        root = _root(os.pread(fd, 2 * page_size, 0), page_size)
-        return 0 if root == _NO_PAGE else sum(_value(fd, at, 1)[0] for at in _places(fd, page_size, root))
+        root = _root(read(2 * page_size, 0), page_size)
+        return (
+            0 if root == _NO_PAGE else sum(_value(read, at, 1)[0] for _, at in _places(read, page_size, root))
+        )
     finally:
         os.close(fd)
 
 
-def runs(fd: int, head: bytes, page_size: int) -> list[tuple[int, int]]:
-    """The free pages as of `head`, the first two pages at that time: start and end of each run.
+def freed(read: Read, head: bytes, page_size: int, after: int = -1) -> array[int]:
+    """The numbers of the free pages as of `head`, or only of those that were freed after a transaction.
 
-    Works in any thread, as long as a read transaction pins that state. Raises `OSError`.
+    Works in any thread, as long as a read transaction pins that state. For pages after a transaction, one has
+    to pin the state of that transaction, too: otherwise some may be in use again. Raises `OSError`.
     """
     root = _root(head, page_size)
     numbers = array("Q")
     if root != _NO_PAGE:
-        for at in _places(fd, page_size, root):
-            numbers.extend(_value(fd, at, _value(fd, at, 1)[0] + 1)[1:])
-    found: list[tuple[int, int]] = []
-    begin = end = -1
-    for number in sorted(numbers):
-        if number != end:
-            if end > 0:
-                found.append((begin, end))
-            begin = number
-        end = number + 1
-    if end > 0:
-        found.append((begin, end))
-    return found
+        for transaction, at in _places(read, page_size, root):
+            if transaction <= after:
+                break
+            numbers.extend(_value(read, at, _value(read, at, 1)[0] + 1)[1:])
+    return numbers
 
 
 def _root(head: bytes, page_size: int) -> int:
@@ -76,21 +76,23 @@ def _root(head: bytes, page_size: int) -> int:
     return int(root)
 
 
-def _value(fd: int, offset: int, count: int) -> array[int]:
+def _value(read: Read, offset: int, count: int) -> array[int]:
     """Read `count` numbers from the file at `offset`."""
-    return array("Q", os.pread(fd, 8 * count, offset))
+    return array("Q", read(8 * count, offset))
 
 
-def _places(fd: int, page_size: int, number: int) -> Iterator[int]:
-    """Yield the file offset of each value below this page."""
-    page = os.pread(fd, page_size, number * page_size)
+def _places(read: Read, page_size: int, number: int) -> Iterator[tuple[int, int]]:
+    """Yield the transaction and the file offset of each value below this page, the newest first."""
+    page = read(page_size, number * page_size)
     flags, end = _flags_and_end(page)
-    for (offset,) in struct.iter_unpack("=H", page[_HEADER:end]):
+    for offset in reversed(array("H", page[_HEADER:end])):
         low, high, top, key_size = _node(page, offset)
         if flags & _BRANCH:
-            yield from _places(fd, page_size, low | high << 16 | top << 32)
-        elif top & _ELSEWHERE:
+            yield from _places(read, page_size, low | high << 16 | top << 32)
+            continue
+        (transaction,) = _number(page, offset + 8)
+        if top & _ELSEWHERE:
             (value,) = _number(page, offset + 8 + key_size)
-            yield value * page_size + _HEADER
+            yield transaction, value * page_size + _HEADER
         else:
-            yield number * page_size + offset + 8 + key_size
+            yield transaction, number * page_size + offset + 8 + key_size

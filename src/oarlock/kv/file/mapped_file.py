@@ -8,8 +8,8 @@ commands in progress. A transaction that needs more than this rest raises `DiskF
 continue.
 
 **Snapshots.** `capture` pins the current state: LMDB does not overwrite the pages of a pinned state. A worker
-thread then copies the file (`oarlock.kv.file.snapshot`). Freed pages are not reused during a copy, so the
-file grows faster. If the map has to grow during a copy, the copy is abandoned, so that writes never wait. To
+thread then copies the file (`oarlock.kv.file.snapshot`). Freed pages are reused later during a copy, so the
+file may grow. If the map has to grow during a copy, the copy is abandoned, so that writes never wait. To
 make that rare, the file gets extra space before a copy.
 """
 
@@ -193,6 +193,8 @@ class MappedFile:
 
     def _written(self) -> None:
         self.size = (self._env.info()["last_pgno"] + 1) * self._page_size
+        for capture in self._captures:
+            capture.move_pin(self._env)
         if not self.full and self.size > self._refused_at and self._is_tight():
             self.try_to_grow()
         self.mark.written()
@@ -341,7 +343,7 @@ class MappedFile:
     def _in_use_elsewhere(self) -> bool:
         """Whether upkeep has to wait for a copy or for a writing thread.
 
-        During a copy, freed pages are not reused, and upkeep would only make the file grow.
+        During a copy, the pages that upkeep frees would have to be rescued, or would make the file grow.
         """
         return self._busy or any(capture.open for capture in self._captures)
 

@@ -6,6 +6,12 @@ that moment. A worker thread reads the pages from the file, one after the other,
 further commands. The first two pages are an exception: LMDB changes them in place, so they are read before
 the store applies anything else. In place of free pages, the copy has zeros, which take no disk space.
 
+**The pin moves on.** LMDB reuses no page that was freed after the pinned state, and a put frees about one.
+So a busy store would grow by gigabytes during a copy, and the next copy would take even longer. Instead, the
+event loop pins a newer state, too. The worker thread *rescues* the pages that were freed between the two, as
+far as it still has to copy them: it keeps them in memory. Then the event loop ends the older pin. So each
+page of the snapshot is copied, rescued, or still part of the pinned state.
+
 **A write never waits for a copy.** When the memory map has to grow, the event loop ends the read transaction,
 and the state is no longer pinned. The worker thread checks this after each piece of the file that it reads,
 and raises `CaptureFailed`. To keep that rare, `Store.capture` makes space before the copy begins.
@@ -17,11 +23,14 @@ old or the new store.
 
 from __future__ import annotations
 
+import mmap
 import os
 import shutil
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
+from functools import partial
+from itertools import compress
 from pathlib import Path
 
 import lmdb
@@ -34,11 +43,15 @@ from oarlock.machine.ports import CaptureFailed
 PIECE_BYTES = 1 << 20
 """Size of one chunk. Reading it from the page cache takes well under a millisecond.
 
-With smaller chunks, the copying thread would have to wait for the interpreter lock more often. Meanwhile, the
-store cannot reuse any page, so it grows.
+With smaller chunks, the copying thread would have to wait for the interpreter lock more often.
 """
 ROOM_BYTES = 128 << 20
 """Maximum free space in a prepared store's file, so that it need not grow right after it is installed."""
+RESCUED_BYTES_MAX = 64 << 20
+"""Limit of the rescued pages. If more would be needed, the pin stays where it is, and the store grows."""
+SYNC_BYTES = 8 << 20
+"""How often to sync a prepared store. It need not be durable, but the system would later write all of it at
+once, and the log would wait for seconds."""
 META_PAGES = 2
 
 
@@ -69,8 +82,30 @@ class StoreCapture:
         self._pin: lmdb.Transaction[bytes] | None = pin
         self._cancelled = False
         self._ending = threading.Lock()
-        with file.open("rb", buffering=0) as opened:
-            self._head = opened.read(META_PAGES * page_size)
+        self._head = self._read_head()
+        self._newer_pin: lmdb.Transaction[bytes] | None = None
+        self._to_rescue: tuple[int, bytes] | None = None
+        """The transaction of `_pin`, and the first two pages as of `_newer_pin`. The event loop sets this,
+        and the worker thread clears it when it no longer needs `_pin`."""
+
+    def _read_head(self) -> bytes:
+        with self._file.open("rb", buffering=0) as opened:
+            return opened.read(META_PAGES * self._page_size)
+
+    def move_pin(self, env: lmdb.Environment) -> None:
+        """Let the store reuse the pages that the copy no longer needs. Call it between two batches."""
+        with self._ending:
+            if self._pin is None or self._to_rescue is not None:
+                return
+            if self._newer_pin is not None:
+                self._pin.abort()
+                self._pin, self._newer_pin = self._newer_pin, None
+            try:
+                head = self._read_head()
+                self._newer_pin = env.begin()
+            except (OSError, lmdb.Error):
+                return  # the copy is just as good with the pin that it has
+            self._to_rescue = self._pin.id(), head
 
     @property
     def open(self) -> bool:
@@ -84,33 +119,31 @@ class StoreCapture:
             with self._file.open("rb", buffering=0) as opened:
                 opened.seek(len(self._head))
                 self._check(self._head)
-                free = free_pages.runs(opened.fileno(), self._head, self._page_size)
-                piece, at = bytearray(self._head), 0
+                pages = _Pages(opened.fileno(), self._head, self.size, self._page_size)
+                piece, rescues = self._head, True
                 while True:
                     self._check(piece)
-                    at = self._zero_free_pages(piece, self.copied, free, at) if self.copied else at
-                    yield bytes(piece)
+                    yield piece
                     self.copied += len(piece)
                     if self.copied == self.size:
                         return
-                    piece = bytearray(opened.read(min(self.size - self.copied, PIECE_BYTES)))
+                    if rescues and self._to_rescue is not None:
+                        rescues = self._rescue(pages, *self._to_rescue)
+                    piece = opened.read(min(self.size - self.copied, PIECE_BYTES))
+                    piece = pages.as_captured(piece, self.copied)
         except OSError as error:
             raise DiskFailure(f"{self._file}: cannot read the key-value store: {error}") from error
 
-    def _zero_free_pages(self, piece: bytearray, offset: int, free: list[tuple[int, int]], at: int) -> int:
-        """Fill the free pages of the piece at `offset` with zeros; `free` is read from `at` on."""
-        while at < len(free):
-            first, end = (number * self._page_size - offset for number in free[at])
-            if first >= len(piece):
-                break
-            first, last = max(first, 0), min(end, len(piece))
-            piece[first:last] = bytes(last - first)
-            if end > len(piece):
-                break
-            at += 1
-        return at
+    def _rescue(self, pages: _Pages, after: int, head: bytes) -> bool:
+        """Rescue what only the older pin protects. Return whether that has succeeded."""
+        with self._ending:  # without the pins, the list of free pages could be overwritten while it is read
+            self._check(head)
+            numbers = pages.freed(head, after)
+        if rescued := pages.rescue(numbers, self.copied):
+            self._to_rescue = None
+        return rescued
 
-    def _check(self, piece: bytes | bytearray) -> None:
+    def _check(self, piece: bytes) -> None:
         """Raise unless the pin still holds: only then is the piece that was just read valid."""
         if self._pin is None:
             why = "the store needed the space" if self._cancelled else "it was closed"
@@ -120,14 +153,64 @@ class StoreCapture:
 
     def close(self) -> None:
         with self._ending:
-            pin, self._pin = self._pin, None
-            if pin is not None:
-                pin.abort()  # at any moment: the copying thread uses neither the transaction nor the map
+            pins, self._pin, self._newer_pin = (self._pin, self._newer_pin), None, None
+            for pin in pins:
+                if pin is not None:
+                    pin.abort()  # at any moment: the copying thread uses neither a transaction nor LMDB's map
 
     def cancel(self) -> None:
-        """Abandon the copy: its next chunk raises `CaptureFailed`. Callable from any thread; never waits."""
+        """Abandon the copy: its next chunk raises `CaptureFailed`. Callable from any thread."""
         self._cancelled = True
         self.close()
+
+
+class _Pages:
+    """Knows where a snapshot differs from the file: in pages that were free, and in rescued ones.
+
+    It reads pages that were just in use through a map of its own. With a system call for each, the thread
+    would wait for the interpreter lock thousands of times.
+    """
+
+    def __init__(self, fd: int, head: bytes, size: int, page_size: int) -> None:
+        self._fd = fd
+        self._page_size = page_size
+        self._differs = bytearray(size // page_size)
+        """For each page of the snapshot, whether it was free or is rescued."""
+        for number in free_pages.freed(partial(os.pread, fd), head, page_size):
+            self._differs[number] = True
+        self._rescued: dict[int, bytes] = {}
+
+    def freed(self, head: bytes, after: int) -> Iterable[int]:
+        """The pages that were freed after a transaction, up to the state of `head`."""
+        with mmap.mmap(self._fd, 0, access=mmap.ACCESS_READ) as file:
+            return free_pages.freed(lambda size, at: file[at : at + size], head, self._page_size, after)
+
+    def rescue(self, numbers: Iterable[int], offset: int) -> bool:
+        """Keep those of these pages that the snapshot needs from `offset` on, unless they are too many."""
+        size, first = self._page_size, offset // self._page_size
+        differs = self._differs
+        needed = [number for number in numbers if first <= number < len(differs) and not differs[number]]
+        if (len(self._rescued) + len(needed)) * size > RESCUED_BYTES_MAX:
+            return False
+        if needed:
+            with mmap.mmap(self._fd, 0, access=mmap.ACCESS_READ) as file:
+                for number in needed:
+                    self._rescued[number] = file[number * size : (number + 1) * size]
+                    differs[number] = True
+        return True
+
+    def as_captured(self, piece: bytes, offset: int) -> bytes:
+        """Return a piece of the file as it belongs in the snapshot."""
+        size, first = self._page_size, offset // self._page_size
+        if len(piece) % size:
+            raise OSError("the file is shorter than it should be")
+        differs = self._differs[first : first + len(piece) // size]
+        if True not in differs:
+            return piece
+        mended, zeros = bytearray(piece), bytes(size)
+        for place in compress(range(len(differs)), differs):
+            mended[place * size : (place + 1) * size] = self._rescued.pop(first + place, zeros)
+        return bytes(mended)
 
 
 class Prepared:
@@ -190,11 +273,14 @@ def prepare(
         try:
             environment.clear(directory)
             directory.mkdir(mode=0o700, parents=True)
-            written = 0
+            written = synced = 0
             with (directory / DATA_FILE).open("xb", buffering=0) as file:
                 os.fchmod(file.fileno(), 0o600)
                 for chunk in chunks:
                     written += _write_all(file.fileno(), chunk)
+                    if written - synced >= SYNC_BYTES:
+                        os.fsync(file.fileno())
+                        synced = written
                 os.ftruncate(file.fileno(), written + min(written // 2, ROOM_BYTES))
             env = environment.open_at(directory, map_bytes)
             on_failure.callback(env.close)
