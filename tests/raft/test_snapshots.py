@@ -263,6 +263,19 @@ def test_an_offered_snapshot_is_replaced_when_the_entries_after_it_are_gone() ->
     assert message.snapshot == newer.snapshot
 
 
+@pytest.mark.parametrize(("usual", "limit"), [(2000, 2000), (500, 1000), (100, 400)])
+def test_a_leader_keeps_more_entries_after_a_large_snapshot(usual: int, limit: int) -> None:
+    raft = behind(log_bytes_kept=1, log_bytes_max=usual)
+    offered = take(raft)
+    assert offered.size == 1000
+    raft.timeout(raft.deadline)
+    sent(raft)
+    grow(raft, limit // 50 - 1, 2, size=50)
+    assert raft.log.base_index <= offered.snapshot.index
+    grow(raft, 2, 2, size=50)
+    assert raft.log.base_index > offered.snapshot.index
+
+
 def test_an_old_answer_does_not_end_the_need_for_a_snapshot() -> None:
     raft = behind()
     raft.step(AppendEntriesReply(2, 3, 1, True, 2, 1), raft.now)

@@ -50,7 +50,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """Size of the applied entries kept in memory. The log is trimmed when it exceeds a limit by a quarter."""
     log_bytes_max: int = 128 * 1024 * 1024
     """Size up to which a leader keeps more entries than that, for responsive followers that still need
-    them."""
+    them. After a larger snapshot was offered, its size is the limit, up to four times this one."""
     lease_reads: bool = False
     """Whether a leader answers reads without a confirmation round while it holds a lease (6.4.1): a quorum
     that heard from it recently refuses other candidates. This relies on the members' clocks, see

@@ -106,6 +106,8 @@ class Progress:
         """Whether the follower has said that its state may be wrong."""
         self.received = 0
         """Number of bytes of the snapshot that the follower has received."""
+        self.snapshot_bytes = 0
+        """Size of the latest snapshot that was offered to the follower, also after it has installed it."""
         self.round = 0
         """The latest confirmation round that the follower repeated."""
         self.round_sent = 0
@@ -179,6 +181,8 @@ class Progress:
         """Offer this snapshot from now on, or none until there is a suitable one."""
         self.snapshot = snapshot
         self.source = source
+        if snapshot is not None:
+            self.snapshot_bytes = snapshot.size
         self.received = 0
 
     def _become(self, state: ProgressState, next_index: Index) -> None:

@@ -31,6 +31,8 @@ _INSTALL_TIMEOUTS = 10
 """Number of election timeouts for which a leader keeps the entries after a snapshot for a silent follower
 that has fetched a part of it. The follower may be busy with the snapshot, which is useless without the
 entries that follow."""
+_SNAPSHOT_FACTOR = 4
+"""How many times `Config.log_bytes_max` a leader keeps at most, for a follower with a large snapshot."""
 
 
 class Snapshots:
@@ -176,12 +178,23 @@ def trim(raft: Raft) -> None:
     if few and log.bytes <= bytes_kept + bytes_kept // 4:
         return
     limit = min(raft.applied_index, log.stored_index)
-    if raft.leading is not None and log.bytes <= raft.config.log_bytes_max:
+    if raft.leading is not None and log.bytes <= _bytes_max(raft):
         limit = min(limit, _needed_after(raft))
     index = log.surplus(limit, kept, bytes_kept)
     if index > log.base_index:
         log.compact(index)
         raft.configurations.compacted(index)
+
+
+def _bytes_max(raft: Raft) -> int:
+    """Return the size up to which a leader keeps entries for its followers.
+
+    A large snapshot takes long to fetch. If the entries after it were removed meanwhile, the follower would
+    need another one, and under constant load it might never catch up.
+    """
+    usual = raft.config.log_bytes_max
+    largest = max([progress.snapshot_bytes for progress in raft.progress.values()], default=0)
+    return min(max(usual, largest), _SNAPSHOT_FACTOR * usual)
 
 
 def _needed_after(raft: Raft) -> Index:
