@@ -1,17 +1,18 @@
 """Measure what a follower that needs a snapshot costs the leader.
 
-Three members hold some hundred megabytes, and clients put small values all the time. In each round, a
-follower stops for so long that it needs a snapshot. The leader's work is measured three times: with all
-members, while the follower is away, and from its return until the leader sends it entries again.
+In each round, three new members get some hundred megabytes. Then clients put small values as fast as they
+can, and a follower stops for so long that it needs a snapshot. The leader's work is measured three times:
+with all members, while the follower is away, and from its return until the leader sends it entries again.
+Puts get slower as their history grows, so half of the first two measurements is taken after the third.
 
 Members usually have machines of their own. Here they share one, where the follower's own work would slow
 the others down. So the leader and the clients get one core, the other members get another one, and the
 follower only runs when that core has nothing else to do. With `--shared`, all processes simply share all
-cores. TMPDIR=/dev/shm also leaves out the disk that they share. They still share caches and memory, which
-matters most if the clients send as much as the machine can do. So by default, they send about half of that
-(`--rate`).
+cores. TMPDIR=/dev/shm also leaves out the disk that they share. They still share caches and memory.
 
-    .venv/bin/python benchmarks/lagging_follower.py --rounds 5
+A single round says little on a virtual machine, so the result is a mean with its standard error.
+
+    .venv/bin/python benchmarks/lagging_follower.py --rounds 20
     .venv/bin/python benchmarks/lagging_follower.py --checkout ../before    # another version of Oarlock
 """
 
@@ -20,6 +21,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import math
 import os
 import statistics
 import sys
@@ -35,7 +37,6 @@ import uvloop
 from against_etcd import cpu_seconds, leader_of
 
 from oarlock.bench import Load, Operation, run_load
-from oarlock.client import Client
 from oarlock.errors import OarlockError
 from oarlock.server.processes import OARLOCK, MemberProcess, ProcessCluster, http_get
 
@@ -44,6 +45,10 @@ ELECTION_TIMEOUT = 3000
 """Milliseconds: other work on the machine must not cause an election."""
 PATIENCE = 300.0
 WARM_UP_SECONDS = 1.0
+QUIET_SECONDS = 2 * ELECTION_TIMEOUT / 1000 + 0.5
+"""A member that has to write a snapshot asks for a permit within this time."""
+LEVEL = 2000
+"""A follower that lacks fewer entries than this has caught up."""
 WINDOWS = ("all members", "follower away", "follower gets data")
 LOWEST_PRIORITY: tuple[str, ...] = ("chrt", "--idle", "0")
 """Only such processes are interrupted at once when another one has work. A low `nice` value is not enough."""
@@ -72,6 +77,12 @@ class Window:
         puts, seconds = last.puts - first.puts, last.at - first.at
         return cls(puts / seconds, (last.leader_cpu - first.leader_cpu) / max(puts, 1) * 1e6, seconds)
 
+    def __add__(self, other: Window) -> Window:
+        puts = [each.puts_per_second * each.seconds for each in (self, other)]
+        seconds = self.seconds + other.seconds
+        microseconds = statistics.fmean((self.microseconds, other.microseconds), puts)
+        return Window(sum(puts) / seconds, microseconds, seconds)
+
     def __str__(self) -> str:
         return f"{self.puts_per_second:8,.0f} puts/s {self.microseconds:7.1f} µs/put {self.seconds:6.1f} s"
 
@@ -81,6 +92,7 @@ class Run:
 
     def __init__(self, cluster: ProcessCluster, leader: MemberProcess, load: Load, apart: bool) -> None:
         self._leader = leader
+        self._members = cluster.members
         self._load = load
         self.lagging = next(member for member in cluster.members if member is not leader)
         if apart:
@@ -97,12 +109,9 @@ class Run:
         self, seconds: float, cores: Callable[[MemberProcess], None]
     ) -> tuple[Window, Window, Window]:
         """Measure with all members, without the follower, and while it gets a snapshot."""
-        await self._catch_up()
+        await self._settle()
         async with self._under_load():
-            usual = await self._measure(seconds)
-            self.lagging.kill()
-            await self._until(lambda status, follower: status["first_index"] > follower["match_index"] + 1)
-            without = await self._measure(seconds)
+            usual, without = await self._with_and_without(seconds / 2)
             self.lagging.start()
             cores(self.lagging)
             await self._until(
@@ -111,7 +120,17 @@ class Run:
             first = self.now()
             await self._until(lambda _, follower: follower["state"] == "replicate")
             during = Window.between(first, self.now())
-        return usual, without, during
+            await self._until(lambda status, follower: status["last_index"] - follower["match_index"] < LEVEL)
+            await asyncio.sleep(WARM_UP_SECONDS)
+            usual_after, without_after = await self._with_and_without(seconds / 2)
+        return usual + usual_after, without + without_after, during
+
+    async def _with_and_without(self, seconds: float) -> tuple[Window, Window]:
+        """Measure with all members, and again when the leader has given up on the killed follower."""
+        usual = await self._measure(seconds)
+        self.lagging.kill()
+        await self._until(lambda status, follower: status["first_index"] > follower["match_index"] + 1)
+        return usual, await self._measure(seconds)
 
     @asynccontextmanager
     async def _under_load(self) -> AsyncIterator[None]:
@@ -126,16 +145,21 @@ class Run:
             with suppress(asyncio.CancelledError):
                 await running
 
-    async def _catch_up(self) -> None:
-        """Wait until the follower has everything, and discard the history, so that the stores do not grow."""
-        await self._until(_is_level)
-        async with Client(self._leader.endpoint) as client:
-            status = await client.status()
-            await client.compact(status.header.revision, physical=True, timeout=PATIENCE)
+    async def _settle(self) -> None:
+        """Wait until the first data causes no more work, which would make the first two figures worse."""
+        quiet_since = time.monotonic()
+        while time.monotonic() - quiet_since < QUIET_SECONDS:
+            for member in self._members:
+                code, body = await http_get(member.client_port, "/status")
+                if code != 200 or json.loads(body)["snapshot"]["writing"]:
+                    quiet_since = time.monotonic()
+            await asyncio.sleep(0.1)
+        await asyncio.to_thread(os.sync)
 
     async def _measure(self, seconds: float) -> Window:
         first = self.now()
-        await asyncio.sleep(seconds)
+        # Asking for the status costs time, so it is done during all measurements.
+        await self._until(lambda *_: time.monotonic() >= first.at + seconds)
         return Window.between(first, self.now())
 
     async def _until(self, condition: Callable[[dict[str, Any], dict[str, Any]], bool]) -> None:
@@ -155,12 +179,6 @@ class Run:
         raise OarlockError(f"the follower did not catch up\n{self.lagging.log_tail()}")
 
 
-def _is_level(status: dict[str, Any], follower: dict[str, Any]) -> bool:
-    """Whether the follower has all entries, and the leader is not writing a snapshot."""
-    has_all = follower["match_index"] == status["last_index"]
-    return has_all and follower["heard_age"] < 0.5 and not status["snapshot"]["writing"]
-
-
 def pin(member: MemberProcess, core: int) -> None:
     """Let a member run on one core only, with all its threads."""
     for thread in os.listdir(f"/proc/{member.pid}/task"):
@@ -169,8 +187,8 @@ def pin(member: MemberProcess, core: int) -> None:
 
 async def measure(
     directory: Path, program: tuple[str, ...], options: argparse.Namespace
-) -> list[tuple[Window, Window, Window]]:
-    """Run all rounds, and return what each has measured."""
+) -> tuple[Window, Window, Window]:
+    """Run one round, and return what it has measured."""
     cores = sorted(os.sched_getaffinity(0))
     apart = not options.shared and len(cores) > 1
     flags = ("--election-timeout", str(ELECTION_TIMEOUT))
@@ -187,7 +205,6 @@ async def measure(
             key_size=16,
             key_prefix="fill/",
         )
-        print(f"writing {options.megabytes} MB", file=sys.stderr)
         await run_load(fill)
 
         def place(member: MemberProcess) -> None:
@@ -206,44 +223,47 @@ async def measure(
             seconds=24 * 3600.0,
             rate=options.rate,
         )
-        run = Run(cluster, leader, load, apart)
-        rounds = []
         try:
-            for number in range(1, options.rounds + 1):
-                rounds.append(await run.round(options.seconds, place))
-                for name, window in zip(WINDOWS, rounds[-1], strict=True):
-                    print(f"round {number}, {name:18} {window}", flush=True)
+            return await Run(cluster, leader, load, apart).round(options.seconds, place)
         finally:
             if apart:
                 os.sched_setaffinity(0, cores)
-        return rounds
+
+
+def mean_of(ratios: list[float]) -> str:
+    """Format the geometric mean, in which a lucky round counts no more than an unlucky one."""
+    mean = statistics.geometric_mean(ratios)
+    if len(ratios) == 1:
+        return f"{mean:.3f}"
+    return f"{mean:.3f} ± {mean * statistics.stdev(map(math.log, ratios)) / math.sqrt(len(ratios)):.3f}"
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=10.0, help="seconds without the follower")
+    parser.add_argument("--rounds", type=int, default=10)
+    parser.add_argument("--seconds", type=float, default=8.0, help="seconds with and without the follower")
     parser.add_argument("--megabytes", type=int, default=300, help="size of the data")
     parser.add_argument("--clients", type=int, default=1000)
-    parser.add_argument("--rate", type=float, default=8000.0, help="most puts per second; 0: no limit")
+    parser.add_argument("--rate", type=float, default=0.0, help="most puts per second; 0: no limit")
     parser.add_argument("--shared", action="store_true", help="let all processes share all cores")
     parser.add_argument("--checkout", type=Path, help="measure the version of Oarlock in this checkout")
     options = parser.parse_args()
     program: tuple[str, ...] = OARLOCK
     if options.checkout:
         program = ("env", f"PYTHONPATH={(options.checkout / 'src').resolve(strict=True)}", *OARLOCK)
-    with (
-        tempfile.TemporaryDirectory(prefix="oarlock-bench-") as directory,
-        asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
-    ):
-        rounds = runner.run(measure(Path(directory), program, options))
-    print(f"While a follower gets a snapshot, medians of {options.rounds} rounds:")
+    rounds = []
+    for number in range(1, options.rounds + 1):
+        with tempfile.TemporaryDirectory(prefix="oarlock-bench-") as directory:
+            rounds.append(uvloop.run(measure(Path(directory), program, options)))
+        for name, window in zip(WINDOWS, rounds[-1], strict=True):
+            print(f"round {number}, {name:18} {window}", flush=True)
+    print(f"While a follower gets a snapshot, means of {options.rounds} rounds:")
     for before in (0, 1):
-        rate = statistics.median(each[2].puts_per_second / each[before].puts_per_second for each in rounds)
-        cpu = statistics.median(each[2].microseconds / each[before].microseconds for each in rounds)
-        print(f"  against {WINDOWS[before]:13} {rate:.2f} × the puts, {cpu:.2f} × the CPU time per put")
+        rate = mean_of([each[2].puts_per_second / each[before].puts_per_second for each in rounds])
+        cpu = mean_of([each[2].microseconds / each[before].microseconds for each in rounds])
+        print(f"  against {WINDOWS[before]:13} {rate} × the puts, {cpu} × the CPU time per put")
     return 0
 
 

@@ -5,7 +5,7 @@ each command to the disks of a majority before it answers. PySyncObj keeps it in
 default. PySyncObj has to be installed::
 
     .venv/bin/pip install pysyncobj
-    .venv/bin/python benchmarks/library_calls.py [--seconds 5] [--rounds 3] [--under-way 1000]
+    .venv/bin/python benchmarks/library_calls.py [--seconds 5] [--rounds 3] [--under-way 100 1000]
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import uvloop
 from against_etcd import cpu_seconds
 
 import oarlock
 from oarlock.server.processes import HOST, PortReservation
 
-LIBRARIES = ("oarlock", "pysyncobj")
+LIBRARIES = ("oarlock", "oarlock on uvloop", "pysyncobj")
 NAMES = "abc"
 PATIENCE = 60.0
 
@@ -143,29 +144,43 @@ def measure(library: str, seconds: float, under_way: int) -> tuple[float, float]
         return answers / seconds, used / max(answers, 1) * 1e6
 
 
+def compare(under_way: int, seconds: float, rounds: int) -> None:
+    """Measure the libraries in turn, and print the medians."""
+    found = [{library: measure(library, seconds, under_way) for library in LIBRARIES} for _ in range(rounds)]
+    theirs = statistics.median(each["pysyncobj"][0] for each in found)
+    for library in LIBRARIES:
+        rate, used = map(statistics.median, zip(*(each[library] for each in found), strict=True))
+        print(
+            f"{under_way:5,} under way, {library:18}{rate:9,.0f} calls/s {rate / max(theirs, 1):6.1f} ×"
+            f"{used:9.1f} µs of all processes per call",
+            flush=True,
+        )
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--seconds", type=float, default=5.0)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--under-way", type=int, default=1000, help="number of calls at the same time")
+    parser.add_argument(
+        "--under-way",
+        type=int,
+        nargs="+",
+        default=[1, 100, 300, 1000],
+        help="numbers of calls at the same time",
+    )
     parser.add_argument("--member", nargs=6, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.member:
         library, name, listed, directory, seconds, under_way = options.member
         ports = [int(port) for port in listed.split(",")]
-        if library == "oarlock":
-            asyncio.run(run_oarlock(name, ports, directory, float(seconds), int(under_way)))
+        if library != "pysyncobj":
+            run = asyncio.run if library == "oarlock" else uvloop.run
+            run(run_oarlock(name, ports, directory, float(seconds), int(under_way)))
         else:
             run_pysyncobj(name, ports, float(seconds), int(under_way))
         return
-    found: dict[str, list[tuple[float, float]]] = {library: [] for library in LIBRARIES}
-    for _ in range(options.rounds):
-        for library in LIBRARIES:
-            found[library].append(measure(library, options.seconds, options.under_way))
-            rate, used = found[library][-1]
-            print(f"{library:10} {rate:9,.0f} calls/s {used:8.1f} µs of all processes per call", flush=True)
-    rates = [statistics.median(rate for rate, _ in found[library]) for library in LIBRARIES]
-    print(f"Oarlock answers {rates[0] / max(rates[1], 1):.1f} times as many calls (medians)")
+    for under_way in options.under_way:
+        compare(under_way, options.seconds, options.rounds)
 
 
 if __name__ == "__main__":
