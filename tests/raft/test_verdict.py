@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import product
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from oarlock.raft.quorum import majority
 from oarlock.raft.types import Configuration
 from oarlock.raft.verdict import Verdict, agreed_value, judge
+from tests.raft.mutation import Mutation, broken
 
 IDS = range(1, 8)
 
@@ -75,3 +79,36 @@ def test_a_learner_can_be_wrong_but_has_no_vote() -> None:
     configuration = Configuration((1, 2, 3), learners=(4, 5))
     assert judge(configuration, 4, {1: b"a", 2: b"a", 4: b"b"}) is Verdict.WRONG
     assert judge(configuration, 1, {1: b"a", 4: b"b", 5: b"b"}) is Verdict.DISPUTED
+
+
+def wrongly_blamed() -> list[tuple[int, dict[int, str]]]:
+    """Try all ways in which a minority of five voters and two learners are damaged, and any are silent."""
+    configuration = Configuration((1, 2, 3, 4, 5), learners=(6, 7))
+    found = []
+    for states in product(("sound", "damaged", ""), repeat=len(IDS)):
+        if states[:5].count("damaged") <= 2:
+            values = {member: state for member, state in zip(IDS, states, strict=True) if state}
+            blamed = [member for member in values if judge(configuration, member, values) is Verdict.WRONG]
+            found += [(member, values) for member in blamed if values[member] == "sound"]
+    return found
+
+
+def test_a_sound_member_is_never_blamed() -> None:
+    assert not wrongly_blamed()
+
+
+WON = "vote_result(configuration, votes) is VoteResult.WON"
+
+
+@pytest.mark.parametrize(
+    ("name", "instead"),
+    [
+        ("first_answer_is_right", "True"),
+        ("majority_of_the_answers", "2 * sum(votes.values()) > len(votes)"),
+        ("learners_vote", "2 * sum(votes.values()) > len(configuration.voters)"),
+        ("silence_agrees", "vote_result(configuration, votes) is not VoteResult.LOST"),
+    ],
+)
+def test_a_planted_check_that_blames_the_wrong_member_is_found(name: str, instead: str) -> None:
+    with broken(Mutation(name, "only a quorum of the voters can blame a member", agreed_value, WON, instead)):
+        assert wrongly_blamed()
