@@ -3,8 +3,8 @@
 Every flood attack on HTTP/2 consists of legal frames that are sent too often: PING, SETTINGS, PRIORITY, empty
 DATA, tiny window updates (CVE-2019-9511 to 9518), or streams that are opened only to be reset
 (CVE-2023-44487). Healthy clients send all of these too, but in proportion to their useful requests. So each
-such frame counts as a *strike*. Time and completed requests reduce the number of strikes. With too many
-strikes, the connection ends with ENHANCE_YOUR_CALM."""
+such frame counts as a *strike*. Time, completed requests and full frames of answers reduce the number of
+strikes. With too many strikes, the connection ends with ENHANCE_YOUR_CALM."""
 
 from __future__ import annotations
 

@@ -238,7 +238,7 @@ class TcpTransport:
             writer.transport.abort()
 
     def send(self, group: int, messages: Iterable[Message]) -> None:
-        """Queue each message for its receiver; drop it if the receiver is unknown, away or too slow."""
+        """Send each message to its receiver; drop it if the receiver is unknown, away or too slow."""
         by_peer: dict[NodeId, list[Message]] = {}
         for message in messages:
             by_peer.setdefault(message.to, []).append(message)

@@ -92,7 +92,11 @@ def test_writes_during_a_copy_change_none_of_its_bytes(
     capture.close()
 
 
-def test_a_busy_store_reuses_its_pages_during_a_copy(kv: Feeder, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("rescued_pages", "growth"), [(10_000, 1.3), (50, 3.5)])
+def test_a_busy_store_reuses_its_pages_during_a_copy(
+    kv: Feeder, rescued_pages: int, growth: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(snapshot, "RESCUED_BYTES_MAX", rescued_pages * 4096)
     monkeypatch.setattr(snapshot, "PIECE_BYTES", 1 << 14)
     dice = random.Random(1)
     kv.apply(*[put_command(b"k%d" % number, bytes(300)) for number in range(5000)])
@@ -101,7 +105,7 @@ def test_a_busy_store_reuses_its_pages_during_a_copy(kv: Feeder, monkeypatch: py
     for _ in capture.chunks():
         kv.apply(*[put_command(b"k%d" % dice.randrange(5000)) for _ in range(10)])
     capture.close()
-    assert kv.store.size < 1.3 * before  # with a pin that stays, it is more than four times as large
+    assert kv.store.size < growth * before  # with a pin that stays, it is more than four times as large
 
 
 def test_an_installed_store_continues_after_the_copy_and_survives_reopening(

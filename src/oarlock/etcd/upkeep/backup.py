@@ -3,7 +3,7 @@
 The backup is a database of etcd (`oarlock.kv.file.to_etcd`) followed by its SHA-256. So etcd's tools can read
 it, and a cluster of etcd can start with it.
 
-A store cannot reuse freed pages while it is being copied. So the member first copies its file on its own
+A store removes no compacted history while it is being copied. So the member first copies its file on its own
 disk, which is fast, then makes the backup from the copy, and sends it at the client's speed.
 """
 

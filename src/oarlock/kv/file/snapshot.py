@@ -48,10 +48,12 @@ With smaller chunks, the copying thread would have to wait for the interpreter l
 ROOM_BYTES = 128 << 20
 """Maximum free space in a prepared store's file, so that it need not grow right after it is installed."""
 RESCUED_BYTES_MAX = 64 << 20
-"""Limit of the rescued pages. If more would be needed, the pin stays where it is, and the store grows."""
+"""Limit of the rescued pages. While more would be needed, the pin stays where it is, and the store grows."""
 SYNC_BYTES = 8 << 20
 """How often to sync a prepared store. It need not be durable, but the system would later write all of it at
 once, and the log would wait for seconds."""
+_PIECES_UNTIL_RETRY = 4
+"""Pieces to copy after a rescue found no room. Each leaves fewer pages to rescue."""
 META_PAGES = 2
 
 
@@ -94,8 +96,10 @@ class StoreCapture:
 
     def move_pin(self, env: lmdb.Environment) -> None:
         """Let the store reuse the pages that the copy no longer needs. Call it between two batches."""
+        if self._to_rescue is not None:
+            return  # without waiting for the lock, which the worker thread may hold now
         with self._ending:
-            if self._pin is None or self._to_rescue is not None:
+            if self._pin is None:
                 return
             if self._newer_pin is not None:
                 self._pin.abort()
@@ -120,22 +124,25 @@ class StoreCapture:
                 opened.seek(len(self._head))
                 self._check(self._head)
                 pages = _Pages(opened.fileno(), self._head, self.size, self._page_size)
-                piece, rescues = self._head, True
+                piece, rescue_from = self._head, 0
                 while True:
                     self._check(piece)
                     yield piece
                     self.copied += len(piece)
                     if self.copied == self.size:
                         return
-                    if rescues and self._to_rescue is not None:
-                        rescues = self._rescue(pages, *self._to_rescue)
+                    if self.copied >= rescue_from and not self._rescue(pages):
+                        rescue_from = self.copied + _PIECES_UNTIL_RETRY * PIECE_BYTES
                     piece = opened.read(min(self.size - self.copied, PIECE_BYTES))
                     piece = pages.as_captured(piece, self.copied)
         except OSError as error:
             raise DiskFailure(f"{self._file}: cannot read the key-value store: {error}") from error
 
-    def _rescue(self, pages: _Pages, after: int, head: bytes) -> bool:
-        """Rescue what only the older pin protects. Return whether that has succeeded."""
+    def _rescue(self, pages: _Pages) -> bool:
+        """Rescue what only the older pin protects. Return False if there is no room for that yet."""
+        if self._to_rescue is None:
+            return True
+        after, head = self._to_rescue
         with self._ending:  # without the pins, the list of free pages could be overwritten while it is read
             self._check(head)
             numbers = pages.freed(head, after)
@@ -177,7 +184,8 @@ class _Pages:
         self._differs = bytearray(size // page_size)
         """For each page of the snapshot, whether it was free or is rescued."""
         for number in free_pages.freed(partial(os.pread, fd), head, page_size):
-            self._differs[number] = True
+            if number < len(self._differs):  # unless the list is damaged, or the pin has ended
+                self._differs[number] = True
         self._rescued: dict[int, bytes] = {}
 
     def freed(self, head: bytes, after: int) -> Iterable[int]:
