@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import errno
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -310,6 +311,27 @@ async def test_a_transfer_from_a_leader_that_dies_is_taken_over_by_the_next_lead
         await until(lambda: bool(follower.machine.installed), 30)
         await leader.start()
         assert len(await settle(cluster)) == 200
+
+
+async def test_a_replaced_transfer_that_misses_its_cancellation_leaves_the_new_one_alone() -> None:
+    async with Cluster(policy=SOON) as cluster:
+        follower, _ = await without_a_follower(cluster)
+        await follower.start()
+        fetching = follower.runtime._fetching
+        offers: list[Any] = []
+
+        async def fetch(storage: Any, offer: Any) -> str:
+            offers.append(offer)
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            return "it was interrupted"
+
+        fetching._fetch = fetch
+        await until(lambda: offers)
+        newer = msgspec.structs.replace(offers[0], checksum=offers[0].checksum ^ 1)
+        fetching.fetch(newer)
+        await until(lambda: newer in offers)
+        assert fetching.offer is newer
 
 
 def test_bulk_work_pauses_for_as_long_as_it_kept_the_processor_busy() -> None:

@@ -138,6 +138,8 @@ class Fetching:
             if previous is not None:
                 await _end_of(previous)  # it may still be writing to the file
             problem, delay = await self._fetch_and_prepare(storage, offer)
+            if self.offer is not offer or self._closed:
+                return  # a transport can lose a cancellation: `asyncio.wait_for` does in Python 3.11
             if problem:
                 _log.warning("the snapshot up to index %d was not fetched: %s", offer.snapshot.index, problem)
                 await asyncio.sleep(delay)
