@@ -62,6 +62,17 @@ def questions(messages: list[Any]) -> list[SnapshotPermitReply]:
 # ── what a leader does ────────────────────────────────────────────────────────────────────────────────
 
 
+def test_a_follower_that_has_its_snapshot_holds_no_permit_any_more() -> None:
+    """The first release does not return it. The next follower would wait until the permit expires."""
+    raft = waiting()
+    theirs = report(raft)
+    assert offers(heartbeat(raft)[0])
+    request = SnapshotPermit(raft.term, 2, 1, False)
+    assert not snapshot_permits.decide(raft, request)
+    raft.step(InstallSnapshotReply(raft.term, 3, 1, theirs.snapshot.index), raft.now)
+    assert snapshot_permits.decide(raft, request)
+
+
 def test_the_leader_asks_another_follower_and_offers_its_snapshot() -> None:
     raft = waiting()
     take(raft)  # the leader's own snapshot would do, but sending it would slow the leader down

@@ -262,6 +262,8 @@ def _matched(raft: Raft, peer: NodeId, progress: Progress, match_index: Index) -
     if progress.state is ProgressState.PROBE or (
         progress.state is ProgressState.SNAPSHOT and progress.match_index >= raft.log.base_index
     ):
+        if progress.snapshot is not None:
+            leading_of(raft).permits.pop(peer, None)  # the first release does not return it after fetching
         progress.become_replicate()
     if news:
         advance_commit(raft)
