@@ -41,16 +41,16 @@ def succession(configuration: Configuration, lost: Member, successor: NodeId, na
 
 def vacant_seats(configuration: Configuration, member_id: NodeId) -> tuple[NodeId, ...]:
     """Return the voters whose seats this member takes when it has caught up, as their successor."""
+    return tuple(seat for seat in _predecessors(configuration, member_id) if seat in configuration.voters)
+
+
+def _predecessors(configuration: Configuration, member_id: NodeId) -> list[NodeId]:
     member = configuration.member(member_id)
-    if member is None:
-        return ()
-    return tuple(
+    return [
         seat.id
         for seat in configuration.members
-        if seat.id in configuration.voters
-        and is_vacant(seat)
-        and seat.name == _seat_name(member.name, seat.id)
-    )
+        if member is not None and is_vacant(seat) and seat.name == _seat_name(member.name, seat.id)
+    ]
 
 
 def is_vacant(seat: Member) -> bool:
@@ -79,7 +79,9 @@ def taking_seats(
         return Change(remove=(heirs[0].id,), update=(Member(heirs[0].id, ""), back))
     seats = vacant_seats(configuration, member_id)
     if not seats:
-        return None
+        # If the predecessor was demoted meanwhile, it only has to leave, and its successor stays a learner.
+        demoted = [seat for seat in _predecessors(configuration, member_id) if seat in configuration.learners]
+        return Change(remove=tuple(demoted)) if demoted else None
     return Change(promote=() if member_id in configuration.voters else (member_id,), remove=seats)
 
 

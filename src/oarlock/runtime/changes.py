@@ -316,7 +316,7 @@ class Changes:
                 if change is None:
                     return
                 await self.change(change, 2 * delay)
-                took = "its own seat back" if not change.promote else "the seat of its lost predecessor"
+                took = "its own seat back" if change.update else "the seat of its lost predecessor"
                 _log.info("this member has taken %s", took)
             except TimeoutError:
                 continue
