@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import random
 from functools import partial
@@ -109,8 +110,13 @@ async def test_watches_continue_after_their_member_received_a_snapshot(tmp_path:
         await write_keys(leader.endpoint, range(100))
         member.freeze()
         written = 100
-        # The leader keeps entries for an election timeout, and 256 messages of 8 keys may be in flight.
-        while (await status_of(leader))["first_index"] < 3000:
+        # The member's socket takes entries until the leader decides on a snapshot. It needs that one only if
+        # the leader has also dropped the entries after those.
+        last_sent = math.inf
+        while (status := await status_of(leader))["first_index"] <= last_sent + 1:
+            [progress] = [peer["progress"] for peer in status["peers"] if peer["name"] == member.name]
+            if progress["state"] == "snapshot":
+                last_sent = min(last_sent, status["last_index"])
             await write_keys(leader.endpoint, range(written, written + 1000), clients=8)
             written += 1000
         member.thaw()
