@@ -15,14 +15,16 @@ import statistics
 import sys
 import tempfile
 from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
 import uvloop
-from against_etcd import MembersCpu, etcd_binary, resident_megabytes
+from against_etcd import MembersCpu, etcd_binary, leader_of, resident_megabytes
 
 from oarlock.bench import Load, Operation, run_load
-from oarlock.bench.failover import leader_endpoint
 from oarlock.bench.requests import TXN, key_of
 from oarlock.client.endpoints import Address
 from oarlock.errors import OarlockError
@@ -91,35 +93,38 @@ class Measured(NamedTuple):
 
 
 async def measure(
-    program: str, cluster: ProcessCluster, keys: int, value_bytes: int, options: argparse.Namespace
-) -> Measured:
-    """Measure puts and reads.
+    clusters: dict[str, ProcessCluster], keys: int, value_bytes: int, options: argparse.Namespace
+) -> list[Measured]:
+    """Measure puts and reads of the programs in turn, so that a slow minute of the machine affects both.
 
     Each figure is the median of several rounds, because a member may be writing a snapshot in one of them.
     """
-    leader = await leader_endpoint(cluster.endpoints)
-    figures: dict[Operation, list[tuple[float, float]]] = {Operation.PUT: [], Operation.RANGE: []}
-    for operation in [*figures] * options.rounds:
-        load = Load(
-            operation=operation,
-            endpoints=(leader,),
-            clients=100,
-            connections=10,
-            seconds=options.seconds,
-            warmup_seconds=options.seconds / 4,
-            keys=keys,
-            value_size=value_bytes,
-        )
-        meter = MembersCpu(cluster.members)
-        report = await run_load(load, meter.progress)
-        figures[operation].append((report.per_second, meter.microseconds))
-    process = next(member for member in cluster.members if member.endpoint == leader)
-    puts, put, reads, read = (
-        statistics.median(each) for found in figures.values() for each in zip(*found, strict=True)
+    load = partial(
+        Load,
+        clients=100,
+        connections=10,
+        seconds=options.seconds,
+        warmup_seconds=options.seconds / 4,
+        keys=keys,
+        value_size=value_bytes,
     )
-    memory = resident_megabytes(process.pid)
-    measured = Measured(program, keys, value_bytes, puts, put, reads, read, memory)
-    print(measured, flush=True)
+    rounds: dict[str, list[list[float]]] = {program: [] for program in clusters}
+    for number in range(options.rounds):
+        for program in sorted(clusters, reverse=number % 2 == 1):
+            cluster, figures = clusters[program], []
+            leader = await leader_of(cluster)
+            for operation in (Operation.PUT, Operation.RANGE):
+                meter = MembersCpu(cluster.members)
+                report = await run_load(
+                    load(operation=operation, endpoints=(leader.endpoint,)), meter.progress
+                )
+                figures += (report.per_second, meter.microseconds)
+            rounds[program].append([*figures, resident_megabytes(leader.pid)])
+    measured = [
+        Measured(program, keys, value_bytes, *map(statistics.median, zip(*found, strict=True)))
+        for program, found in rounds.items()
+    ]
+    print(*measured, sep="\n", flush=True)
     return measured
 
 
@@ -160,23 +165,30 @@ def _curves(measured: Sequence[Measured], position: Callable[[Measured], float])
     return curves
 
 
-async def run(options: argparse.Namespace, directory: Path) -> list[Measured]:
+async def grow(numbers: Sequence[int], value_bytes: int, options: argparse.Namespace) -> list[Measured]:
+    """Start a cluster of each program, and measure both with each of these numbers of keys."""
     programs = {"oarlock": OARLOCK, "etcd": (etcd_binary(), "--log-level", "error")}
-    print(f"{'':38}{'puts':>12}{'per put':>15}{'reads':>12}{'per read':>15}{'leader':>12}")
     measured = []
-    for name, program in programs.items():
-        if options.keys:
-            async with ProcessCluster(directory / name, program=program, flags=FLAGS) as cluster:
-                before = 0
-                for keys in options.keys:
-                    await fill(await leader_endpoint(cluster.endpoints), before, keys, VALUE_BYTES)
-                    measured.append(await measure(name, cluster, keys, VALUE_BYTES, options))
-                    before = keys
-        for size in options.sizes:
-            place = directory / f"{name}-{size}"
-            async with ProcessCluster(place, program=program, flags=FLAGS) as cluster:
-                await fill(await leader_endpoint(cluster.endpoints), 0, KEYS, size)
-                measured.append(await measure(name, cluster, KEYS, size, options))
+    async with AsyncExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oarlock-bench-")))
+        clusters = {
+            name: await stack.enter_async_context(
+                ProcessCluster(directory / name, program=program, flags=FLAGS)
+            )
+            for name, program in programs.items()
+        }
+        for before, keys in pairwise([0, *numbers]):
+            for cluster in clusters.values():
+                await fill((await leader_of(cluster)).endpoint, before, keys, value_bytes)
+            measured += await measure(clusters, keys, value_bytes, options)
+    return measured
+
+
+async def run(options: argparse.Namespace) -> list[Measured]:
+    print(f"{'':38}{'puts':>12}{'per put':>15}{'reads':>12}{'per read':>15}{'leader':>12}")
+    measured = await grow(options.keys, VALUE_BYTES, options) if options.keys else []
+    for size in options.sizes:
+        measured += await grow([KEYS], size, options)
     return measured
 
 
@@ -192,11 +204,7 @@ def main() -> int:
         "--plots", type=Path, help="also draw the processor times, as SVG files in this directory"
     )
     options = parser.parse_args()
-    with (
-        tempfile.TemporaryDirectory(prefix="oarlock-bench-") as directory,
-        asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
-    ):
-        measured = runner.run(run(options, Path(directory)))
+    measured = uvloop.run(run(options))
     if options.plots:
         options.plots.mkdir(parents=True, exist_ok=True)
         for name, text in plots(measured).items():
