@@ -60,6 +60,8 @@ from oarlock.storage import (
 )
 from oarlock.storage.files import Files
 from oarlock.storage.lost_data import PeersFile, give_up, lost_data, mark_as_lost
+from oarlock.storage.store_mark import STORE_FILE
+from oarlock.storage.write_back import WriteBack
 from oarlock.transport import Founding, TcpTransport
 from oarlock.transport.identity import Identity
 from oarlock.transport.succession import STARTING, Successions
@@ -199,6 +201,10 @@ class Server:
         self._opened.push_async_callback(transport.close)
         store = open_store(data_dir)
         self._opened.callback(store.close)
+        if not settings.unsafe_no_fsync:
+            lost = partial(_lost_pages, data_dir, store)
+            write_back = WriteBack(data_dir.kv_dir / STORE_FILE, lambda: store.applied_index, lost)
+            self._opened.callback(write_back.close)
         space = DiskSpace(self._files or RealFiles(), data_dir.snapshots_dir)
         snapshots = DiskSnapshots(data_dir.snapshots_dir, files=self._files, space=space)
         self._opened.callback(snapshots.close)
@@ -420,6 +426,12 @@ def _doubt_store(data_dir: DataDir, failed: asyncio.Future[BaseException]) -> No
         doubt_store(data_dir, error)
         if isinstance(error, DataLost):
             mark_as_lost(data_dir.path, error)
+
+
+def _lost_pages(data_dir: DataDir, store: Store, error: OSError) -> None:
+    """Have the store rebuilt, now or at the next start: the system may drop what the disk did not take."""
+    doubt_store(data_dir, error)
+    store.on_damage(error)
 
 
 def doubt_store(data_dir: DataDir, error: BaseException) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Protocol
 
@@ -31,6 +31,8 @@ MAX_TABLES = 16
 """More than the store has: an unused handle costs nothing."""
 
 _FILLED_AT_ONCE = 1 << 20
+_READ_AT_ONCE = 128 << 10
+"""The least that Linux usually accepts in one request to read ahead."""
 _HEAD_BYTES = 2 << 16
 """Size of both of LMDB's meta pages, whatever the page size."""
 
@@ -80,6 +82,7 @@ def open_at(path: Path, map_bytes: int = INITIAL_MAP_BYTES) -> lmdb.Environment:
                 metasync=False,
                 # Writing through the map saves about a quarter of the cost of a batch.
                 writemap=not (kind in COPY_ON_WRITE or is_remote(kind)),
+                readahead=False,  # see `read_in`
                 max_spare_txns=2,
                 mode=0o600,
             )
@@ -90,6 +93,18 @@ def open_at(path: Path, map_bytes: int = INITIAL_MAP_BYTES) -> lmdb.Environment:
         invariant(env.max_key_size() >= MAX_STORED_KEY, "this LMDB was built with shorter keys")
         on_failure.pop_all()
         return env
+
+
+def read_in(fd: int, start: int, end: int) -> None:
+    """Ask the system to load a part of a store's file into memory, as single pages.
+
+    If Linux reads ahead by itself, or gets a large write, it keeps the file in pieces of up to 2 MiB. For one
+    changed page, it then writes a whole piece to the disk, and a few hundred puts rewrite a whole store.
+    """
+    if hasattr(os, "posix_fadvise"):
+        with suppress(OSError):  # it is only advice
+            for offset in range(start, end, _READ_AT_ONCE):
+                os.posix_fadvise(fd, offset, min(end - offset, _READ_AT_ONCE), os.POSIX_FADV_WILLNEED)
 
 
 def clear(directory: Path) -> None:
