@@ -73,6 +73,21 @@ def test_a_follower_that_has_its_snapshot_holds_no_permit_any_more() -> None:
     assert snapshot_permits.decide(raft, request)
 
 
+def test_the_leaders_regular_snapshot_waits_for_a_follower_that_needs_one_but_not_for_ever() -> None:
+    raft = waiting()
+    own = SnapshotPermit(raft.term, 1, 1, False)
+    heartbeat(raft)
+    assert not snapshot_permits.decide(raft, own)
+    raft.progress[3].waits_since -= snapshot_permits.PERMIT_SECONDS
+    assert snapshot_permits.decide(raft, own)
+
+
+def test_the_leaders_regular_snapshot_does_not_wait_for_a_silent_follower() -> None:
+    raft = waiting()
+    raft.progress[3].heard_at = raft.now - raft.config.election_timeout
+    assert snapshot_permits.decide(raft, SnapshotPermit(raft.term, 1, 1, False))
+
+
 def test_the_leader_asks_another_follower_and_offers_its_snapshot() -> None:
     raft = waiting()
     take(raft)  # the leader's own snapshot would do, but sending it would slow the leader down

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from oarlock.raft.leader_state import leading_of
 from oarlock.raft.messages import SnapshotPermit, SnapshotPermitReply
+from oarlock.raft.progress import ProgressState
 from oarlock.raft.types import NOBODY
 
 if TYPE_CHECKING:
@@ -52,8 +53,20 @@ def decide(raft: Raft, message: SnapshotPermit) -> bool:
     if message.done:
         permits.pop(message.sender, None)
         return False
+    if message.sender == raft.id and _follower_needs_snapshot(raft):
+        return False  # the leader would keep another member from writing it, and have to send its own
     minority = max(1, (len(raft.configuration.voters) - 1) // 2)
     if message.sender not in permits and len(permits) >= minority:
         return False
     permits[message.sender] = raft.now + PERMIT_SECONDS
     return True
+
+
+def _follower_needs_snapshot(raft: Raft) -> bool:
+    """Whether a responsive follower has needed a snapshot for less time than a permit lasts."""
+    return any(
+        progress.state is ProgressState.SNAPSHOT
+        and raft.now - progress.heard_at < raft.config.election_timeout
+        and raft.now - progress.waits_since < PERMIT_SECONDS
+        for progress in raft.progress.values()
+    )
