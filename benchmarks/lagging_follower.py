@@ -10,7 +10,11 @@ the others down. So the leader and the clients get one core, the other members g
 follower only runs when that core has nothing else to do. With `--shared`, all processes simply share all
 cores. TMPDIR=/dev/shm also leaves out the disk that they share. They still share caches and memory.
 
-A single round says little on a virtual machine, so the result is a mean with its standard error.
+The speed of a virtual core changes by 20 % within seconds, and with what the other cores do to the memory. So
+a *bystander* runs beside the leader all the time: a cluster of one member on the same core, with the same
+load. It does not sync, so it never waits for the disk. Whatever slows both is the machine, and whatever slows
+only the leader is the follower's cost. The result has both: the leader's puts, and the same for each put of
+the bystander. They are means with their standard errors.
 
     .venv/bin/python benchmarks/lagging_follower.py --rounds 20
     .venv/bin/python benchmarks/lagging_follower.py --checkout ../before    # another version of Oarlock
@@ -22,19 +26,22 @@ import argparse
 import asyncio
 import json
 import math
+import operator
 import os
 import statistics
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import uvloop
 from against_etcd import cpu_seconds, leader_of
+from msgspec.structs import replace
 
 from oarlock.bench import Load, Operation, run_load
 from oarlock.errors import OarlockError
@@ -43,6 +50,9 @@ from oarlock.server.processes import OARLOCK, MemberProcess, ProcessCluster, htt
 FILL_VALUE_BYTES = 16 << 10
 ELECTION_TIMEOUT = 3000
 """Milliseconds: other work on the machine must not cause an election."""
+BYSTANDER_FLAGS = ("--unsafe-no-fsync",)
+BYSTANDER_BYTES = 80 << 20
+"""The bystander writes a snapshot of this data, and then none for about a million puts."""
 PATIENCE = 300.0
 WARM_UP_SECONDS = 1.0
 QUIET_SECONDS = 2 * ELECTION_TIMEOUT / 1000 + 0.5
@@ -50,6 +60,7 @@ QUIET_SECONDS = 2 * ELECTION_TIMEOUT / 1000 + 0.5
 LEVEL = 2000
 """A follower that lacks fewer entries than this has caught up."""
 WINDOWS = ("all members", "follower away", "follower gets data")
+FIGURES = ("puts", "puts for each put of the bystander", "leader's CPU time per put")
 LOWEST_PRIORITY: tuple[str, ...] = ("chrt", "--idle", "0")
 """Only such processes are interrupted at once when another one has work. A low `nice` value is not enough."""
 
@@ -60,50 +71,59 @@ class Moment:
 
     at: float
     puts: int
+    bystander_puts: int
     leader_cpu: float
 
 
 @dataclass(frozen=True)
 class Window:
-    """What the leader did between two moments."""
+    """What happened between two moments, or in several such periods together."""
 
-    puts_per_second: float
-    microseconds: float
-    """The leader's CPU time per put."""
     seconds: float
+    puts: int
+    bystander_puts: int
+    leader_cpu: float
 
     @classmethod
     def between(cls, first: Moment, last: Moment) -> Window:
-        puts, seconds = last.puts - first.puts, last.at - first.at
-        return cls(puts / seconds, (last.leader_cpu - first.leader_cpu) / max(puts, 1) * 1e6, seconds)
+        return cls(*map(operator.sub, astuple(last), astuple(first)))
 
     def __add__(self, other: Window) -> Window:
-        puts = [each.puts_per_second * each.seconds for each in (self, other)]
-        seconds = self.seconds + other.seconds
-        microseconds = statistics.fmean((self.microseconds, other.microseconds), puts)
-        return Window(sum(puts) / seconds, microseconds, seconds)
+        return Window(*map(operator.add, astuple(self), astuple(other)))
+
+    @property
+    def figures(self) -> tuple[float, float, float]:
+        """Puts per second, puts per put of the bystander, and the leader's CPU time per put in µs."""
+        return self.puts / self.seconds, self.puts / self.bystander_puts, self.leader_cpu / self.puts * 1e6
 
     def __str__(self) -> str:
-        return f"{self.puts_per_second:8,.0f} puts/s {self.microseconds:7.1f} µs/put {self.seconds:6.1f} s"
+        rate, relative, microseconds = self.figures
+        puts = f"{rate:8,.0f} puts/s {relative:6.3f} × bystander"
+        return f"{puts} {microseconds:6.1f} µs/put {self.seconds:6.1f} s"
 
 
 class Run:
-    """A cluster whose leader is under load while it is measured."""
+    """A cluster whose leader is under load while it is measured, and so is the bystander."""
 
-    def __init__(self, cluster: ProcessCluster, leader: MemberProcess, load: Load, apart: bool) -> None:
+    def __init__(
+        self,
+        cluster: ProcessCluster,
+        leader: MemberProcess,
+        bystander: MemberProcess,
+        load: Load,
+        apart: bool,
+    ) -> None:
         self._leader = leader
-        self._members = cluster.members
-        self._load = load
+        self._members = [*cluster.members, bystander]
+        self._loads = [replace(load, endpoints=(member.endpoint,)) for member in (leader, bystander)]
         self.lagging = next(member for member in cluster.members if member is not leader)
         if apart:
             self.lagging.command[:0] = LOWEST_PRIORITY
-        self._puts = 0
-
-    def progress(self, answered: int) -> None:
-        self._puts = answered
+        self._puts = [0, 0]
+        """How many puts of each load were answered."""
 
     def now(self) -> Moment:
-        return Moment(time.monotonic(), self._puts, cpu_seconds(self._leader.pid))
+        return Moment(time.monotonic(), self._puts[0], self._puts[1], cpu_seconds(self._leader.pid))
 
     async def round(
         self, seconds: float, cores: Callable[[MemberProcess], None]
@@ -135,8 +155,12 @@ class Run:
     @asynccontextmanager
     async def _under_load(self) -> AsyncIterator[None]:
         """Let the clients put values in this context."""
-        self._puts = 0
-        running = asyncio.create_task(run_load(self._load, self.progress))
+        running = asyncio.gather(
+            *(
+                run_load(load, partial(self._puts.__setitem__, place))
+                for place, load in enumerate(self._loads)
+            )
+        )
         try:
             await asyncio.sleep(WARM_UP_SECONDS)
             yield
@@ -157,9 +181,16 @@ class Run:
         await asyncio.to_thread(os.sync)
 
     async def _measure(self, seconds: float) -> Window:
+        """Measure for a comparison. A regular snapshot of the leader would make that too easy to beat."""
         first = self.now()
-        # Asking for the status costs time, so it is done during all measurements.
-        await self._until(lambda *_: time.monotonic() >= first.at + seconds)
+
+        def is_over(status: dict[str, Any], _: object) -> bool:
+            nonlocal first
+            if status["snapshot"]["writing"]:
+                first = self.now()
+            return time.monotonic() >= first.at + seconds
+
+        await self._until(is_over)  # asking for the status costs time, so it is done during all measurements
         return Window.between(first, self.now())
 
     async def _until(self, condition: Callable[[dict[str, Any], dict[str, Any]], bool]) -> None:
@@ -192,8 +223,11 @@ async def measure(
     cores = sorted(os.sched_getaffinity(0))
     apart = not options.shared and len(cores) > 1
     flags = ("--election-timeout", str(ELECTION_TIMEOUT))
-    async with ProcessCluster(directory, program=program, flags=flags) as cluster:
-        leader = await leader_of(cluster)
+    async with (
+        ProcessCluster(directory, program=program, flags=flags) as cluster,
+        ProcessCluster(directory / "bystander", 1, program=program, flags=BYSTANDER_FLAGS) as alone,
+    ):
+        leader, bystander = await leader_of(cluster), await leader_of(alone)
         fill = Load(
             operation=Operation.PUT,
             endpoints=(leader.endpoint,),
@@ -206,12 +240,15 @@ async def measure(
             key_prefix="fill/",
         )
         await run_load(fill)
+        await run_load(
+            replace(fill, endpoints=(bystander.endpoint,), total=BYSTANDER_BYTES // FILL_VALUE_BYTES)
+        )
 
         def place(member: MemberProcess) -> None:
             if apart:
-                pin(member, cores[0] if member is leader else cores[1])
+                pin(member, cores[0] if member in (leader, bystander) else cores[1])
 
-        for member in cluster.members:
+        for member in (*cluster.members, bystander):
             place(member)
         if apart:
             os.sched_setaffinity(0, {cores[0]})
@@ -224,13 +261,13 @@ async def measure(
             rate=options.rate,
         )
         try:
-            return await Run(cluster, leader, load, apart).round(options.seconds, place)
+            return await Run(cluster, leader, bystander, load, apart).round(options.seconds, place)
         finally:
             if apart:
                 os.sched_setaffinity(0, cores)
 
 
-def mean_of(ratios: list[float]) -> str:
+def mean_of(ratios: Sequence[float]) -> str:
     """Format the geometric mean, in which a lucky round counts no more than an unlucky one."""
     mean = statistics.geometric_mean(ratios)
     if len(ratios) == 1:
@@ -261,9 +298,10 @@ def main() -> int:
             print(f"round {number}, {name:18} {window}", flush=True)
     print(f"While a follower gets a snapshot, means of {options.rounds} rounds:")
     for before in (0, 1):
-        rate = mean_of([each[2].puts_per_second / each[before].puts_per_second for each in rounds])
-        cpu = mean_of([each[2].microseconds / each[before].microseconds for each in rounds])
-        print(f"  against {WINDOWS[before]:13} {rate} × the puts, {cpu} × the CPU time per put")
+        ratios = [map(operator.truediv, each[2].figures, each[before].figures) for each in rounds]
+        print(f"  against {WINDOWS[before]}:")
+        for name, column in zip(FIGURES, zip(*ratios, strict=True), strict=True):
+            print(f"    {mean_of(column)} × the {name}")
     return 0
 
 
