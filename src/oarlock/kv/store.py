@@ -83,6 +83,7 @@ class Store(ReadableFile):
         """Tests set a lower value."""
         self._prepared: Prepared | None = None
         self._attach(env)
+        self._read_in(0)  # after a restart of the machine, nothing is in memory
 
     @classmethod
     def open(cls, path: Path | str, *, map_bytes: int = INITIAL_MAP_BYTES) -> Self:
@@ -105,13 +106,8 @@ class Store(ReadableFile):
         shrink(path, staging_directory(path), map_bytes, partial(state.applied_index_in, path))
         env = environment.open_at(path, map_bytes)
         try:
-            store = cls(path, env, map_bytes)
-            with (path / DATA_FILE).open(
-                "rb"
-            ) as file:  # after a restart of the machine, nothing is in memory
-                environment.read_in(file.fileno(), 0, store.size)
-            return store
-        except (lmdb.Error, OSError, *DAMAGE) as error:
+            return cls(path, env, map_bytes)
+        except (lmdb.Error, *DAMAGE) as error:
             env.close()
             raise DataDirError(f"{path}: cannot open the key-value store: {error}") from error
         except BaseException:

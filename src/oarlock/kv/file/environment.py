@@ -82,7 +82,6 @@ def open_at(path: Path, map_bytes: int = INITIAL_MAP_BYTES) -> lmdb.Environment:
                 metasync=False,
                 # Writing through the map saves about a quarter of the cost of a batch.
                 writemap=not (kind in COPY_ON_WRITE or is_remote(kind)),
-                readahead=False,  # see `read_in`
                 max_spare_txns=2,
                 mode=0o600,
             )
@@ -98,8 +97,9 @@ def open_at(path: Path, map_bytes: int = INITIAL_MAP_BYTES) -> lmdb.Environment:
 def read_in(fd: int, start: int, end: int) -> None:
     """Ask the system to load a part of a store's file into memory, as single pages.
 
-    If Linux reads ahead by itself, or gets a large write, it keeps the file in pieces of up to 2 MiB. For one
-    changed page, it then writes a whole piece to the disk, and a few hundred puts rewrite a whole store.
+    If Linux loads pages that are used one after the other, or gets a large write, it keeps them in pieces of
+    up to 2 MiB. For one changed page, it then writes a whole piece to the disk, and a few hundred puts
+    rewrite a whole store.
     """
     if hasattr(os, "posix_fadvise"):
         with suppress(OSError):  # it is only advice

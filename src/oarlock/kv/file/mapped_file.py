@@ -106,6 +106,13 @@ class MappedFile:
         self._map_size = int(env.info()["map_size"])
         self._refused_at = 0
         self.size = (int(env.info()["last_pgno"]) + 1) * self._page_size
+        self._read_in(self.size)
+
+    def _read_in(self, start: int) -> None:
+        """Load the file from `start` on, and the pages that LMDB will add next: see `environment.read_in`."""
+        self._read_up_to = self.size + 2 * _STEP_BYTES
+        with suppress(OSError), (self.path / DATA_FILE).open("rb", buffering=0) as file:
+            environment.read_in(file.fileno(), start, self._read_up_to)
 
     def close(self) -> None:
         """Sync to disk and release everything. Idempotent.
@@ -193,6 +200,8 @@ class MappedFile:
 
     def _written(self) -> None:
         self.size = (self._env.info()["last_pgno"] + 1) * self._page_size
+        if self.size + _STEP_BYTES > self._read_up_to:
+            self._read_in(max(self.size, self._read_up_to))
         for capture in self._captures:
             capture.move_pin(self._env)
         if not self.full and self.size > self._refused_at and self._is_tight():
