@@ -44,6 +44,12 @@ class Counter(oarlock.StateMachine):
         self.value += number
         return self.value
 
+    def snapshot(self) -> int:  # PySyncObj shortens its log, too
+        return self.value
+
+    def restore(self, value: int) -> None:
+        self.value = value
+
 
 async def run_oarlock(name: str, ports: list[int], directory: str, seconds: float, under_way: int) -> None:
     """Run one member of Oarlock. When it is asked to, the leader calls and prints the number of answers."""

@@ -341,7 +341,7 @@ async def test_only_commands_of_this_process_get_their_request_object() -> None:
     commands, ours = world.proposals.commands([Entry(1, 1, EntryKind.NOOP), foreign, own])
     assert [command.request for command in commands] == [None, marker]
     assert [command.data for command in commands] == [b"x", b"x"]
-    assert ours == [(1, struct.pack(">QQ", ORIGIN, 1))]
+    assert ours == {1: struct.pack(">QQ", ORIGIN, 1)}
 
 
 async def test_above_a_limit_the_caller_gets_busy_and_nothing_is_kept() -> None:

@@ -26,10 +26,11 @@ class OwnLoop:
         again: advice for error messages: what to do if the loop has ended or the process was forked.
     """
 
-    __slots__ = ("_again", "_example", "_loop", "_process", "_what")
+    __slots__ = ("_again", "_example", "_loop", "_process", "_what", "create_future")
 
     def __init__(self, what: str, example: str, again: str) -> None:
         self._loop = asyncio.get_running_loop()
+        self.create_future = self._loop.create_future
         self._process = os.getpid()
         self._what = what
         self._example = example

@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
+from types import MethodType
 from typing import Any, TypeVar, cast
 
 import msgspec
@@ -23,6 +24,7 @@ from oarlock.machine import MachineAdapter, StateMachine, prepare_query, run_que
 from oarlock.raft import Configuration, NodeId, Role
 from oarlock.raft.types import Change
 from oarlock.runtime import Runtime, Status
+from oarlock.runtime.proposals import settle
 
 T = TypeVar("T")
 
@@ -231,7 +233,11 @@ class LocalAccess(Access):
     # ---- Requests
 
     def submit(self, command: bytes, timeout: float) -> Awaitable[Any]:
-        return self.running().submit(command, True, timeout)
+        runtime = self.running()
+        # `Runtime.submit` would add a coroutine and a `partial`: four objects for the garbage collector.
+        future = self._own_loop.create_future()
+        runtime.propose(command, MethodType(settle, future), True, timeout)
+        return future
 
     async def send(self, command: bytes, timeout: float) -> Any:
         return await self.submit(command, timeout)

@@ -20,7 +20,7 @@ from oarlock.raft import EntryKind, Raft, Ready
 from oarlock.raft.types import Index, Snapshot
 from oarlock.runtime.changes import Changes
 from oarlock.runtime.observations import Observations
-from oarlock.runtime.proposals import Proposals
+from oarlock.runtime.proposals import Ours, Proposals
 from oarlock.runtime.reads import Reads
 from oarlock.runtime.settings import Host
 from oarlock.runtime.snapshot_fetching import Fetching
@@ -114,7 +114,7 @@ class Applier:
         self,
         ready: Ready,
         commands: list[Command],
-        ours: list[tuple[int, bytes]],
+        ours: Ours,
         began: float,
         results: list[Any],
     ) -> None:
@@ -134,7 +134,7 @@ class Applier:
         self,
         ready: Ready,
         commands: list[Command],
-        ours: list[tuple[int, bytes]],
+        ours: Ours,
         began: float,
         obstacle: TakesLong | DiskFull,
     ) -> None:

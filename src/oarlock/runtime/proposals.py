@@ -18,6 +18,7 @@ SENT, or if this member gets a snapshot in place of entries that may include the
 
 from __future__ import annotations
 
+import asyncio
 import math
 import struct
 from collections import deque
@@ -33,6 +34,8 @@ from oarlock.raft.types import COMMAND, NOBODY, Term
 from oarlock.runtime.deadlines import Expiry, report
 
 OnDone = Callable[[Any, BaseException | None], None]
+Ours = dict[int, bytes]
+"""The tags of this process's commands in a batch, by their positions."""
 
 _TAG = struct.Struct(">QQ")
 TAG_BYTES = _TAG.size
@@ -43,7 +46,17 @@ _BATCHES_MAX = 1024
 """Number of forwarded batches that are remembered. If an older one is refused, its callers time out."""
 
 
-class _Proposal(msgspec.Struct):
+def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
+    """Pass a request's outcome to the coroutine that waits for it, unless it was cancelled."""
+    if future.done():
+        return
+    if error is None:
+        future.set_result(result)
+    else:
+        future.set_exception(error)
+
+
+class _Proposal(msgspec.Struct, gc=False):  # each one ends by its deadline, which breaks any cycle
     data: bytes
     """The command, after its tag."""
     on_done: OnDone
@@ -166,14 +179,11 @@ class Proposals:
                 proposal.sent_in = _QUEUED
                 self._queue.appendleft(tag)
 
-    def commands(self, entries: Sequence[Entry]) -> tuple[list[Command], list[tuple[int, bytes]]]:
-        """Return the commands among committed entries. Those of this process get their request object.
-
-        The second list has the position and the tag of each command of this process, for `applied`.
-        """
+    def commands(self, entries: Sequence[Entry]) -> tuple[list[Command], Ours]:
+        """Return the commands among committed entries. Those of this process get their request object."""
         waiting = self._waiting
         commands: list[Command] = []
-        ours: list[tuple[int, bytes]] = []
+        ours: Ours = {}
         for entry in entries:
             if entry.kind is not COMMAND:
                 continue
@@ -181,18 +191,18 @@ class Proposals:
             request = None
             if waiting and (proposal := waiting.get(tag := data[:TAG_BYTES])) is not None:
                 request = proposal.request
-                ours.append((len(commands), tag))
+                ours[len(commands)] = tag
             commands.append(Command(entry.index, entry.term, data[TAG_BYTES:], request, entry.time))
         return commands, ours
 
-    def applied(self, ours: Sequence[tuple[int, bytes]], results: Sequence[Any], term: Term) -> None:
+    def applied(self, ours: Ours, results: Sequence[Any], term: Term) -> None:
         """Answer the callers, because committed entries up to one of `term` were applied.
 
         Args:
-            ours: the second list that `commands` returned.
+            ours: what `commands` returned with them.
             results: the result of each command.
         """
-        for place, tag in ours:
+        for place, tag in ours.items():
             result = results[place]
             if isinstance(result, BaseException):
                 self._finish(tag, None, result)
@@ -236,7 +246,7 @@ class Proposals:
             proposal = self._waiting.get(tag)
             if proposal is None:
                 continue  # it was answered meanwhile
-            if proposal.only_in not in (ANY, term):
+            if proposal.only_in and proposal.only_in != term:
                 self._finish(tag, None, NotLeader())
                 continue
             size += len(proposal.data)

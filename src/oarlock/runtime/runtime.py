@@ -22,7 +22,7 @@ from oarlock.runtime.elections import member_name
 from oarlock.runtime.notes import Notes
 from oarlock.runtime.observations import Observations
 from oarlock.runtime.ports import Founding, LogStorage, SnapshotStorage, Transport
-from oarlock.runtime.proposals import ANY, OnDone, Proposals
+from oarlock.runtime.proposals import ANY, OnDone, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.recovery import StartingPoint, recover
@@ -365,13 +365,13 @@ class Runtime(RunningMember):
     ) -> Any:
         """Replicate a command, and return its result or raise its error: `propose` as a coroutine."""
         future: asyncio.Future[Any] = self._loop.create_future()
-        self.propose(data, partial(_settle, future), request, timeout, only_in)
+        self.propose(data, partial(settle, future), request, timeout, only_in)
         return await future
 
     async def barrier(self, timeout: float | None = None, max_staleness: float = 0.0) -> None:
         """Wait until the local state is recent enough: `read_barrier` as a coroutine."""
         future: asyncio.Future[None] = self._loop.create_future()
-        self.read_barrier(partial(_settle, future, None), timeout, max_staleness)
+        self.read_barrier(partial(settle, future, None), timeout, max_staleness)
         await future
 
     async def until(self, condition: Callable[[], bool]) -> None:
@@ -488,13 +488,3 @@ class Runtime(RunningMember):
         self._proposals.close()
         self._reads.close()
         self._conditions.close()
-
-
-def _settle(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
-    """Pass a request's outcome to the coroutine that waits for it, unless it was cancelled."""
-    if future.done():
-        return
-    if error is None:
-        future.set_result(result)
-    else:
-        future.set_exception(error)
