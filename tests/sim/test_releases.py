@@ -48,15 +48,17 @@ def mixed(earlier: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machines, "_equal", equal)
 
 
-def plans(workload: str) -> Iterator[Plan]:
-    """Yield plans of new seeds, without the longest ones.
+def without_old_copies(plan: Plan) -> Plan:
+    """Leave out the old copies of data, because members of the previous release do not notice them."""
+    faults = tuple(fault for fault in plan.faults if fault.kind != "old_copy")
+    return msgspec.structs.replace(plan, faults=faults)
 
-    There are no old copies of data, because members of the previous release do not notice them.
-    """
+
+def plans(workload: str) -> Iterator[Plan]:
+    """Yield plans of new seeds, without the longest ones."""
     for plan in (draw(seed, workload=workload) for seed in count(first_seed())):
         if plan.parameters.safety_seconds <= SAFETY_SECONDS:
-            faults = tuple(fault for fault in plan.faults if fault.kind != "old_copy")
-            yield msgspec.structs.replace(plan, faults=faults)
+            yield without_old_copies(plan)
 
 
 @pytest.mark.parametrize("workload", ["kv", "sessions"])
@@ -66,6 +68,12 @@ def test_members_of_both_releases_form_one_cluster(mixed: None, workload: str) -
         if not (outcome.passed or outcome.undecided):
             tail = "\n".join(outcome.lines[-30:])
             pytest.fail(f"{outcome.failure}\n{tail}\n\nrepeat it with {FIRST}={plan.seed}", pytrace=False)
+
+
+@pytest.mark.parametrize("seed", [22500154, 22500337])
+def test_a_returning_member_takes_its_seat_before_it_goes_back(mixed: None, seed: int) -> None:
+    outcome = run_plan(without_old_copies(draw(seed, workload=("kv", "sessions")[seed % 2])))
+    assert outcome.passed, outcome.failure
 
 
 def test_a_seed_gives_the_same_run_with_both_releases(mixed: None) -> None:

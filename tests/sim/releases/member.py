@@ -5,8 +5,8 @@ and go back all the time, with their data, and under every fault. There are exce
 
 - All members found their cluster with the same release.
 - A new member starts with this release, and goes back only when it has a log.
-- A member whose data are lost or damaged returns with this release, because only this one can do that. If all
-  others run the previous release, one of them is upgraded, because it has to help.
+- A member whose data are lost or damaged returns with this release, because only this one can do that, and
+  goes back only when it has its seat. Meanwhile, one other member runs this release, because it has to help.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from oarlock.errors import DataDirError
+from oarlock.raft.succession import taking_seats
 from oarlock.sim.engine.disk import DiskWorker
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.member import CLUSTER_ID, GROUP, SimMember
@@ -39,8 +40,9 @@ class MixedMember(SimMember):
         """Whether the current process runs the previous release."""
         self.upgraded = False
         """Whether the member has to run this release from now on."""
-        self.has_log = False
-        """Whether the disk has a log. Without one, the previous release may not find the other members."""
+        self.settled_as = 0
+        """The ID with which the member has a log, and no seat to take. The previous release can neither find
+        the other members without a log, nor take a seat."""
         self._cluster = _clusters.setdefault(self.world, [])
         self._cluster.append(self)
 
@@ -55,20 +57,28 @@ class MixedMember(SimMember):
 
     def _runs_earlier_release(self) -> bool:
         """Whether the current process runs the previous release."""
-        founds = self._founding is not None and not self.took_part
-        if not (founds or self.has_log) or self.damaged or self.upgraded:
+        founds = self._founding is not None and not self.took_part and self.id == self._number
+        if not (founds or self.settled_as == self.id) or self.damaged or self.upgraded:
+            return False
+        if any(each.damaged for each in self._cluster) and all(each.earlier for each in self._helpers()):
             return False
         process = "founders" if founds else f"{self.name}/{self.starts}"
         return self.world.stream(f"release of {process}").random() < 0.5
 
     def _clean_up(self) -> None:
         if self.runtime is not None:
-            self.has_log = self.runtime.raft.log.stored_index > 0
+            known = today(self.runtime.committed_configuration)
+            seated = self.id in known.ids and taking_seats(known, self.id) is None
+            self.settled_as = self.id if seated and self.runtime.raft.log.stored_index > 0 else 0
         super()._clean_up()
 
+    def _helpers(self) -> list[MixedMember]:
+        """The other members that a returning one can ask: a founding member only knows the other founders."""
+        others = [each for each in self._cluster if each is not self and each._founding]
+        return [each for each in others if each.alive and not each.damaged]
+
     def _upgrade_another(self) -> None:
-        # A founding member only knows the others.
-        others = [each for each in self._cluster if each is not self and each.alive and each._founding]
+        others = self._helpers()
         if others and all(member.earlier for member in others):
             others[0].upgraded = True
             others[0].kill()
