@@ -8,6 +8,7 @@ import errno
 import time
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -332,6 +333,28 @@ async def test_a_replaced_transfer_that_misses_its_cancellation_leaves_the_new_o
         fetching.fetch(newer)
         await until(lambda: newer in offers)
         assert fetching.offer is newer
+
+
+async def test_a_replaced_transfer_that_misses_its_cancellation_fetches_nothing_more() -> None:
+    async with Cluster(policy=SOON) as cluster:
+        follower, _ = await without_a_follower(cluster)
+        await follower.start()
+        fetching = follower.runtime._fetching
+        chunks: list[int] = []
+
+        async def fetch_snapshot(*_: Any) -> Any:
+            chunks.append(0)
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            while chunks[-1] < 10:
+                chunks[-1] += 1
+                yield b"x"
+
+        fetching._transport = SimpleNamespace(fetch_snapshot=fetch_snapshot)
+        await until(lambda: chunks)
+        fetching.fetch(msgspec.structs.replace(fetching.offer, checksum=fetching.offer.checksum ^ 1))
+        await until(lambda: len(chunks) > 1)
+        assert chunks[0] == 1
 
 
 def test_bulk_work_pauses_for_as_long_as_it_kept_the_processor_busy() -> None:

@@ -212,6 +212,8 @@ class Fetching:
             )
             async with aclosing(chunks):
                 async for chunk in chunks:
+                    if self.offer is not offer or self._closed:
+                        raise asyncio.CancelledError  # the transport has lost the cancellation
                     await self._in_thread(self._add, receiver, chunk)
                     self._progress(receiver.received)
         if receiver.received < offer.size:
