@@ -198,7 +198,7 @@ def main() -> int:
     )
     parser.add_argument("--keys", type=int, nargs="*", default=[100_000, 1_000_000], help="in rising order")
     parser.add_argument("--sizes", type=int, nargs="*", default=[16, 1000, 100_000], help="bytes of a value")
-    parser.add_argument("--rounds", type=int, default=3, help="rounds of puts and reads at each size")
+    parser.add_argument("--rounds", type=int, default=4, help="rounds of puts and reads at each size")
     parser.add_argument("--seconds", type=float, default=3.0, help="seconds for each load")
     parser.add_argument(
         "--plots", type=Path, help="also draw the processor times, as SVG files in this directory"

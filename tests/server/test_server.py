@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import os
 import struct
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -16,7 +18,8 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock.client import Client
-from oarlock.errors import DataDirError, DiskFailure, DiskFull, UsageError
+from oarlock.errors import DataDirError, DiskFailure, DiskFull, OarlockError, UsageError
+from oarlock.kv.errors import StoreDamaged
 from oarlock.raft import Configuration
 from oarlock.runtime import Status
 from oarlock.runtime.status import AlarmStatus
@@ -27,6 +30,7 @@ from oarlock.server.replica import MemberReplica
 from oarlock.server.server import Server
 from oarlock.server.settings import Settings, load_settings
 from oarlock.server.values import Address
+from oarlock.storage import write_back
 from tests.polling import PATIENCE, comes_true, eventually
 
 
@@ -199,6 +203,29 @@ async def test_a_fatal_error_other_than_a_full_disk_causes_a_rebuild_of_the_stor
         finally:
             await server.close()
         assert ("the store is rebuilt" in caplog.text) == rebuilt
+
+
+async def test_a_page_that_the_disk_did_not_store_causes_a_rebuild_of_the_store(
+    settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(file: Path, offset: int, size: int) -> None:
+        raise write_back.PagesLost(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(write_back, "write_range", fail)
+    monkeypatch.setattr(write_back, "changed_bytes", lambda thread: 2 * write_back.FEW_BYTES)
+    monkeypatch.setattr(write_back, "ENTRY_BYTES_MAX", 1 << 30)
+    server = Server(replace(settings, unsafe_no_fsync=False))
+    await server.start()
+    try:
+        async with Client(endpoint(settings), timeout=PATIENCE) as client:
+            with suppress(OarlockError):  # the member may leave first
+                await client.put("a", "1")
+        error = await asyncio.wait_for(server.replica.failed, PATIENCE)
+    finally:
+        await server.close()
+    assert isinstance(error, StoreDamaged)
+    assert "Input/output error" in str(error)
+    assert not json.loads((settings.data_dir / "LAST_USE").read_text())["closed"]
 
 
 async def test_an_address_of_another_machine_is_refused(settings: Settings) -> None:

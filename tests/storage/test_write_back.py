@@ -1,13 +1,14 @@
 """The thread writes a store's changed pages, rests while the store is busy, and reports lost pages."""
 
+import ctypes
 import errno
 import itertools
 import mmap
 import os
 import queue
 import threading
-import time
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,10 +16,12 @@ from oarlock.kv import PUT, Store
 from oarlock.kv.protobuf import field
 from oarlock.machine import Command
 from oarlock.storage import write_back
-from oarlock.storage.write_back import WriteBack, changed_bytes, write_range
+from oarlock.storage.write_back import PagesLost, WriteBack, changed_bytes, write_range
 from tests.polling import PATIENCE
 
 SIZE = 4 << 20
+ENTRIES = SIZE // write_back.ENTRY_BYTES_MAX
+"""So many entries may change the whole file."""
 
 
 def changed_by(action):
@@ -31,6 +34,8 @@ def changed_by(action):
 @pytest.fixture
 def change_all(tmp_path, monkeypatch):
     """Return a function that changes each page of the file `data`."""
+    if not os.path.exists("/proc/self/io"):
+        pytest.skip("the system does not count changed pages")
     monkeypatch.setattr(write_back, "LOOK_SECONDS", 0.01)
     with (tmp_path / "data").open("w+b") as file:
         file.truncate(SIZE)
@@ -66,38 +71,48 @@ def wait_for_pass(steps):
 
 def test_changed_pages_are_written_again_and_again(tmp_path, change_all, steps):
     lost = []
-    with closing(WriteBack(tmp_path / "data", lambda: 0, lost.append)):
+    applied = [0]
+    with closing(WriteBack(tmp_path / "data", lambda: applied[0], lost.append)):
+        applied[0] += ENTRIES
         wait_for_pass(steps)
         assert changed_by(change_all) >= SIZE
+        applied[0] += ENTRIES
         wait_for_pass(steps)
     assert lost == []
 
 
-def test_nothing_is_written_while_the_store_is_busy(tmp_path, change_all, steps):
-    looks, written_at = itertools.count(), []
+@pytest.mark.parametrize(
+    "index_at",
+    [lambda look: 1_000_000 * min(look, 10), lambda look: ENTRIES * (look > 10)],
+    ids=["too many entries", "too many bytes for the entries"],
+)
+def test_the_thread_rests_while_the_store_changes_too_much(tmp_path, change_all, steps, index_at):
+    looks, written_at = itertools.count(), queue.SimpleQueue()
 
     def applied_index():
         look = next(looks)
         if not steps.empty():
-            written_at.append(look)
-        return 1_000_000 * min(look, 10)
+            written_at.put(look)
+        return index_at(look)
 
     with closing(WriteBack(tmp_path / "data", applied_index, print)):
-        deadline = time.monotonic() + PATIENCE
-        while not written_at and time.monotonic() < deadline:
-            change_all()
-    assert written_at[0] > 11
+        assert written_at.get(timeout=PATIENCE) > 11
 
 
-@pytest.mark.parametrize("number", [errno.EIO, errno.ENOSPC])
-def test_a_page_that_the_disk_did_not_store_is_reported(tmp_path, change_all, monkeypatch, number):
-    def fail(file, offset, size):
-        raise OSError(number, os.strerror(number))
+@pytest.mark.parametrize(
+    ("number", "lost"),
+    [(errno.EIO, True), (errno.ENODATA, True), (errno.ENOSYS, False), (errno.EPERM, False)],
+)
+def test_all_errors_of_the_disk_mean_lost_pages(tmp_path, monkeypatch, number, lost):
+    def fail(*arguments):
+        ctypes.set_errno(number)
+        return -1
 
-    monkeypatch.setattr(write_back, "write_range", fail)
-    lost = queue.SimpleQueue()
-    with closing(WriteBack(tmp_path / "data", lambda: 0, lost.put)):
-        assert lost.get(timeout=PATIENCE).errno == number
+    monkeypatch.setattr(write_back, "_libc", lambda: SimpleNamespace(sync_file_range=fail))
+    (tmp_path / "data").touch()
+    with pytest.raises(OSError, match=os.strerror(number)) as raised:
+        write_range(tmp_path / "data", 0, SIZE)
+    assert isinstance(raised.value, PagesLost) == lost
 
 
 def test_the_error_of_the_system_is_raised():

@@ -54,7 +54,7 @@ def decide(raft: Raft, message: SnapshotPermit) -> bool:
         permits.pop(message.sender, None)
         return False
     if message.sender == raft.id and _follower_needs_snapshot(raft):
-        return False  # the leader would keep another member from writing it, and have to send its own
+        return False  # otherwise no follower might get a permit, and the leader would have to send its own
     minority = max(1, (len(raft.configuration.voters) - 1) // 2)
     if message.sender not in permits and len(permits) >= minority:
         return False

@@ -56,7 +56,7 @@ def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None
         future.set_exception(error)
 
 
-class _Proposal(msgspec.Struct, gc=False):  # each one ends by its deadline, which breaks any cycle
+class _Proposal(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` ends any cycle
     data: bytes
     """The command, after its tag."""
     on_done: OnDone
@@ -246,7 +246,7 @@ class Proposals:
             proposal = self._waiting.get(tag)
             if proposal is None:
                 continue  # it was answered meanwhile
-            if proposal.only_in and proposal.only_in != term:
+            if proposal.only_in != ANY and proposal.only_in != term:
                 self._finish(tag, None, NotLeader())
                 continue
             size += len(proposal.data)

@@ -201,10 +201,6 @@ class Server:
         self._opened.push_async_callback(transport.close)
         store = open_store(data_dir)
         self._opened.callback(store.close)
-        if not settings.unsafe_no_fsync:
-            lost = partial(_lost_pages, data_dir, store)
-            write_back = WriteBack(data_dir.kv_dir / STORE_FILE, lambda: store.applied_index, lost)
-            self._opened.callback(write_back.close)
         space = DiskSpace(self._files or RealFiles(), data_dir.snapshots_dir)
         snapshots = DiskSnapshots(data_dir.snapshots_dir, files=self._files, space=space)
         self._opened.callback(snapshots.close)
@@ -233,6 +229,10 @@ class Server:
             # It crashed after it got its identity but before it had a log, so it does not know the others.
             transport.set_members(GROUP, (await join(settings, contexts.to_peers, identity.member_id)).peers)
         await self._serve_clients(store, storage, replica)
+        if not settings.unsafe_no_fsync:  # only now can the member heal its store
+            lost = partial(_lost_pages, data_dir, store)
+            write_back = WriteBack(data_dir.kv_dir / STORE_FILE, lambda: store.applied_index, lost)
+            self._opened.callback(write_back.close)
         log.info(
             "member %s (%x) of cluster %x is serving after %.2f s: clients %s, peers %s, data in %s",
             *(settings.name, self.node_id, self.cluster_id, time.monotonic() - began),

@@ -18,7 +18,6 @@ If in doubt, the store is rebuilt from the snapshot and the log, which only take
 from __future__ import annotations
 
 import ctypes
-import errno
 import faulthandler
 import fcntl
 import mmap
@@ -28,6 +27,8 @@ import struct
 from contextlib import suppress
 from pathlib import Path
 from time import time_ns
+
+from oarlock.storage.write_back import PagesLost, wait_for_pages
 
 STORE_FILE = "data.mdb"
 """The store's file, which is never synced."""
@@ -45,7 +46,6 @@ _CRASH_BYTES = 4096
 _CRASH_LINES = 8
 """The signal, and the innermost functions."""
 _STATX_MNT_ID_UNIQUE = 0x4000
-_SYNC_FILE_RANGE_WAIT_BEFORE = 1
 
 
 class StoreMark:
@@ -249,8 +249,7 @@ def _write_failed(fd: int) -> bool:
     This writes nothing, and waits for at most one page.
     """
     try:
-        sync = ctypes.CDLL(None, use_errno=True).sync_file_range
-    except AttributeError:
-        return False  # the system is not Linux, where a store is never trusted
-    failed = sync(fd, ctypes.c_int64(0), ctypes.c_int64(1), _SYNC_FILE_RANGE_WAIT_BEFORE)
-    return bool(failed) and ctypes.get_errno() in (errno.EIO, errno.ENOSPC, errno.EDQUOT)
+        wait_for_pages(fd, 0, 1, write=False)
+    except (OSError, AttributeError) as error:  # only Linux has this call, and trusts a store
+        return isinstance(error, PagesLost)
+    return False

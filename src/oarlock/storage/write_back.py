@@ -2,7 +2,7 @@
 
 The store need not be durable, but the system writes its changed pages nevertheless: usually every 30 seconds,
 and all at once. The log's syncs wait behind them, and so does every client. So a thread passes through the
-file several times a second, and leaves little for the system.
+file again and again, and leaves little for the system.
 
 The thread's share of the disk is limited. If the store changes faster than that, the system writes the rest.
 """
@@ -24,8 +24,9 @@ _log = logging.getLogger(__name__)
 
 SHARE = 0.05
 """The part of the time in which the thread may keep the disk busy. A slow disk gets fewer pages."""
-BYTES_PER_SECOND_MAX = 32 << 20
-"""Limits the wear of a fast disk. The system may count a megabyte as changed for a single page."""
+ENTRY_BYTES_MAX = 16 << 10
+"""Most bytes to write for each applied entry. It limits the disk's wear if the system holds the file in large
+pieces, and counts a whole one as changed for a single page."""
 ENTRIES_PER_SECOND_MAX = 5000
 """Above this rate, the thread rests: it would take time from the clients, and still not keep up."""
 LOOK_SECONDS = 0.25
@@ -35,26 +36,35 @@ FEW_BYTES = 512 << 10
 STEP_SECONDS = 0.001
 """How long a step should take: about as long as a sync of the log."""
 STEP_BYTES_MIN, STEP_BYTES_MAX = 256 << 10, 8 << 20
+REST_SECONDS_MAX = 2.0
+"""Longest rest after a step. One stall of the disk must not stop the thread for a minute."""
 
-_WRITE_AND_WAIT = 2 | 4
-"""SYNC_FILE_RANGE_WRITE and SYNC_FILE_RANGE_WAIT_AFTER."""
-_LOST = frozenset({errno.EIO, errno.ENOSPC, errno.EDQUOT})
+_WRITE, _WAIT_AFTER = 2, 4
+"""Flags of sync_file_range."""
+_REFUSALS = frozenset(
+    {errno.ENOSYS, errno.EPERM, errno.EACCES, errno.EINVAL, errno.ESPIPE, errno.EOPNOTSUPP, errno.ENOMEM}
+)
+"""The errors of that call itself. All others come from the disk, which has many."""
+
+
+class PagesLost(OSError):
+    """The disk has failed to store a changed page. The system may drop it, and read its old content again."""
 
 
 class WriteBack:
     """A thread that writes a store's changed pages to the disk. Except on Linux, it does nothing.
 
-    Create it in the thread that changes the store.
+    Create it in the thread that changes the store: the bytes that this thread writes make a pass due.
 
     Args:
         file: the store's file. A snapshot may replace it at any time.
         applied_index: returns how far the store has applied the log.
-        on_lost: called in the thread if the disk has failed to store a page. The system reports that only
-            once, so the next start will not notice it by itself.
+        on_lost: called in the thread, which then ends, if the disk has failed to store a page. The system
+            reports that only once, so the next start would not notice it.
     """
 
     def __init__(
-        self, file: Path, applied_index: Callable[[], int], on_lost: Callable[[OSError], None]
+        self, file: Path, applied_index: Callable[[], int], on_lost: Callable[[PagesLost], None]
     ) -> None:
         self._file = file
         self._applied_index = applied_index
@@ -74,22 +84,19 @@ class WriteBack:
     def _run(self) -> None:
         if sys.platform != "linux":
             return
-        written, pause = 0, LOOK_SECONDS
-        while self._rest(pause):
-            began, pause = time.monotonic(), LOOK_SECONDS
+        written, index = 0, self._looked[1]
+        while self._rest(LOOK_SECONDS):
             try:
-                changed = changed_bytes(self._changer) - written
-                if changed > FEW_BYTES:
-                    written += changed
-                    size = self._file.stat().st_size
+                changed, size = changed_bytes(self._changer), self._file.stat().st_size
+                applied = self._applied_index()
+                if FEW_BYTES < min(changed - written, size) <= ENTRY_BYTES_MAX * (applied - index):
+                    written, index = changed, applied
                     self._pass(size)
-                    pause = max(pause, began + min(changed, size) / BYTES_PER_SECOND_MAX - time.monotonic())
+            except PagesLost as error:
+                return self._on_lost(error)
             except OSError as error:
-                if error.errno in _LOST:
-                    self._on_lost(error)
-                elif error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):
-                    _log.info("the system alone decides when to write %s: %s", self._file, error)
-                    return
+                if error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):  # these may pass
+                    return _log.info("the system alone decides when to write %s: %s", self._file, error)
 
     def _pass(self, end: int) -> None:
         """Write the file up to `end`. Steps are large where few pages have changed."""
@@ -100,7 +107,7 @@ class WriteBack:
             taken = time.monotonic() - began
             offset += size
             size = min(2 * size, STEP_BYTES_MAX) if taken < STEP_SECONDS else max(size // 2, STEP_BYTES_MIN)
-            if not self._rest(taken / SHARE):
+            if not self._rest(min(taken / SHARE, REST_SECONDS_MAX)):
                 return
 
     def _rest(self, seconds: float) -> bool:
@@ -126,13 +133,25 @@ def changed_bytes(thread: int) -> int:
 
 
 def write_range(file: Path, offset: int, size: int) -> None:
-    """Write the changed pages in a part of a file, without making them durable. Raises `OSError`."""
+    """Write the changed pages in a part of a file, without making them durable.
+
+    Raises:
+        PagesLost: the disk has failed to store a page of the file, now or earlier.
+        OSError: nothing was written.
+    """
     fd = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        if _libc().sync_file_range(fd, ctypes.c_int64(offset), ctypes.c_int64(size), _WRITE_AND_WAIT):
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(file))
+        wait_for_pages(fd, offset, size, write=True)
     finally:
         os.close(fd)
+
+
+def wait_for_pages(fd: int, offset: int, size: int, *, write: bool) -> None:
+    """Wait for the pages of a range that are on their way to the disk. Raises like `write_range`."""
+    flags = _WRITE | _WAIT_AFTER if write else _WAIT_AFTER
+    if _libc().sync_file_range(fd, ctypes.c_int64(offset), ctypes.c_int64(size), flags):
+        number = ctypes.get_errno()
+        raise (OSError if number in _REFUSALS else PagesLost)(number, os.strerror(number))
 
 
 @cache

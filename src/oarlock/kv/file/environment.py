@@ -32,7 +32,7 @@ MAX_TABLES = 16
 
 _FILLED_AT_ONCE = 1 << 20
 _READ_AT_ONCE = 128 << 10
-"""The least that Linux usually accepts in one request to read ahead."""
+"""Linux cuts a request to load pages down to its readahead limit, which is usually at least this."""
 _HEAD_BYTES = 2 << 16
 """Size of both of LMDB's meta pages, whatever the page size."""
 

@@ -43,6 +43,8 @@ LONG_WRITE_NS = 60_000_000_000
 FREE_PARTS = 8
 """A growing map takes at most 1/FREE_PARTS of the free disk space, or its headroom."""
 _STEP_BYTES = 1 << 20
+READ_IN_BYTES_MAX = 512 << 20
+"""Most bytes that a start loads into memory, which takes a slow disk some seconds."""
 HOLD_OFF_SECONDS = 0.2
 """How long reading threads let a store that has to grow go first."""
 
@@ -112,7 +114,7 @@ class MappedFile:
         """Load the file from `start` on, and the pages that LMDB will add next: see `environment.read_in`."""
         self._read_up_to = self.size + 2 * _STEP_BYTES
         with suppress(OSError), (self.path / DATA_FILE).open("rb", buffering=0) as file:
-            environment.read_in(file.fileno(), start, self._read_up_to)
+            environment.read_in(file.fileno(), max(start, self.size - READ_IN_BYTES_MAX), self._read_up_to)
 
     def close(self) -> None:
         """Sync to disk and release everything. Idempotent.
