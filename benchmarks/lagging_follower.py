@@ -2,7 +2,7 @@
 
 In each round, three new members get some hundred megabytes. Then clients put small values as fast as they
 can, and a follower stops for so long that it needs a snapshot. The leader's work is measured three times:
-with all members, while the follower is away, and from its return until the leader sends it entries again.
+with all members, while the follower is away, and from its return until it has caught up.
 Puts get slower as their history grows, so half of the first two measurements is taken after the third.
 
 Members usually have machines of their own. Here they share one, where the follower's own work would slow
@@ -10,11 +10,11 @@ the others down. So the leader and the clients get one core, the other members g
 follower only runs when that core has nothing else to do. With `--shared`, all processes simply share all
 cores. TMPDIR=/dev/shm also leaves out the disk that they share. They still share caches and memory.
 
-The speed of a virtual core changes by 20 % within seconds, and with what the other cores do to the memory. So
-a *bystander* runs beside the leader all the time: a cluster of one member on the same core, with the same
-load. It does not sync, so it never waits for the disk. Whatever slows both is the machine, and whatever slows
-only the leader is the follower's cost. The result has both: the leader's puts, and the same for each put of
-the bystander. They are means with their standard errors.
+The speed of a virtual core changes by 20 % within seconds, and the system uses the leader's core for the
+other members' files, too. So the result has the leader's puts twice: as counted, and *on a steady core*. The
+clients do the same work for each put, so their CPU time counts puts whatever the core's speed is. The second
+figure divides it by the time of the clients, of all the leader's threads, and in which the core waits for the
+followers or the disk. Each result is a mean with its standard error.
 
     .venv/bin/python benchmarks/lagging_follower.py --rounds 20
     .venv/bin/python benchmarks/lagging_follower.py --checkout ../before    # another version of Oarlock
@@ -35,13 +35,11 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import astuple, dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import uvloop
 from against_etcd import cpu_seconds, leader_of
-from msgspec.structs import replace
 
 from oarlock.bench import Load, Operation, run_load
 from oarlock.errors import OarlockError
@@ -50,9 +48,6 @@ from oarlock.server.processes import OARLOCK, MemberProcess, ProcessCluster, htt
 FILL_VALUE_BYTES = 16 << 10
 ELECTION_TIMEOUT = 3000
 """Milliseconds: other work on the machine must not cause an election."""
-BYSTANDER_FLAGS = ("--unsafe-no-fsync",)
-BYSTANDER_BYTES = 80 << 20
-"""The bystander writes a snapshot of this data, and then none for about a million puts."""
 PATIENCE = 300.0
 WARM_UP_SECONDS = 1.0
 QUIET_SECONDS = 2 * ELECTION_TIMEOUT / 1000 + 0.5
@@ -60,75 +55,63 @@ QUIET_SECONDS = 2 * ELECTION_TIMEOUT / 1000 + 0.5
 LEVEL = 2000
 """A follower that lacks fewer entries than this has caught up."""
 WINDOWS = ("all members", "follower away", "follower gets data")
-FIGURES = ("puts", "puts for each put of the bystander", "leader's CPU time per put")
+FIGURES = ("puts", "puts on a steady core", "leader's CPU time per put")
 LOWEST_PRIORITY: tuple[str, ...] = ("chrt", "--idle", "0")
 """Only such processes are interrupted at once when another one has work. A low `nice` value is not enough."""
 
 
 @dataclass(frozen=True)
-class Moment:
-    """The counters of the run at one moment."""
+class Work:
+    """What the leader and its clients have done: up to a moment, or in some periods of time."""
 
-    at: float
-    puts: int
-    bystander_puts: int
-    leader_cpu: float
+    seconds: float = 0.0
+    puts: int = 0
+    leader_cpu: float = 0.0
+    clients_cpu: float = 0.0
+    idle: float = 0.0
 
+    def __add__(self, other: Work) -> Work:
+        return Work(*map(operator.add, astuple(self), astuple(other)))
 
-@dataclass(frozen=True)
-class Window:
-    """What happened between two moments, or in several such periods together."""
-
-    seconds: float
-    puts: int
-    bystander_puts: int
-    leader_cpu: float
-
-    @classmethod
-    def between(cls, first: Moment, last: Moment) -> Window:
-        return cls(*map(operator.sub, astuple(last), astuple(first)))
-
-    def __add__(self, other: Window) -> Window:
-        return Window(*map(operator.add, astuple(self), astuple(other)))
+    def __sub__(self, other: Work) -> Work:
+        return Work(*map(operator.sub, astuple(self), astuple(other)))
 
     @property
     def figures(self) -> tuple[float, float, float]:
-        """Puts per second, puts per put of the bystander, and the leader's CPU time per put in µs."""
-        return self.puts / self.seconds, self.puts / self.bystander_puts, self.leader_cpu / self.puts * 1e6
+        """Numbers that are proportional to `FIGURES`."""
+        steady = self.clients_cpu / (self.clients_cpu + self.leader_cpu + self.idle)
+        return self.puts / self.seconds, steady, self.leader_cpu / self.puts
 
     def __str__(self) -> str:
-        rate, relative, microseconds = self.figures
-        puts = f"{rate:8,.0f} puts/s {relative:6.3f} × bystander"
-        return f"{puts} {microseconds:6.1f} µs/put {self.seconds:6.1f} s"
+        leader, clients = (1e6 * cpu / self.puts for cpu in (self.leader_cpu, self.clients_cpu))
+        rate = self.puts / self.seconds
+        return (
+            f"{rate:8,.0f} puts/s, leader {leader:5.1f} µs, clients {clients:5.1f} µs, {self.seconds:5.1f} s"
+        )
+
+
+Condition = Callable[[dict[str, Any], dict[str, Any]], bool]
+"""Gets the leader's status, and what the leader knows about the follower."""
 
 
 class Run:
-    """A cluster whose leader is under load while it is measured, and so is the bystander."""
+    """A cluster whose leader is under load while it is measured."""
 
-    def __init__(
-        self,
-        cluster: ProcessCluster,
-        leader: MemberProcess,
-        bystander: MemberProcess,
-        load: Load,
-        apart: bool,
-    ) -> None:
+    def __init__(self, cluster: ProcessCluster, leader: MemberProcess, load: Load, apart: bool) -> None:
         self._leader = leader
-        self._members = [*cluster.members, bystander]
-        self._loads = [replace(load, endpoints=(member.endpoint,)) for member in (leader, bystander)]
-        self.lagging = next(member for member in cluster.members if member is not leader)
+        self._members = cluster.members
+        self._load = load
+        self.lagging, self._other = (member for member in cluster.members if member is not leader)
         if apart:
             self.lagging.command[:0] = LOWEST_PRIORITY
-        self._puts = [0, 0]
-        """How many puts of each load were answered."""
+        self._work = Work()
 
-    def now(self) -> Moment:
-        return Moment(time.monotonic(), self._puts[0], self._puts[1], cpu_seconds(self._leader.pid))
+    def progress(self, answered: int) -> None:
+        leader_cpu = cpu_seconds(self._leader.pid)
+        self._work = Work(time.monotonic(), answered, leader_cpu, time.process_time(), idle_seconds())
 
-    async def round(
-        self, seconds: float, cores: Callable[[MemberProcess], None]
-    ) -> tuple[Window, Window, Window]:
-        """Measure with all members, without the follower, and while it gets a snapshot."""
+    async def round(self, seconds: float, cores: Callable[[MemberProcess], None]) -> tuple[Work, Work, Work]:
+        """Measure with all members, without the follower, and while it catches up."""
         await self._settle()
         async with self._under_load():
             usual, without = await self._with_and_without(seconds / 2)
@@ -137,30 +120,27 @@ class Run:
             await self._until(
                 lambda _, follower: follower["state"] == "snapshot" and follower["heard_age"] < 0.5
             )
-            first = self.now()
+            first = self._work
             await self._until(lambda _, follower: follower["state"] == "replicate")
-            during = Window.between(first, self.now())
-            await self._until(lambda status, follower: status["last_index"] - follower["match_index"] < LEVEL)
+            during = self._work - first
+            during += await self._measure(
+                lambda status, follower: status["last_index"] - follower["match_index"] < LEVEL
+            )
             await asyncio.sleep(WARM_UP_SECONDS)
             usual_after, without_after = await self._with_and_without(seconds / 2)
         return usual + usual_after, without + without_after, during
 
-    async def _with_and_without(self, seconds: float) -> tuple[Window, Window]:
+    async def _with_and_without(self, seconds: float) -> tuple[Work, Work]:
         """Measure with all members, and again when the leader has given up on the killed follower."""
-        usual = await self._measure(seconds)
+        usual = await self._measure(lambda *_: True, seconds)
         self.lagging.kill()
         await self._until(lambda status, follower: status["first_index"] > follower["match_index"] + 1)
-        return usual, await self._measure(seconds)
+        return usual, await self._measure(lambda *_: True, seconds)
 
     @asynccontextmanager
     async def _under_load(self) -> AsyncIterator[None]:
         """Let the clients put values in this context."""
-        running = asyncio.gather(
-            *(
-                run_load(load, partial(self._puts.__setitem__, place))
-                for place, load in enumerate(self._loads)
-            )
-        )
+        running = asyncio.create_task(run_load(self._load, self.progress))
         try:
             await asyncio.sleep(WARM_UP_SECONDS)
             yield
@@ -180,34 +160,46 @@ class Run:
             await asyncio.sleep(0.1)
         await asyncio.to_thread(os.sync)
 
-    async def _measure(self, seconds: float) -> Window:
-        """Measure for a comparison. A regular snapshot of the leader would make that too easy to beat."""
-        first = self.now()
+    async def _measure(self, condition: Condition, seconds: float = 0.0) -> Work:
+        """Measure for at least this long, and until a condition holds.
 
-        def is_over(status: dict[str, Any], _: object) -> bool:
-            nonlocal first
-            if status["snapshot"]["writing"]:
-                first = self.now()
-            return time.monotonic() >= first.at + seconds
+        Regular snapshots are left out. They would make a comparison too easy to beat.
+        """
+        work, before = Work(), self._work
+        async for status, follower, writing in self._statuses():
+            if not writing:
+                work += self._work - before
+            before = self._work
+            if work.seconds >= seconds and condition(status, follower):
+                break
+        return work
 
-        await self._until(is_over)  # asking for the status costs time, so it is done during all measurements
-        return Window.between(first, self.now())
+    async def _until(self, condition: Condition) -> None:
+        async for status, follower, _ in self._statuses():
+            if condition(status, follower):
+                return
 
-    async def _until(self, condition: Callable[[dict[str, Any], dict[str, Any]], bool]) -> None:
-        """Wait for a condition of the leader's status and its knowledge about the follower."""
+    async def _statuses(self) -> AsyncIterator[tuple[dict[str, Any], dict[str, Any], bool]]:
+        """Yield the arguments of a `Condition`, and whether one of the other members writes a snapshot."""
         deadline = time.monotonic() + PATIENCE
         while time.monotonic() < deadline:
-            code, body = await http_get(self._leader.client_port, "/status")
-            if code != 200:
-                continue  # the leader was too busy to answer in time
-            status: dict[str, Any] = json.loads(body)
+            pages = [await http_get(member.client_port, "/status") for member in (self._leader, self._other)]
+            if any(code != 200 for code, _ in pages):
+                continue  # a member was too busy to answer in time
+            status, other = (json.loads(body) for _, body in pages)
             if status["role"] != "leader":
                 raise OarlockError("another member leads now: the machine is too busy for a measurement")
             follower = next(peer["progress"] for peer in status["peers"] if peer["name"] == self.lagging.name)
-            if condition(status, follower):
-                return
+            yield status, follower, status["snapshot"]["writing"] or other["snapshot"]["writing"]
             await asyncio.sleep(0.1)
         raise OarlockError(f"the follower did not catch up\n{self.lagging.log_tail()}")
+
+
+def idle_seconds() -> float:
+    """Return for how long the cores of this process have been idle, or have waited for the disk."""
+    own = {f"cpu{core}" for core in os.sched_getaffinity(0)}
+    rows = map(str.split, Path("/proc/stat").read_text().splitlines())
+    return sum(int(row[4]) + int(row[5]) for row in rows if row[0] in own) / os.sysconf("SC_CLK_TCK")
 
 
 def pin(member: MemberProcess, core: int) -> None:
@@ -218,16 +210,13 @@ def pin(member: MemberProcess, core: int) -> None:
 
 async def measure(
     directory: Path, program: tuple[str, ...], options: argparse.Namespace
-) -> tuple[Window, Window, Window]:
+) -> tuple[Work, Work, Work]:
     """Run one round, and return what it has measured."""
     cores = sorted(os.sched_getaffinity(0))
     apart = not options.shared and len(cores) > 1
     flags = ("--election-timeout", str(ELECTION_TIMEOUT))
-    async with (
-        ProcessCluster(directory, program=program, flags=flags) as cluster,
-        ProcessCluster(directory / "bystander", 1, program=program, flags=BYSTANDER_FLAGS) as alone,
-    ):
-        leader, bystander = await leader_of(cluster), await leader_of(alone)
+    async with ProcessCluster(directory, program=program, flags=flags) as cluster:
+        leader = await leader_of(cluster)
         fill = Load(
             operation=Operation.PUT,
             endpoints=(leader.endpoint,),
@@ -240,15 +229,12 @@ async def measure(
             key_prefix="fill/",
         )
         await run_load(fill)
-        await run_load(
-            replace(fill, endpoints=(bystander.endpoint,), total=BYSTANDER_BYTES // FILL_VALUE_BYTES)
-        )
 
         def place(member: MemberProcess) -> None:
             if apart:
-                pin(member, cores[0] if member in (leader, bystander) else cores[1])
+                pin(member, cores[0] if member is leader else cores[1])
 
-        for member in (*cluster.members, bystander):
+        for member in cluster.members:
             place(member)
         if apart:
             os.sched_setaffinity(0, {cores[0]})
@@ -261,7 +247,7 @@ async def measure(
             rate=options.rate,
         )
         try:
-            return await Run(cluster, leader, bystander, load, apart).round(options.seconds, place)
+            return await Run(cluster, leader, load, apart).round(options.seconds, place)
         finally:
             if apart:
                 os.sched_setaffinity(0, cores)
