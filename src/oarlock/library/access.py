@@ -240,7 +240,7 @@ class LocalAccess(Access):
         return future
 
     async def send(self, command: bytes, timeout: float) -> Any:
-        return await self.submit(command, timeout)
+        return await self.running().submit(command, True, timeout)
 
     async def query(self, question: Question, timeout: float, max_staleness: float) -> Any:
         ask = prepare_query(question.machine, question.method, question.args, question.kwargs)
