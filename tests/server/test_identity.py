@@ -262,7 +262,8 @@ async def test_a_member_that_founded_alone_and_lost_its_data_returns_when_the_ot
     start = asyncio.create_task(place.start(first.settings))
 
     async def called() -> None:
-        assert start.done() or "this member's data names no other" in caplog.text
+        noticed = ("this member's data names no other", "asks the others to let it return as a new one")
+        assert start.done() or any(words in caplog.text for words in noticed)
 
     await comes_true(called)
     if start.done():  # otherwise, the other member has called before this one served clients
