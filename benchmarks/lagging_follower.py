@@ -14,7 +14,8 @@ The speed of a virtual core changes by 20 % within seconds, and the system uses 
 other members' files, too. So the result has the leader's puts twice: as counted, and *on a steady core*. The
 clients do the same work for each put, so their CPU time counts puts whatever the core's speed is. The second
 figure divides it by the time of the clients, of all the leader's threads, and in which the core waits for the
-followers or the disk. Each result is a mean with its standard error.
+followers or the disk. That holds as long as the follower does not change the clients' CPU time per put, which
+is printed, too. It means nothing with `--shared` or `--rate`. Each result is a mean with its standard error.
 
     .venv/bin/python benchmarks/lagging_follower.py --rounds 20
     .venv/bin/python benchmarks/lagging_follower.py --checkout ../before    # another version of Oarlock
@@ -55,7 +56,7 @@ QUIET_SECONDS = 2 * ELECTION_TIMEOUT / 1000 + 0.5
 LEVEL = 2000
 """A follower that lacks fewer entries than this has caught up."""
 WINDOWS = ("all members", "follower away", "follower gets data")
-FIGURES = ("puts", "puts on a steady core", "leader's CPU time per put")
+FIGURES = ("puts", "puts on a steady core", "leader's CPU time per put", "clients' CPU time per put")
 LOWEST_PRIORITY: tuple[str, ...] = ("chrt", "--idle", "0")
 """Only such processes are interrupted at once when another one has work. A low `nice` value is not enough."""
 
@@ -77,10 +78,10 @@ class Work:
         return Work(*map(operator.sub, astuple(self), astuple(other)))
 
     @property
-    def figures(self) -> tuple[float, float, float]:
+    def figures(self) -> tuple[float, ...]:
         """Numbers that are proportional to `FIGURES`."""
         steady = self.clients_cpu / (self.clients_cpu + self.leader_cpu + self.idle)
-        return self.puts / self.seconds, steady, self.leader_cpu / self.puts
+        return self.puts / self.seconds, steady, self.leader_cpu / self.puts, self.clients_cpu / self.puts
 
     def __str__(self) -> str:
         leader, clients = (1e6 * cpu / self.puts for cpu in (self.leader_cpu, self.clients_cpu))
@@ -101,7 +102,7 @@ class Run:
         self._leader = leader
         self._members = cluster.members
         self._load = load
-        self.lagging, self._other = (member for member in cluster.members if member is not leader)
+        self.lagging = next(member for member in cluster.members if member is not leader)
         if apart:
             self.lagging.command[:0] = LOWEST_PRIORITY
         self._work = Work()
@@ -121,21 +122,18 @@ class Run:
                 lambda _, follower: follower["state"] == "snapshot" and follower["heard_age"] < 0.5
             )
             first = self._work
-            await self._until(lambda _, follower: follower["state"] == "replicate")
+            await self._until(lambda status, follower: status["last_index"] - follower["match_index"] < LEVEL)
             during = self._work - first
-            during += await self._measure(
-                lambda status, follower: status["last_index"] - follower["match_index"] < LEVEL
-            )
             await asyncio.sleep(WARM_UP_SECONDS)
             usual_after, without_after = await self._with_and_without(seconds / 2)
         return usual + usual_after, without + without_after, during
 
     async def _with_and_without(self, seconds: float) -> tuple[Work, Work]:
         """Measure with all members, and again when the leader has given up on the killed follower."""
-        usual = await self._measure(lambda *_: True, seconds)
+        usual = await self._measure(seconds)
         self.lagging.kill()
         await self._until(lambda status, follower: status["first_index"] > follower["match_index"] + 1)
-        return usual, await self._measure(lambda *_: True, seconds)
+        return usual, await self._measure(seconds)
 
     @asynccontextmanager
     async def _under_load(self) -> AsyncIterator[None]:
@@ -160,17 +158,14 @@ class Run:
             await asyncio.sleep(0.1)
         await asyncio.to_thread(os.sync)
 
-    async def _measure(self, condition: Condition, seconds: float = 0.0) -> Work:
-        """Measure for at least this long, and until a condition holds.
-
-        Regular snapshots are left out. They would make a comparison too easy to beat.
-        """
+    async def _measure(self, seconds: float) -> Work:
+        """Measure for a comparison. Regular snapshots are left out: they would make it too easy to beat."""
         work, before = Work(), self._work
-        async for status, follower, writing in self._statuses():
+        async for _, _, writing in self._statuses():
             if not writing:
                 work += self._work - before
             before = self._work
-            if work.seconds >= seconds and condition(status, follower):
+            if work.seconds >= seconds:
                 break
         return work
 
@@ -180,17 +175,19 @@ class Run:
                 return
 
     async def _statuses(self) -> AsyncIterator[tuple[dict[str, Any], dict[str, Any], bool]]:
-        """Yield the arguments of a `Condition`, and whether one of the other members writes a snapshot."""
+        """Yield the arguments of a `Condition`, and whether any member writes a snapshot."""
         deadline = time.monotonic() + PATIENCE
         while time.monotonic() < deadline:
-            pages = [await http_get(member.client_port, "/status") for member in (self._leader, self._other)]
-            if any(code != 200 for code, _ in pages):
-                continue  # a member was too busy to answer in time
-            status, other = (json.loads(body) for _, body in pages)
+            others = [member for member in self._members if member is not self._leader and member.running]
+            pages = [await http_get(member.client_port, "/status") for member in (self._leader, *others)]
+            if pages[0][0] != 200:
+                continue  # the leader was too busy to answer in time
+            statuses = [json.loads(body) for code, body in pages if code == 200]
+            status = statuses[0]
             if status["role"] != "leader":
                 raise OarlockError("another member leads now: the machine is too busy for a measurement")
             follower = next(peer["progress"] for peer in status["peers"] if peer["name"] == self.lagging.name)
-            yield status, follower, status["snapshot"]["writing"] or other["snapshot"]["writing"]
+            yield status, follower, any(each["snapshot"]["writing"] for each in statuses)
             await asyncio.sleep(0.1)
         raise OarlockError(f"the follower did not catch up\n{self.lagging.log_tail()}")
 
