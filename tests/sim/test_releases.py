@@ -18,6 +18,7 @@ from oarlock.kv import Store
 from oarlock.sim.campaigns.worker import run_plan
 from oarlock.sim.checks import machines
 from oarlock.sim.engine import cluster
+from oarlock.sim.engine.event_log import EventLog
 from oarlock.sim.plan import Plan, draw
 from oarlock.sim.simulation import Simulation
 from tests.older_release import extract
@@ -72,8 +73,10 @@ def test_members_of_both_releases_form_one_cluster(mixed: None, workload: str) -
 
 @pytest.mark.parametrize("seed", [22500154, 22500337])
 def test_a_returning_member_takes_its_seat_before_it_goes_back(mixed: None, seed: int) -> None:
-    outcome = run_plan(without_old_copies(draw(seed, workload=("kv", "sessions")[seed % 2])))
+    log = EventLog(keep_all=True)
+    outcome = run_plan(without_old_copies(draw(seed, workload=("kv", "sessions")[seed % 2])), log)
     assert outcome.passed, outcome.failure
+    assert any("returns as" in line for line in log.lines())
 
 
 def test_a_seed_gives_the_same_run_with_both_releases(mixed: None) -> None:

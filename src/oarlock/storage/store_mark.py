@@ -250,6 +250,6 @@ def _write_failed(fd: int) -> bool:
     """
     try:
         wait_for_pages(fd, 0, 1, write=False)
-    except (OSError, AttributeError) as error:  # only Linux has this call, and trusts a store
+    except (OSError, AttributeError) as error:  # other systems lack the call, and never trust a store
         return isinstance(error, PagesLost)
     return False

@@ -41,10 +41,8 @@ REST_SECONDS_MAX = 2.0
 
 _WRITE, _WAIT_AFTER = 2, 4
 """Flags of sync_file_range."""
-_REFUSALS = frozenset(
-    {errno.ENOSYS, errno.EPERM, errno.EACCES, errno.EINVAL, errno.ESPIPE, errno.EOPNOTSUPP, errno.ENOMEM}
-)
-"""The errors of that call itself. All others come from the disk, which has many."""
+_REFUSALS = frozenset({errno.ENOSYS, errno.EPERM, errno.EINVAL, errno.ESPIPE, errno.EOPNOTSUPP})
+"""The errors with which a system refuses that call. Any other may come from the disk, which has many."""
 
 
 class PagesLost(OSError):
