@@ -44,6 +44,24 @@ async def test_a_member_that_joined_later_cannot_refuse_a_founder() -> None:
         assert await asyncio.wait_for(outcome, 30) == "takes part"
 
 
+async def test_a_founder_does_not_take_part_if_the_last_answer_reveals_an_old_copy() -> None:
+    founders = (1, 2)
+    (old, founding), (other, _) = [await member(node_id, founders) for node_id in founders]
+    async with closing(old, other):
+        events: list[object] = []
+        await founding.begin(
+            lambda: Configuration(voters=founders),
+            position=lambda: (1, 1),
+            take_part=lambda: events.append("takes part"),
+            fail=events.append,
+        )
+        other.introductions.share_memories(GROUP)
+        other.deliver(GROUP, [AppendEntriesReply(4, 1, 2, True, 1)])
+        old.set_members(GROUP, [member_of(old), member_of(other)])
+        await asyncio.wait_for(founding._task, 30)
+        assert [type(event) for event in events] == [DataLost]
+
+
 async def refusal(founding: Founding) -> str:
     """Return why a member with data may not take part."""
     with pytest.raises(DataLost) as lost:

@@ -195,7 +195,7 @@ class Founding:
         clock = asyncio.get_running_loop().time
         tell_at = clock() + patience
         try:
-            while not roll.complete:
+            while self._lost is None and not roll.complete:
                 if roll.hopeless:
                     raise DataDirError(
                         "this member has no data, and the others run a release that cannot tell whether it "
@@ -211,7 +211,8 @@ class Founding:
                     patience = min(2 * patience, PATIENCE_SECONDS_MAX)
                     tell_at = clock() + patience
                 self._news.clear()
-            self._confirmed(take_part)
+            if self._lost is None:  # the last founder's answer may also have revealed an old copy
+                self._confirmed(take_part)
         except Exception as error:
             fail(error)
 
