@@ -56,6 +56,17 @@ def test_a_reported_term_must_survive_a_restart(heard: Heard) -> None:
     assert heard.back(core(1, *LOG, term=6)) == ("durability: n1 is back in term 6, but had reported term 7")
 
 
+def test_a_founder_whose_demotion_was_lost_is_no_new_voter(heard: Heard) -> None:
+    members = tuple(Member(number, f"n{number}") for number in (1, 2, 3))
+    founding = Configuration((1, 2, 3), members=members)
+    heard.back(core(1, Entry(1, 1, EntryKind.CONFIGURATION, encode_configuration(founding))))
+    heard.checker.configured("n1", Configuration((1, 2), learners=(3,)), 5)
+    heard.checker.configured("n2", Configuration((1, 2, 3), learners=(4,)), 7)
+    assert heard.violations == []
+    heard.checker.configured("n2", Configuration((1, 2, 3, 4)), 8)
+    assert "lets n4 vote" in heard.violations.pop()
+
+
 def test_a_pre_vote_promises_no_term(heard: Heard) -> None:
     raft = core(1, *LOG, term=7)
     heard.sent(raft, PreVote(8, 1, 2, 5, 1))

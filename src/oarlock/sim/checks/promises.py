@@ -166,6 +166,8 @@ class PromiseChecker:
 
     def started(self, name: str, raft: Raft) -> None:
         """Check that a member has recovered everything that it promised."""
+        if raft.configuration_index == 1:  # founders vote without having caught up
+            self._voters |= {*raft.configuration.voters}
         promise = self.of(name)
         if raft.term < promise.term:
             self._on_violation(
