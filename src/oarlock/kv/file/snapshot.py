@@ -285,6 +285,7 @@ def prepare(
             with (directory / DATA_FILE).open("xb", buffering=0) as file:
                 os.fchmod(file.fileno(), 0o600)
                 for chunk in chunks:
+                    # The pages are loaded before the write, so that the system keeps them single.
                     os.ftruncate(file.fileno(), written + len(chunk))
                     environment.read_in(file.fileno(), written, written + len(chunk))
                     written += _write_all(file.fileno(), chunk)
