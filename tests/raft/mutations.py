@@ -113,7 +113,7 @@ HARMLESS = (
         "The leader trims past the snapshot that a follower is fetching, and offers a newer one after it. "
         "Where writes are faster than snapshots this never ends; in calm weather it does.",
         snapshots._needed_after,
-        "needed = min(needed, progress.snapshot.snapshot.index)",
+        "needed = min(needed, max(progress.snapshot.snapshot.index, progress.early_index))",
         "pass",
     ),
 )

@@ -181,14 +181,14 @@ PLAIN = (
     Mutation(
         "commit_beyond_last_new_entry",
         "F2 AppendEntries 5: commit at most the last new entry",
-        follower._append_entries,
+        follower._accept,
         "min(message.commit_index, match_index)",
         "min(message.commit_index, raft.log.last_index)",
     ),
     Mutation(
         "commit_not_learned",
         "F2 AppendEntries 5: followers learn the commit index",
-        follower._append_entries,
+        follower._accept,
         "log_changes.commit(raft, min(message.commit_index, match_index))",
         "pass",
     ),
@@ -202,7 +202,7 @@ PLAIN = (
     Mutation(
         "acknowledges_whole_log",
         "3.5: only what the leader is known to hold is acknowledged",
-        follower._append_entries,
+        follower._accept,
         "match_index = message.previous_index + len(message.entries)",
         "match_index = raft.log.last_index",
     ),

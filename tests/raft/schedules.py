@@ -113,6 +113,7 @@ def _modern_settings(profile: Profile, rng: random.Random) -> dict[str, Any]:
         "log_bytes_kept": rng.choice((16, 1 << 20)),
         "log_bytes_max": rng.choice((200, 1 << 20)),
         "strict_reconfiguration": rng.random() < 0.7,
+        "early_bytes_max": rng.choice((0, 1000, 1 << 20, 1 << 20)),
     }
     if profile.leases:
         settings |= {"lease_reads": True, "clock_drift_bound": 0.06}

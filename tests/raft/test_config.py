@@ -27,6 +27,7 @@ from oarlock.raft.config import Config
         ({"id": 1, "log_entries_kept": -1}, "log_entries_kept"),
         ({"id": 1, "log_bytes_kept": 0}, "log_bytes_kept"),
         ({"id": 1, "log_bytes_max": 0}, "log_bytes_max"),
+        ({"id": 1, "early_bytes_max": -1}, "early_bytes_max"),
         ({"id": 1, "clock_drift_bound": -0.1}, "clock_drift_bound"),
         ({"id": 1, "clock_drift_bound": 1.0}, "clock_drift_bound"),
         ({"id": 1, "disk_stall_timeout": 0.0}, "disk_stall_timeout"),

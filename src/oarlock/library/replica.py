@@ -32,7 +32,15 @@ from oarlock.machine import MachineAdapter, StateMachine, encode_open
 from oarlock.monitoring.health import Health
 from oarlock.raft import Config
 from oarlock.raft.types import NOBODY, Change
-from oarlock.runtime import COMMIT_DELAY, SPARE_INTERVAL, OwnEntry, RuntimeLimits, SnapshotPolicy, Status
+from oarlock.runtime import (
+    COMMIT_DELAY,
+    EARLY_BYTES_MAX,
+    SPARE_INTERVAL,
+    OwnEntry,
+    RuntimeLimits,
+    SnapshotPolicy,
+    Status,
+)
 from oarlock.tls import Certificates
 from oarlock.transport import parse_peer_url
 
@@ -152,6 +160,7 @@ class Replica(Requests[M]):
                 heartbeat_interval=heartbeat_interval,
                 commit_delay=COMMIT_DELAY,
                 spare_interval=SPARE_INTERVAL,
+                early_bytes_max=EARLY_BYTES_MAX,
                 lease_reads=lease_reads,
             ),
             monitor=pages,

@@ -51,6 +51,9 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     log_bytes_max: int = 128 * 1024 * 1024
     """Size up to which a leader keeps more entries than that, for responsive followers that still need
     them. After a larger snapshot was offered, its size is the limit, up to four times this one."""
+    early_bytes_max: int = 0
+    """Memory in which a follower keeps the entries that arrive before the snapshot that it needs, so that the
+    leader need not keep them. With 0, this member neither keeps nor sends such early entries."""
     lease_reads: bool = False
     """Whether a leader answers reads without a confirmation round while it holds a lease (6.4.1): a quorum
     that heard from it recently refuses other candidates. This relies on the members' clocks, see
@@ -93,6 +96,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
                 raise UsageError(f"{name} must be at least 1, not {getattr(self, name)}")
         if self.log_entries_kept is not None and self.log_entries_kept < 0:
             raise UsageError(f"log_entries_kept must be at least 0, not {self.log_entries_kept}")
+        if self.early_bytes_max < 0:
+            raise UsageError(f"early_bytes_max must be at least 0, not {self.early_bytes_max}")
         if not 0 <= self.clock_drift_bound < 1:
             raise UsageError(f"clock_drift_bound must be from 0 to below 1, not {self.clock_drift_bound}")
         if self.disk_stall_timeout is not None and not self.disk_stall_timeout > 0:

@@ -73,11 +73,43 @@ def _append_entries(raft: Raft, message: AppendEntries) -> None:
         _acknowledge(raft, message, raft.commit_index)
         return
     if raft.log.term_at(message.previous_index) != message.previous_term:
-        raft.answered_round = max(raft.answered_round, message.round)
-        refused, round_ = message.previous_index, message.round
-        hint = raft.log.agreement_hint(refused, message.previous_term)
-        raft.send(AppendEntriesReply(raft.term, raft.id, message.sender, False, refused, round_, *hint))
-        return
+        _refuse_entries(raft, message)
+    else:
+        _accept(raft, message)
+
+
+def append_early_entries(raft: Raft) -> None:
+    """Handle the messages that arrived before a snapshot, as far as the log has reached them.
+
+    One write takes only some of them, so that it does not block the member for long.
+    """
+    early, log = raft.snapshots.early, raft.log
+    early.forget_before(raft.term)
+    while (
+        raft.leader_id != NOBODY
+        and not raft.durable.out_of_space
+        and log.bytes_between(log.stored_index + 1, log.last_index) < raft.config.committed_bytes_max
+        and (message := early.oldest(log.base_index)) is not None
+        and log.term_at(message.previous_index) == message.previous_term
+    ):
+        early.drop_oldest()
+        _accept(raft, message)
+
+
+def _refuse_entries(raft: Raft, message: AppendEntries) -> None:
+    """Say that the log lacks the entry before the message's entries. Keep them if they were sent early."""
+    raft.answered_round = max(raft.answered_round, message.round)
+    refused, round_ = message.previous_index, message.round
+    hint = raft.log.agreement_hint(refused, message.previous_term)
+    kept = 0, False
+    if message.early_after:
+        wants_more = raft.snapshots.early.keep(message)
+        kept = raft.snapshots.early.last_index, wants_more
+    raft.send(AppendEntriesReply(raft.term, raft.id, message.sender, False, refused, round_, *hint, *kept))
+
+
+def _accept(raft: Raft, message: AppendEntries) -> None:
+    """Store and acknowledge the entries of a message. The log has the entry before them."""
     _take_entries(raft, message)
     match_index = message.previous_index + len(message.entries)
     log_changes.commit(raft, min(message.commit_index, match_index))

@@ -113,9 +113,9 @@ def _check_leader(raft: Raft) -> None:
         _broken(raft, "a leader hands over to another member")
     for peer, each in progress.items():
         if each.state is ProgressState.SNAPSHOT and (
-            each.match_index >= raft.log.base_index or each.inflight_messages
+            each.match_index >= raft.log.base_index or (each.inflight_messages and not each.wants_early)
         ):
-            _broken(raft, f"a follower that needs a snapshot lacks removed entries, and gets none ({peer:x})")
+            _broken(raft, f"{peer:x} needs a snapshot: it lacks removed entries, and gets only early ones")
         if not 0 <= each.match_index < each.next_index <= last + 1:
             marks = f"match={each.match_index}, next={each.next_index}"
             _broken(raft, f"match < next <= last + 1 for {peer:x} ({marks})")

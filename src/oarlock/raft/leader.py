@@ -176,19 +176,15 @@ def flush(raft: Raft) -> None:
         if progress.next_index <= log.base_index and progress.state is not ProgressState.SNAPSHOT:
             progress.become_snapshot()
         if progress.state is ProgressState.SNAPSHOT:
-            if progress.round_sent < leading.round and not snapshots.offer(raft, peer, progress):
-                _send_append(raft, peer, progress, ())
+            if progress.round_sent < leading.round:
+                _send_before_snapshot(raft, peer, progress)
             continue
         if progress.spare and progress.next_index <= log.last_index:
             due = progress.entries_sent_at + raft.config.spare_interval
             if raft.now < due and _can_wait(leading, progress):
                 leading.spare_due = min(leading.spare_due, due)
                 continue
-        while progress.next_index <= log.last_index and progress.may_send(raft.config):
-            entries, size = log.batch(progress.next_index, log.last_index, raft.config.append_bytes_max)
-            _send_append(raft, peer, progress, entries)
-            progress.sent(entries[-1].index, size)
-            progress.entries_sent_at = raft.now
+        _send_entries(raft, peer, progress)
         if progress.round_sent < leading.round:
             _send_append(raft, peer, progress, ())
         elif progress.state is ProgressState.REPLICATE and progress.commit_sent < log.commit_index:
@@ -217,6 +213,28 @@ def _can_wait(leading: LeaderState, progress: Progress) -> bool:
     )
 
 
+def _send_before_snapshot(raft: Raft, peer: NodeId, progress: Progress) -> None:
+    """Send a follower that needs a snapshot the messages of a round: early entries, and the offer."""
+    if raft.config.early_bytes_max:
+        if progress.early_index < raft.log.base_index:
+            progress.pause_early(progress.early_index, raft.log.base_index)
+        _send_entries(raft, peer, progress)
+        if progress.round_sent < leading_of(raft).round:
+            _send_append(raft, peer, progress, ())  # the answer says whether early entries were lost
+        snapshots.offer(raft, peer, progress)
+    elif not snapshots.offer(raft, peer, progress):
+        _send_append(raft, peer, progress, ())
+
+
+def _send_entries(raft: Raft, peer: NodeId, progress: Progress) -> None:
+    log = raft.log
+    while progress.next_index <= log.last_index and progress.may_send(raft.config):
+        entries, size = log.batch(progress.next_index, log.last_index, raft.config.append_bytes_max)
+        _send_append(raft, peer, progress, entries)
+        progress.sent(entries[-1].index, size)
+        progress.entries_sent_at = raft.now
+
+
 def _send_append(raft: Raft, peer: NodeId, progress: Progress, entries: tuple[Entry, ...]) -> None:
     # A follower that needs a snapshot may need entries that are gone. Until the snapshot is written, it gets
     # heartbeats from the beginning of this log, and refuses them.
@@ -225,8 +243,10 @@ def _send_append(raft: Raft, peer: NodeId, progress: Progress, entries: tuple[En
     invariant(term is not None, "a leader's log has the entry before those that it sends")
     round_, commit = leading_of(raft).round, raft.commit_index
     progress.round_sent, progress.commit_sent = round_, commit
-    stored = raft.log.stored_index
-    raft.send(AppendEntries(raft.term, raft.id, peer, previous, term or 0, commit, entries, round_, stored))
+    stored, early = raft.log.stored_index, progress.early_after
+    raft.send(
+        AppendEntries(raft.term, raft.id, peer, previous, term or 0, commit, entries, round_, stored, early)
+    )
 
 
 def _answered(raft: Raft, message: AppendEntriesReply | InstallSnapshotReply) -> None:
@@ -247,6 +267,8 @@ def _answered(raft: Raft, message: AppendEntriesReply | InstallSnapshotReply) ->
             _matched(raft, message.sender, progress, message.match_index)
         elif progress.state is not ProgressState.SNAPSHOT:
             _refused(raft, progress, message)
+        elif progress.early_after:
+            _kept_early(raft, progress, message)
     elif message.match_index:
         _matched(raft, message.sender, progress, message.match_index)
     elif progress.state is ProgressState.SNAPSHOT:
@@ -290,6 +312,19 @@ def _refused(raft: Raft, progress: Progress, message: AppendEntriesReply) -> Non
     # later term there, the follower cannot have that entry, so both can agree only before it.
     agreement, _ = raft.log.agreement_hint(min(message.hint_index, refused - 1), message.hint_term)
     progress.become_probe(agreement + 1)
+
+
+def _kept_early(raft: Raft, progress: Progress, message: AppendEntriesReply) -> None:
+    """Take note of the early entries that a follower keeps. The next answer corrects an outdated one."""
+    if message.early_index > raft.log.last_index:
+        raise WireError(
+            f"AppendEntriesReply from {message.sender:x}: early entries up to {message.early_index}, "
+            f"but the leader has only sent {raft.log.last_index}"
+        )
+    if message.wants_early:
+        progress.keeps_early(message.early_index)
+    else:
+        progress.pause_early(message.early_index, raft.log.base_index)
 
 
 def advance_commit(raft: Raft) -> None:

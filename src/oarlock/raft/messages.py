@@ -79,6 +79,9 @@ class AppendEntries(_Message, frozen=True, tag=5):
     stored_index: Index = 0
     """The leader's own log is durable up to this index. So the others notice if it returns with an old copy:
     see `oarlock.transport.memories`. 0 in older releases."""
+    early_after: Index = 0
+    """If not 0, the follower needs a snapshot first, and should keep the entries after this index until then:
+    see `oarlock.raft.early_entries`. Older releases ignore this."""
 
 
 class AppendEntriesReply(_Message, frozen=True, tag=6):
@@ -97,6 +100,10 @@ class AppendEntriesReply(_Message, frozen=True, tag=6):
     """Refusal: the highest index at which the logs may agree."""
     hint_term: Term = 0
     """Refusal: the follower's term at `hint_index`."""
+    early_index: Index = 0
+    """Refusal: the follower keeps the early entries up to this index in memory. That promises nothing."""
+    wants_early: bool = False
+    """Refusal: whether the message left no gap in the early entries, and the follower had space for it."""
 
 
 class ReadIndex(_Message, frozen=True, tag=7):

@@ -9,7 +9,7 @@
       │ └─┼──────────────────────────────────────────┘
       │   │     the follower acknowledged: send entries without waiting, up to the limits
       ▼   │
-    SNAPSHOT    the log no longer has what the follower needs: it gets a snapshot first, and no entries
+    SNAPSHOT    the log no longer has what the follower needs: it gets a snapshot, and early entries
 """
 
 from __future__ import annotations
@@ -106,6 +106,12 @@ class Progress:
         """Whether the follower has said that its state may be wrong."""
         self.received = 0
         """Number of bytes of the snapshot that the follower has received."""
+        self.early_after: Index = 0
+        """In the state SNAPSHOT, the entries after this index are sent early: see `early_entries`."""
+        self.early_index: Index = 0
+        """The follower has said that it keeps the early entries up to this index."""
+        self.wants_early = False
+        """Whether the follower has said that it would keep more early entries."""
         self.snapshot_bytes = 0
         """Size of the latest snapshot that was offered to the follower, also after it has installed it."""
         self.round = 0
@@ -138,7 +144,7 @@ class Progress:
 
     def may_send(self, config: Config) -> bool:
         """Whether the follower may get more entries now."""
-        if self.state is ProgressState.REPLICATE:
+        if self.state is ProgressState.REPLICATE or self.wants_early:
             return (
                 len(self._inflight) < config.inflight_messages_max
                 and self.inflight_bytes < config.inflight_bytes_max
@@ -156,14 +162,41 @@ class Progress:
 
     def acknowledged(self, match_index: Index) -> bool:
         """Record that the follower has everything up to `match_index`. Return whether that is news."""
-        inflight = self._inflight
-        while inflight and inflight[0][0] <= match_index:
-            self.inflight_bytes -= inflight.popleft()[1]
+        self._arrived(match_index)
         news = match_index > self.match_index
         if news:
             self.match_index = match_index
             self.next_index = max(self.next_index, match_index + 1)
         return news
+
+    def keeps_early(self, early_index: Index) -> None:
+        """Record that the follower keeps the early entries up to `early_index`, and wants more."""
+        self._arrived(early_index)
+        self.wants_early = True
+        self.early_index = max(self.early_index, early_index)
+        self.next_index = max(self.next_index, early_index + 1)
+
+    def pause_early(self, early_index: Index, base_index: Index) -> None:
+        """Send no early entries until the follower wants those after `early_index`.
+
+        If the leader's log begins after that, at `base_index`, the early entries begin anew there.
+        """
+        if early_index < base_index:
+            early_index = self.early_after = base_index
+        self.wants_early = False
+        self.early_index = early_index
+        self.next_index = early_index + 1
+        self._inflight.clear()
+        self.inflight_bytes = 0
+
+    def continues_after(self, base_index: Index) -> Index:
+        """Return the index after which the follower can get all entries, given the leader's `base_index`."""
+        return self.early_after if self.early_index >= base_index else base_index
+
+    def _arrived(self, index: Index) -> None:
+        inflight = self._inflight
+        while inflight and inflight[0][0] <= index:
+            self.inflight_bytes -= inflight.popleft()[1]
 
     def become_probe(self, next_index: Index) -> None:
         """Find out where both logs agree: send one message at a time, beginning at `next_index`."""
@@ -194,5 +227,7 @@ class Progress:
         self.needs_leader = False
         self.waits_since = math.inf
         self.hoped_at = -math.inf
+        self.early_after = self.early_index = 0
+        self.wants_early = False
         self._inflight.clear()
         self.inflight_bytes = 0

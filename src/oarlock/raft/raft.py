@@ -328,9 +328,8 @@ class Raft(MemberState):
         self.now = now
         if self.leading is not None:
             transfer.peer_lost(self, peer)
-        if peer != self.leader_id or self.role is not Role.FOLLOWER or self.config.lease_reads:
-            return
-        self.timer.lost_leader(now, self.may_stand())
+        if peer == self.leader_id and self.role is Role.FOLLOWER and not self.config.lease_reads:
+            self.timer.lost_leader(now, self.may_stand())
 
     def read(self, context: int, now: float) -> None:
         """Ask for an index at which a read is linearizable (ReadIndex, dissertation 6.4).
@@ -374,6 +373,8 @@ class Raft(MemberState):
         """Return what the driver has to do now, or None. `oarlock.raft.ready` defines the order."""
         if self.leading is not None:
             leader.flush(self)
+        if self.snapshots.early.messages:
+            follower.append_early_entries(self)
         outbox = self.outbox
         hard_state, entries = self.durable.next_write(
             outbox.number + 1, self.term, self.voted_for, self.now, anyway=outbox.install is not None

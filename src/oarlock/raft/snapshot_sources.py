@@ -12,8 +12,9 @@ The leader writes and sends one itself if no other follower does so in time, or 
 cannot fetch it from another member. Members of older releases ignore the new fields, which has the same
 result.
 
-A snapshot covers only committed entries. The leader offers it only if its own log contains the last of them.
-So both logs are equal up to there (3.5), and it does not matter which member wrote the snapshot.
+A snapshot covers only committed entries. The leader offers it only if its own log contains the last of them,
+or did until it was applied. So both logs are equal up to there (3.5), and it does not matter which member
+wrote the snapshot.
 
 That only holds for a state that is right. A damaged one would spread, and could become the majority's. So a
 member whose state is in doubt provides no snapshot, and a leader in doubt waits longer for another member.
@@ -40,7 +41,7 @@ def seek(raft: Raft) -> None:
         if progress.state is not ProgressState.SNAPSHOT:
             continue
         answers = _answers(raft, progress)
-        if suits(raft, progress.snapshot) and (answers or progress.received):
+        if suits(raft, progress, progress.snapshot) and (answers or progress.received):
             continue
         progress.offer(None)
         if answers:
@@ -60,7 +61,7 @@ def _seek_for(raft: Raft, peer: NodeId, progress: Progress) -> None:
     }
     if others and not progress.needs_leader:
         for source, its in others.items():
-            if suits(raft, its.newest_snapshot):
+            if suits(raft, progress, its.newest_snapshot):
                 _offer(raft, peer, progress, its.newest_snapshot, source)
                 return
         permits = leading.permits
@@ -75,10 +76,11 @@ def _seek_for(raft: Raft, peer: NodeId, progress: Progress) -> None:
                 others,
                 key=lambda other: (other in writing, not others[other].in_doubt, others[other].match_index),
             )
-            raft.send(SnapshotPermitReply(raft.term, raft.id, helper, False, raft.log.base_index))
+            needed = progress.continues_after(raft.log.base_index)
+            raft.send(SnapshotPermitReply(raft.term, raft.id, helper, False, needed))
             return
     own = raft.snapshots.intact
-    if suits(raft, own):
+    if suits(raft, progress, own):
         _offer(raft, peer, progress, own, NOBODY)
     else:
         raft.outbox.take_snapshot = True
@@ -105,9 +107,13 @@ def _answers(raft: Raft, progress: Progress) -> bool:
     return raft.now - progress.heard_at < raft.config.election_timeout
 
 
-def suits(raft: Raft, stored: StoredSnapshot | None) -> bool:
-    """Whether this log contains the snapshot's last entry, or begins right after it."""
-    return stored is not None and raft.log.term_at(stored.snapshot.index) == stored.snapshot.term
+def suits(raft: Raft, progress: Progress, stored: StoredSnapshot | None) -> bool:
+    """Whether a follower can get all entries after a snapshot: from this log, or it keeps them already."""
+    if stored is None:
+        return False
+    index, base_index = stored.snapshot.index, raft.log.base_index
+    kept_early = progress.continues_after(base_index) <= index < base_index
+    return kept_early or raft.log.term_at(index) == stored.snapshot.term
 
 
 def asked(raft: Raft, needed: Index) -> None:

@@ -8,7 +8,8 @@ consistent with the snapshots:
 - *Writing.* The core asks the driver for a snapshot if a follower needs one. The driver may also write
   snapshots for its own reasons, such as a long log.
 - *Offering.* A leader repeats InstallSnapshot, instead of heartbeats, until the follower has the snapshot.
-  `snapshot_sources` finds the snapshot that is offered, usually that of another follower.
+  `snapshot_sources` finds the snapshot that is offered, usually that of another follower. Meanwhile, the
+  follower gets the entries after it: see `early_entries`.
 - *Installing.* If a follower's log lacks the last entry that the snapshot covers, the snapshot replaces the
   log. Otherwise the log also contains everything before that entry, and is kept.
 """
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING
 
 from oarlock.errors import invariant
 from oarlock.raft import log_changes, snapshot_permits, trace
+from oarlock.raft.early_entries import EarlyEntries
 from oarlock.raft.leader_state import leading_of
 from oarlock.raft.messages import InstallSnapshot, InstallSnapshotReply
 from oarlock.raft.progress import Progress, ProgressState
@@ -59,6 +61,8 @@ class Snapshots:
         """Number of bytes that the driver has fetched."""
         self.unavailable: tuple[NodeId, Index, int] | None = None
         """The last snapshot that the driver could not fetch from another follower: see `_origin`."""
+        self.early = EarlyEntries(raft.config.early_bytes_max)
+        """The entries that have arrived before the snapshot that this member needs."""
         self.installing: Index = 0
         """Index of the snapshot that is replacing the state machine's state, or 0."""
         self.in_doubt = False
@@ -208,10 +212,10 @@ def _needed_after(raft: Raft) -> Index:
         if progress.state is not ProgressState.SNAPSHOT:
             needed = min(needed, max(progress.match_index, raft.log.base_index))
         elif progress.snapshot is not None:
-            needed = min(needed, progress.snapshot.snapshot.index)
+            needed = min(needed, max(progress.snapshot.snapshot.index, progress.early_index))
         else:
             # A snapshot is useless without the entries after it, however long a member takes to write it.
-            needed = min(needed, raft.snapshots.describing or raft.log.base_index)
+            needed = min(needed, max(raft.snapshots.describing or raft.log.base_index, progress.early_index))
     return needed
 
 
@@ -221,7 +225,7 @@ def _needed_after(raft: Raft) -> Index:
 def offer(raft: Raft, peer: NodeId, progress: Progress) -> bool:
     """Offer the snapshot that was found for a follower. Return whether there is a suitable one."""
     stored = progress.snapshot
-    if stored is None or stored.snapshot.index < raft.log.base_index:
+    if stored is None or stored.snapshot.index < progress.continues_after(raft.log.base_index):
         return False  # `snapshot_sources.seek` looks for one with each heartbeat
     round_ = progress.round_sent = leading_of(raft).round
     snapshot, size, checksum = stored.snapshot, stored.size, stored.checksum

@@ -13,6 +13,7 @@ from oarlock.runtime.ports import LogStorage, SnapshotStorage, Transport
 from oarlock.runtime.runtime import Runtime
 from oarlock.runtime.settings import (
     COMMIT_DELAY,
+    EARLY_BYTES_MAX,
     SPARE_INTERVAL,
     Host,
     OwnEntry,
@@ -23,6 +24,7 @@ from oarlock.runtime.status import Status
 
 __all__ = [
     "COMMIT_DELAY",
+    "EARLY_BYTES_MAX",
     "SPARE_INTERVAL",
     "Host",
     "LogStorage",

@@ -18,6 +18,8 @@ sooner, which saves each follower a message, and the leader a system call for ea
 SPARE_INTERVAL = 0.005
 """The core's `spare_interval` in every running member. A message with its write and acknowledgement costs as
 much as some fifty entries in it."""
+EARLY_BYTES_MAX = 256 * 1024 * 1024
+"""The core's `early_bytes_max` in every running member: some twenty seconds of puts at full load."""
 
 
 class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):

@@ -35,7 +35,15 @@ from oarlock.kv.errors import StoreDamaged
 from oarlock.monitoring.health import catch_up
 from oarlock.monitoring.pages import StatusPages
 from oarlock.raft import Config
-from oarlock.runtime import COMMIT_DELAY, SPARE_INTERVAL, Host, OwnEntry, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime import (
+    COMMIT_DELAY,
+    EARLY_BYTES_MAX,
+    SPARE_INTERVAL,
+    Host,
+    OwnEntry,
+    RuntimeLimits,
+    SnapshotPolicy,
+)
 from oarlock.runtime.status import AlarmStatus
 from oarlock.server import certificates
 from oarlock.server.addresses import check_free, listen, places_of
@@ -261,6 +269,7 @@ class Server:
                 heartbeat_interval=settings.heartbeat_interval,
                 commit_delay=COMMIT_DELAY,
                 spare_interval=SPARE_INTERVAL,
+                early_bytes_max=EARLY_BYTES_MAX,
                 lease_reads=settings.lease_reads,
                 strict_reconfiguration=settings.strict_reconfig_check,
             ),
