@@ -20,7 +20,7 @@ def write(
     durable: Durability, number: int, term: int = 1, vote: int = 3, now: float = 0.0
 ) -> tuple[HardState | None, list[int]]:
     """Return what the next write contains: the hard state, and the indexes of the entries."""
-    hard_state, stored = durable.next_write(number, term, vote, now, anyway=False)
+    hard_state, stored = durable.next_write(number, term, vote, now)
     return hard_state, [entry.index for entry in stored]
 
 

@@ -72,6 +72,16 @@ class Pair:
         self.follower.snapshots.fetched(snapshot, self.leader.now)
         self.answer()
 
+    def first_write_after(self, snapshot):
+        """Install a snapshot. The entries after it have to wait until the old log has left the disk."""
+        self.follower.snapshots.fetched(snapshot, self.leader.now)
+        restart = one(self.follower)
+        assert (restart.install, restart.entries) == (snapshot.snapshot, ())
+        self.follower.applied(snapshot.snapshot.index)
+        assert self.follower.ready() is None
+        self.follower.stored(restart.number)
+        return one(self.follower)
+
     @property
     def caught_up(self):
         progress = self.leader.progress[3]
@@ -123,8 +133,7 @@ def test_early_entries_do_not_count_towards_a_commit():
             pair.follower.step(message, leader.now)
     pair.answer()
     assert leader.progress[3].early_index == index > leader.commit_index
-    pair.follower.snapshots.fetched(snapshot, leader.now)
-    ready = one(pair.follower)
+    ready = pair.first_write_after(snapshot)
     assert ready.entries[-1].index == index
     assert not [message for message in ready.messages if getattr(message, "match_index", 0) >= index]
     for message in ready.messages_after_stored:
@@ -206,7 +215,8 @@ def test_early_entries_of_an_earlier_term_are_dropped():
     pair.follower.step(RequestVote(3, 2, 3, 99, 2, transfer=True), pair.leader.now)
     pair.follower.step(AppendEntries(3, 2, 3, 99, 2, 0), pair.leader.now)
     pair.follower.snapshots.fetched(snapshot, pair.leader.now)
-    one(pair.follower)
+    pair.follower.stored(one(pair.follower).number)
+    pair.follower.ready()
     assert pair.follower.log.last_index == snapshot.snapshot.index
     assert pair.follower.snapshots.early.bytes == 0
 
@@ -216,14 +226,22 @@ def test_one_write_takes_only_some_early_entries():
     snapshot = pair.offered()
     for _ in range(10):
         pair.beat(5)
-    pair.follower.snapshots.fetched(snapshot, pair.leader.now)
-    ready = one(pair.follower)
+    ready = pair.first_write_after(snapshot)
     assert 10 <= len(ready.entries) < 15
     assert pair.follower.ready() is None, "the next ones wait for the disk"
     pair.follower.stored(ready.number)
-    pair.follower.applied(snapshot.snapshot.index)
     pair.answer()
     assert pair.caught_up
+
+
+def test_one_write_takes_only_some_empty_entries(monkeypatch):
+    monkeypatch.setattr("oarlock.raft.follower.BATCH_ENTRIES_MAX", 10)
+    pair = Pair()
+    snapshot = pair.offered()
+    for _ in range(10):
+        grow(pair.leader, 5, 2, size=0)
+        pair.beat()
+    assert 10 <= len(pair.first_write_after(snapshot).entries) < 15
 
 
 def test_early_entries_wait_while_the_disk_is_full():

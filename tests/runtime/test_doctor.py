@@ -362,6 +362,12 @@ CASES: list[tuple[str, dict[str, Status | str], Severity, str]] = [
         "the follower c (3) receives a snapshot: 40 of 100 bytes",
     ),
     (
+        "a snapshot that has arrived",
+        well(**{"a:1": leader(peer("2"), peer("3", state="snapshot", snapshot_received=9, snapshot_size=9))}),
+        Severity.INFO,
+        "the follower c (3) receives a snapshot: it has all 9 bytes, and installs them and the later entries",
+    ),
+    (
         "a snapshot that has to be written first",
         well(**{"a:1": leader(peer("2"), peer("3", state="snapshot"))}),
         Severity.INFO,

@@ -31,6 +31,7 @@ class _Write(msgspec.Struct, gc=False):
     last_index: Index
     """The last entry of the write that is still in the log, or 0 if there is none."""
     since: float
+    restarts_log: bool
 
 
 class Durability:
@@ -57,6 +58,13 @@ class Durability:
         self._next_index: Index = log.last_index + 1
         """The first entry that is not part of any write yet."""
         self._writes: deque[_Write] = deque()
+        self._restart_due = False
+        """Whether a snapshot has replaced the log since the latest write."""
+
+    @property
+    def restarting(self) -> bool:
+        """Whether a snapshot has replaced the log, but the disk still has the old one."""
+        return self._restart_due or any(write.restarts_log for write in self._writes)
 
     @property
     def has_unwritten_entries(self) -> bool:
@@ -64,22 +72,21 @@ class Durability:
         return self._log.last_index >= self._next_index
 
     def next_write(
-        self, number: int, term: Term, voted_for: NodeId, now: float, *, anyway: bool
+        self, number: int, term: Term, voted_for: NodeId, now: float
     ) -> tuple[HardState | None, tuple[Entry, ...]]:
         """Return what Ready `number` has to store: everything that is not part of a write yet.
-
-        Args:
-            anyway: return a hard state even if nothing has changed.
 
         Returns:
             The hard state and the entries, or None and no entries if there is nothing to store.
         """
         log = self._log
         latest = (term, voted_for)
-        if log.last_index < self._next_index and latest == self._handed_out and not anyway:
+        if log.last_index < self._next_index and latest == self._handed_out and not self._restart_due:
             return None, ()
         entries = log.slice(self._next_index, log.last_index)
-        self._writes.append(_Write(number, term, voted_for, log.last_index if entries else 0, now))
+        last_index = log.last_index if entries else 0
+        self._writes.append(_Write(number, term, voted_for, last_index, now, self._restart_due))
+        self._restart_due = False
         self._handed_out = latest
         self._next_index = log.last_index + 1
         return HardState(term, voted_for, log.commit_index), entries
@@ -110,5 +117,6 @@ class Durability:
     def restarted(self) -> None:
         """Take note that a snapshot replaced the log, including all entries that are being written."""
         self._next_index = self._log.first_index
+        self._restart_due = True
         for write in self._writes:
             write.last_index = 0

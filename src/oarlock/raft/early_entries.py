@@ -27,7 +27,7 @@ import msgspec
 from oarlock.raft.messages import AppendEntries
 from oarlock.raft.types import Index, Term
 
-_ENTRY_BYTES = 128
+_ENTRY_BYTES = 160
 """Memory that an entry or a message takes in addition to its data, roughly."""
 
 

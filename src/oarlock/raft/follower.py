@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from oarlock.errors import WireError
 from oarlock.raft import log_changes, reads, snapshots
+from oarlock.raft.log import BATCH_ENTRIES_MAX
 from oarlock.raft.membership import decode_configuration
 from oarlock.raft.messages import (
     AppendEntries,
@@ -81,13 +82,15 @@ def _append_entries(raft: Raft, message: AppendEntries) -> None:
 def append_early_entries(raft: Raft) -> None:
     """Handle the messages that arrived before a snapshot, as far as the log has reached them.
 
-    One write takes only some of them, so that it does not block the member for long.
+    They wait until the old log is gone from the disk, which may have no space for both. One write takes only
+    some of them, so that it does not block the member for long.
     """
     early, log = raft.snapshots.early, raft.log
     early.forget_before(raft.term)
+    if raft.leader_id == NOBODY or raft.durable.out_of_space or raft.durable.restarting:
+        return
     while (
-        raft.leader_id != NOBODY
-        and not raft.durable.out_of_space
+        log.last_index - log.stored_index < BATCH_ENTRIES_MAX
         and log.bytes_between(log.stored_index + 1, log.last_index) < raft.config.committed_bytes_max
         and (message := early.oldest(log.base_index)) is not None
         and log.term_at(message.previous_index) == message.previous_term

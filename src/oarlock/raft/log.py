@@ -19,7 +19,7 @@ from itertools import accumulate
 from oarlock.errors import DataLost, StorageError, invariant
 from oarlock.raft.types import Entry, Index, LogBase, Term
 
-_BATCH_ENTRIES_MAX = 16384
+BATCH_ENTRIES_MAX = 16384
 """Largest number of entries in a batch. It limits the time to build and decode a batch of tiny entries."""
 
 
@@ -108,7 +108,7 @@ class RaftLog:
         """
         invariant(low > self.base_index, "the entries are not in the log any more")
         totals, begin = self._totals, low - self.base_index - 1
-        end = min(high - self.base_index, begin + _BATCH_ENTRIES_MAX, len(totals) - 1)
+        end = min(high - self.base_index, begin + BATCH_ENTRIES_MAX, len(totals) - 1)
         if end <= begin:
             return (), 0
         if totals[end] - totals[begin] > bytes_max:

@@ -376,9 +376,7 @@ class Raft(MemberState):
         if self.snapshots.early.messages:
             follower.append_early_entries(self)
         outbox = self.outbox
-        hard_state, entries = self.durable.next_write(
-            outbox.number + 1, self.term, self.voted_for, self.now, anyway=outbox.install is not None
-        )
+        hard_state, entries = self.durable.next_write(outbox.number + 1, self.term, self.voted_for, self.now)
         committed, size = self.log.take_committed(self.config.committed_bytes_max)
         if hard_state is None and not committed and outbox.empty():
             return None

@@ -7,7 +7,7 @@ consistent with the snapshots:
   need. This needs no snapshot, because the entries stay on the disk until a snapshot covers them.
 - *Writing.* The core asks the driver for a snapshot if a follower needs one. The driver may also write
   snapshots for its own reasons, such as a long log.
-- *Offering.* A leader repeats InstallSnapshot, instead of heartbeats, until the follower has the snapshot.
+- *Offering.* A leader repeats InstallSnapshot with each heartbeat, until the follower has the snapshot.
   `snapshot_sources` finds the snapshot that is offered, usually that of another follower. Meanwhile, the
   follower gets the entries after it: see `early_entries`.
 - *Installing.* If a follower's log lacks the last entry that the snapshot covers, the snapshot replaces the

@@ -450,6 +450,8 @@ def _share(peer: PeerReport) -> str:
     progress = peer.progress
     if progress is None or not progress.snapshot_size:
         return "another member still has to write it"
+    if progress.snapshot_received == progress.snapshot_size:
+        return f"it has all {progress.snapshot_size} bytes, and installs them and the later entries"
     return f"{progress.snapshot_received} of {progress.snapshot_size} bytes"
 
 
