@@ -179,7 +179,7 @@ class Progress:
     def pause_early(self, early_index: Index, base_index: Index) -> None:
         """Send no early entries until the follower wants those after `early_index`.
 
-        If the leader's log begins after that, at `base_index`, the early entries begin anew there.
+        If the leader's log begins after that, at `base_index`, the early entries begin again there.
         """
         if early_index < base_index:
             early_index = self.early_after = base_index
