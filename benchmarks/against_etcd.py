@@ -28,7 +28,7 @@ import statistics
 import sys
 import tempfile
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -65,6 +65,8 @@ class Row:
     """Whether the connections are spread over all members instead of going to the leader only."""
     etcds: tuple[str, ...] = ()
     """The arguments of etcd's own load generator for this load."""
+    settings: tuple[str, ...] = ()
+    """Environment variables for Oarlock's members. Such a row gets a cluster of its own."""
 
 
 def load(operation: Operation, clients: int, connections: int, **more: Any) -> MakeLoad:
@@ -119,6 +121,14 @@ ROWS = (
         "≤ 0.40",
         "≥ 1.6",
         etcds=("lease-keepalive",),
+    ),
+    Row(
+        "the same, with --unlogged-renewals",
+        load(Operation.KEEP_ALIVE, 1000, 100),
+        "≤ 0.40",
+        "≥ 1.6",
+        etcds=("lease-keepalive",),
+        settings=("OARLOCK_UNLOGGED_RENEWALS=true",),
     ),
     Row("events to 100 watchers of all keys", _WATCH),
     Row("put → event, 100 watchers, median", _WATCH, figure=latency("p50"), unit="ms"),
@@ -186,6 +196,20 @@ Figures = dict[str, float]
 
 async def measure(program: tuple[str, ...], plan: Plan, directory: Path) -> tuple[Figures, Figures]:
     """Measure one program once: the figures, and for loads the members' CPU time per request."""
+    usual = replace(plan, rows=[row for row in plan.rows if not row.settings])
+    figures, cpu = await measure_cluster(program, usual, directory / "usual")
+    for number, row in enumerate(row for row in plan.rows if row.settings):
+        alone = replace(plan, rows=[row], failovers=0)
+        found = await measure_cluster(("env", *row.settings, *program), alone, directory / str(number))
+        figures[row.name], cpu[row.name] = (each[row.name] for each in found)
+    return _in_order(figures), _in_order(cpu)
+
+
+def _in_order(figures: Figures) -> Figures:
+    return {row.name: figures[row.name] for row in ROWS if row.name in figures} | figures
+
+
+async def measure_cluster(program: tuple[str, ...], plan: Plan, directory: Path) -> tuple[Figures, Figures]:
     figures: Figures = {}
     cpu: Figures = {}
     async with ProcessCluster(directory, program=program) as cluster:

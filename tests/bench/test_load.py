@@ -9,12 +9,12 @@ import pytest
 
 import oarlock.bench.load as load_module
 from oarlock.bench import Load, Operation, run_load
-from oarlock.bench.clients import Run
+from oarlock.bench.clients import GRANT, KEEP_ALIVE, Run
 from oarlock.bench.failover import STATUS, leader_endpoint, measure_failover, measure_hand_over
 from oarlock.bench.requests import PUT, RANGE, TXN
 from oarlock.errors import OarlockError, UsageError
 from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Call, RpcError, Server, StatusCode
+from oarlock.grpc import Call, RpcError, Server, ServerStream, StatusCode
 from oarlock.server.processes import HOST
 from tests.polling import PATIENCE, comes_below
 
@@ -31,6 +31,8 @@ class Fake:
         self.server.add_unary(PUT, self.answer)
         self.server.add_unary(RANGE, self.answer)
         self.server.add_unary(STATUS, self.status)
+        self.server.add_unary(GRANT, lambda call, message: call.reply(b""))
+        self.server.add_stream(KEEP_ALIVE, self.renew)
         self.endpoint = ""
 
     async def start(self) -> None:
@@ -49,6 +51,13 @@ class Fake:
     def reply(self, call: Call) -> None:
         self.in_flight -= 1
         call.reply(b"")
+
+    async def renew(self, stream: ServerStream) -> None:
+        async for message in stream.messages():
+            if self.broken:
+                raise RpcError(StatusCode.UNAVAILABLE, "etcdserver: no leader")
+            self.requests.append(message)
+            await stream.send(b"")
 
     def status(self, call: Call, message: bytes) -> None:
         header = rpc_pb2.ResponseHeader(member_id=self.member_id)
@@ -70,6 +79,19 @@ async def test_exactly_the_requested_number_of_requests_is_sent(fake: Fake) -> N
     assert report.latency.max > 0
     sizes = {len(rpc_pb2.PutRequest.FromString(request).value) for request in fake.requests}
     assert sizes == {256}
+
+
+async def test_exactly_the_requested_number_of_renewals_is_sent(fake: Fake) -> None:
+    load = Load(operation=Operation.KEEP_ALIVE, endpoints=(fake.endpoint,), clients=7, total=100)
+    report = await run_load(load)
+    assert (report.answered, report.failed, len(fake.requests)) == (100, 0, 100)
+
+
+async def test_a_stream_of_renewals_that_fails_counts_once(fake: Fake) -> None:
+    fake.broken = True
+    load = Load(operation=Operation.KEEP_ALIVE, endpoints=(fake.endpoint,), clients=7, total=7)
+    report = await run_load(load)
+    assert (report.answered, report.failed) == (0, 7)
 
 
 async def test_every_client_has_one_request_in_flight(fake: Fake) -> None:

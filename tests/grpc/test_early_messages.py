@@ -79,6 +79,18 @@ async def test_a_client_that_waits_for_each_answer_needs_no_handler(
     assert server.count()[METHOD].under_way == 0
 
 
+async def test_a_callback_gets_the_answers_and_receive_only_the_end(served: Served) -> None:
+    _, _, channel = served
+    answers: list[bytes] = []
+    stream = channel.stream(METHOD)
+    stream.on_message = answers.append
+    await stream.send(b"one")
+    stream.write(bytes(100_000))
+    await stream.end_sending()
+    assert await stream.receive() is None
+    assert answers == [b"one", bytes(100_000)]
+
+
 async def test_the_handler_begins_with_the_first_message_that_is_left_to_it(served: Served) -> None:
     repeater, _, channel = served
     stream = channel.stream(METHOD)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from oarlock.http2 import frames
@@ -224,6 +226,22 @@ def test_unknown_frames_settings_and_flags_are_ignored() -> None:
         frames.HEAD.pack(0, len(REQUEST_BLOCK), frames.HEADERS, 0x5 | 0xC0 & 0x40, 0x80000001) + REQUEST_BLOCK
     )
     assert server.accepted[0].id == 1
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_the_short_way_for_a_part_of_a_body_sends_the_same_frames(seed: int) -> None:
+    rng = random.Random(seed)
+    short, usual = (OurServer(Limits(output_batch=20_000)) for _ in range(2))
+    for server in (short, usual):
+        server.greet()
+        server.feed(OPEN)
+    for _ in range(200):
+        data = rng.randbytes(rng.choice((0, 1, 50, 3000, 16_383, 16_384, 16_385)))
+        short.connection.output.part(short.accepted[0], data)
+        usual.connection.output.data(usual.accepted[0], data, False)
+        if rng.random() < 0.5:
+            update = frames.window_update(rng.randrange(2), rng.randint(1, 80_000))
+            assert short.feed(update) == usual.feed(update)
 
 
 def test_send_window_may_become_negative() -> None:

@@ -14,11 +14,12 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import cycle
 
 from oarlock.bench.requests import PUT, key_of, stm_write
 from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel, RpcError
+from oarlock.grpc import Channel, ClientStream, RpcError
 
 ERROR_PAUSE = 0.05
 """Seconds that a client waits after a failed call, so that a dead endpoint does not cause a busy loop."""
@@ -162,11 +163,16 @@ class StmClient(UnaryClient):
 
 
 class KeepAliveClient:
-    """A benchmark client that renews its own lease again and again, over its own stream."""
+    """A benchmark client that renews its own lease again and again, over its own stream.
+
+    Its task only begins and ends the stream. Waking it for each renewal would cost more than a server spends.
+    """
 
     def __init__(self, run: Run, channel: Channel) -> None:
         self._run = run
         self._channel = channel
+        self._started: float | None = None
+        """When the unanswered renewal was sent."""
 
     def start(self) -> None:
         self._run.tasks.append(asyncio.get_running_loop().create_task(self._renew()))
@@ -177,19 +183,31 @@ class KeepAliveClient:
             request = rpc_pb2.LeaseGrantRequest(TTL=LEASE_SECONDS).SerializeToString()
             granted = rpc_pb2.LeaseGrantResponse.FromString(await self._channel.unary(GRANT, request))
             renewal = rpc_pb2.LeaseKeepAliveRequest(ID=granted.ID).SerializeToString()
-            stream = self._channel.stream(KEEP_ALIVE)
-            while not run.over:
-                started = run.begin()
-                try:
-                    await stream.send(renewal)
-                    await stream.receive()
-                finally:
-                    run.in_flight -= 1
-                run.answered(started)
-            stream.cancel()
+            if not run.over:
+                stream = self._channel.stream(KEEP_ALIVE)
+                stream.on_message = partial(self._renewed, stream, renewal)
+                self._started = run.begin()
+                await stream.send(renewal)
+                await stream.receive()
+                run.errors["the server has ended a stream of renewals"] += 1
         except RpcError as error:
             run.errors[str(error)] += 1
+        if self._started is not None:
+            run.in_flight -= 1
         run.check_finished()
+
+    def _renewed(self, stream: ClientStream, renewal: bytes, answer: bytes) -> None:
+        run = self._run
+        if self._started is None:
+            return
+        run.in_flight -= 1
+        run.answered(self._started)
+        if run.over:
+            self._started = None
+            run.check_finished()
+        else:
+            self._started = run.begin()
+            stream.write(renewal)
 
 
 class WatchClient:

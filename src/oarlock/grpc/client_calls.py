@@ -212,13 +212,19 @@ class ClientCall(OutgoingCall):
 
 
 class ClientStream(OutgoingCall):
-    """One streaming gRPC call of a client, which can send and receive any number of messages."""
+    """One streaming gRPC call of a client, which can send and receive any number of messages.
+
+    Attributes:
+        on_message: if set, it gets each message at once, and `receive` only reports the end of the call. It
+            must not raise.
+    """
 
     def __init__(self, method: str, metadata: CallMetadata, max_message_bytes: int) -> None:
         super().__init__(method, metadata, max_message_bytes)
         self._loop = asyncio.get_running_loop()
         self._reader = MessageReader(max_message_bytes)
         self._inbox: deque[tuple[bytes, int]] = deque()
+        self.on_message: Callable[[bytes], None] | None = None
         self._error: RpcError | None = None
         self._reading: asyncio.Future[None] | None = None
         self._writing: asyncio.Future[None] | None = None
@@ -237,6 +243,11 @@ class ClientStream(OutgoingCall):
         self.send_data(frame_message(message))
         while not self.done and not self.writable:
             await self._wait_writing()
+
+    def write(self, message: bytes) -> None:
+        """Send one message without waiting. The call must be open: an earlier message was sent."""
+        if not self.closed and not self.local_closed:
+            self.connection.output.part(self, frame_message(message))
 
     async def end_sending(self) -> None:
         """Tell the server that there are no more messages from this side."""
@@ -291,15 +302,19 @@ class ClientStream(OutgoingCall):
         except RpcError as error:
             self.abandon(error)
             return
-        unread = len(data) - self._reader.held if messages else 0
-        for message in messages:
-            self._inbox.append((message, 0))
-        if messages:
+        unread = 0
+        if self.on_message is not None:
+            for message in messages:
+                self.on_message(message)
+        elif messages:
+            unread = len(data) - self._reader.held
+            for message in messages:
+                self._inbox.append((message, 0))
             self._inbox[-1] = (messages[-1], unread)
+            _wake(self._reading)
         self.consume(len(data) - unread)
         if end:
             self.end(RpcError(StatusCode.INTERNAL, "the server ended the call without a status"))
-        _wake(self._reading)
 
     def on_writable(self) -> None:
         _wake(self._writing)

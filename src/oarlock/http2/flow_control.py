@@ -104,6 +104,26 @@ class Output:
         if template.trailers is not None:
             self.headers(stream, template.trailers, True)
 
+    def part(self, stream: Stream, data: bytes) -> None:
+        """Send body bytes like `data`, without ending the stream. One small frame takes no further calls."""
+        size = len(data)
+        if (
+            size <= self.window
+            and size <= self.room
+            and size <= self.initial_window + stream.window_delta
+            and size < DEFAULT_FRAME_SIZE
+            and not stream.queued
+        ):
+            self.window -= size
+            stream.window_delta -= size
+            self.room -= size + frames.HEAD_SIZE
+            self.parts += (frames.HEAD.pack(size >> 8, size & 0xFF, frames.DATA, 0, stream.id), data)
+            if not self.scheduled:
+                self.scheduled = True
+                self.wake()
+        else:
+            self.data(stream, data, False)
+
     def headers(self, stream: Stream, block: bytes, end: bool) -> None:
         """Send a header block. If data is queued, it must be stateless trailers, which are sent after it."""
         if stream.queued:
