@@ -110,18 +110,19 @@ class UnloggedRenewals:
             on_done([None] * len(lease_ids), None)
         else:
             self._all_logged = False
-            leases, now = self._store.leases, self._replica.cluster_time
-            on_done([self._renew(leases.get(lease_id), lease_id, now) for lease_id in lease_ids], None)
+            on_done(self._renew(lease_ids), None)
 
-    def _renew(self, lease: Lease | None, lease_id: int, now: int) -> int | None:
-        if lease_id in self._ending:
-            return None
-        if lease is None:
-            return 0
-        if lease_id not in self._renewed:
-            heappush(self._timetable, (lease.deadline, lease_id))
-        self._renewed[lease_id] = now
-        return lease.ttl
+    def _renew(self, lease_ids: Sequence[int]) -> list[int | None]:
+        leases, renewed, now = self._store.leases, self._renewed, self._replica.cluster_time
+        ttls: list[int | None] = [*leases.ttls(lease_ids)]
+        for position, lease_id in enumerate(lease_ids):
+            if lease_id in self._ending:
+                ttls[position] = None
+            elif ttls[position]:
+                if lease_id not in renewed and (lease := leases.get(lease_id)) is not None:
+                    heappush(self._timetable, (lease.deadline, lease_id))
+                renewed[lease_id] = now
+        return ttls
 
     def deadline(self, lease: Lease) -> int:
         """When a lease expires, as far as this member knows: the leader knows the latest renewals."""

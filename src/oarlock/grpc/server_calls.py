@@ -309,6 +309,22 @@ class StreamingCall(StreamBase, GrpcCall):
         return message
 
     def on_data(self, data: bytes, end: bool) -> None:
+        route = self.route
+        # Without a task, no message is unfinished: `_gather` would have started one.
+        idle = self._task is None and not self._awaits_answer and not self.local_closed
+        if idle and route.early is not None and not end and len(data) >= PREFIX_SIZE and self.writable:
+            flags, size = PREFIX.unpack_from(data)
+            if not flags and size == len(data) - PREFIX_SIZE and size <= route.host.max_message_bytes:
+                self._awaits_answer = True  # the answer may be sent within this call
+                if route.early(self, data[PREFIX_SIZE:]):
+                    route.tally.received += 1
+                    self.consume(len(data))
+                    return
+                self._awaits_answer = False
+        self._gather(data, end)
+
+    def _gather(self, data: bytes, end: bool) -> None:
+        """Queue messages for the handler, and start it unless the call ends without needing it."""
         if self.local_closed:
             self.consume(len(data))
             return
@@ -323,8 +339,8 @@ class StreamingCall(StreamBase, GrpcCall):
             return
         self.route.tally.received += len(messages)
         if self._task is None:
-            if self._needs_no_handler(messages, end):
-                self.consume(len(data))
+            if end and self._headers_sent and not messages and not self._awaits_answer:
+                self.finish()
                 return
             self.start()
         kept = self._reader.held - before + sum(map(len, messages)) + _MESSAGE_OVERHEAD * len(messages)
@@ -338,21 +354,6 @@ class StreamingCall(StreamBase, GrpcCall):
         self.look_up()
         self.hold(kept)
 
-    def _needs_no_handler(self, messages: list[bytes], end: bool) -> bool:
-        """Let the `EarlyHandler` answer a message, and end the call when the client does."""
-        if self._awaits_answer or self._reader.held:
-            return False
-        if end:
-            if done := self._headers_sent and not messages:
-                self.finish()
-            return done
-        if len(messages) != 1 or self.route.early is None or not self.writable:
-            return False
-        self._awaits_answer = True  # the answer may be sent within this call
-        taken = self.route.early(self, messages[0])
-        self._awaits_answer &= taken
-        return taken
-
     # Sending
 
     def write(self, message: bytes, shared: bytes = b"") -> None:
@@ -364,7 +365,7 @@ class StreamingCall(StreamBase, GrpcCall):
         self.route.tally.sent += 1
         head = PREFIX.pack(0, len(message) + len(shared)) + message
         if len(shared) < WORTH_SHARING:
-            self.connection.output.data(self, head + shared, False)
+            self.connection.output.part(self, head + shared)
         else:
             self.send_data(head)
             self.send_data(shared)

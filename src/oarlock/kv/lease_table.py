@@ -78,6 +78,11 @@ class Leases:
         found = self._txn.get(pack_id(lease_id), db=self._leases)
         return None if found is None else Lease(lease_id, *_record.unpack(found)[:2])
 
+    def ttls(self, lease_ids: Iterable[int]) -> list[int]:
+        """The TTL of each lease in seconds, 0 for one that does not exist."""
+        get = self._txn.cursor(self._leases).get
+        return [_record.unpack(found)[0] if (found := get(pack_id(each))) else 0 for each in lease_ids]
+
     def all(self) -> list[Lease]:
         """All leases, sorted by expiry."""
         with self._txn.cursor(self._leases) as cursor:
