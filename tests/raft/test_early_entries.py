@@ -73,7 +73,7 @@ class Pair:
         self.answer()
 
     def first_write_after(self, snapshot):
-        """Install a snapshot. The entries after it have to wait until the old log has left the disk."""
+        """Install a snapshot. The entries after it have to wait until the log's restart is durable."""
         self.follower.snapshots.fetched(snapshot, self.leader.now)
         restart = one(self.follower)
         assert (restart.install, restart.entries) == (snapshot.snapshot, ())
@@ -219,6 +219,23 @@ def test_early_entries_of_an_earlier_term_are_dropped():
     pair.follower.ready()
     assert pair.follower.log.last_index == snapshot.snapshot.index
     assert pair.follower.snapshots.early.bytes == 0
+
+
+def test_entries_that_arrive_while_the_log_restarts_wait_too():
+    pair = Pair()
+    pair.beat()
+    snapshot = take(pair.leader)
+    pair.beat()
+    pair.follower.snapshots.fetched(snapshot, pair.leader.now)
+    grow(pair.leader, 3, 2)
+    pair.leader.timeout(pair.leader.deadline)
+    for message in sent(pair.leader):
+        if message.to == 3:
+            pair.follower.step(message, pair.leader.now)
+    restart = one(pair.follower)
+    assert (restart.install, restart.entries) == (snapshot.snapshot, ())
+    pair.follower.stored(restart.number)
+    assert len(one(pair.follower).entries) == 3
 
 
 def test_one_write_takes_only_some_early_entries():

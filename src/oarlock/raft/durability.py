@@ -63,7 +63,7 @@ class Durability:
 
     @property
     def restarting(self) -> bool:
-        """Whether a snapshot has replaced the log, but the disk still has the old one."""
+        """Whether a snapshot has replaced the log, but that is not durable yet."""
         return self._restart_due or any(write.restarts_log for write in self._writes)
 
     @property

@@ -75,6 +75,8 @@ def _append_entries(raft: Raft, message: AppendEntries) -> None:
         return
     if raft.log.term_at(message.previous_index) != message.previous_term:
         _refuse_entries(raft, message)
+    elif message.early_after and raft.durable.restarting:
+        _refuse_entries(raft, message)  # see `append_early_entries`
     else:
         _accept(raft, message)
 
@@ -82,8 +84,8 @@ def _append_entries(raft: Raft, message: AppendEntries) -> None:
 def append_early_entries(raft: Raft) -> None:
     """Handle the messages that arrived before a snapshot, as far as the log has reached them.
 
-    They wait until the old log is gone from the disk, which may have no space for both. One write takes only
-    some of them, so that it does not block the member for long.
+    They wait until the log's restart is durable, because the disk may have no space until the old log can be
+    deleted. One write takes only some of them, so that it does not block the member for long.
     """
     early, log = raft.snapshots.early, raft.log
     early.forget_before(raft.term)
@@ -100,7 +102,7 @@ def append_early_entries(raft: Raft) -> None:
 
 
 def _refuse_entries(raft: Raft, message: AppendEntries) -> None:
-    """Say that the log lacks the entry before the message's entries. Keep them if they were sent early."""
+    """Say that the log cannot take the message's entries yet. Keep them if they were sent early."""
     raft.answered_round = max(raft.answered_round, message.round)
     refused, round_ = message.previous_index, message.round
     hint = raft.log.agreement_hint(refused, message.previous_term)
