@@ -123,7 +123,7 @@ ROWS = (
         etcds=("lease-keepalive",),
     ),
     Row(
-        "the same, with --unlogged-renewals",
+        "lease renewals with --unlogged-renewals",
         load(Operation.KEEP_ALIVE, 1000, 100),
         "≤ 0.40",
         "≥ 1.6",
@@ -197,7 +197,7 @@ Figures = dict[str, float]
 async def measure(program: tuple[str, ...], plan: Plan, directory: Path) -> tuple[Figures, Figures]:
     """Measure one program once: the figures, and for loads the members' CPU time per request."""
     usual = replace(plan, rows=[row for row in plan.rows if not row.settings])
-    figures, cpu = await measure_cluster(program, usual, directory / "usual")
+    figures, cpu = await measure_cluster(program, usual, directory / "usual") if usual.rows else ({}, {})
     for number, row in enumerate(row for row in plan.rows if row.settings):
         alone = replace(plan, rows=[row], failovers=0)
         found = await measure_cluster(("env", *row.settings, *program), alone, directory / str(number))

@@ -87,11 +87,11 @@ async def test_exactly_the_requested_number_of_renewals_is_sent(fake: Fake) -> N
     assert (report.answered, report.failed, len(fake.requests)) == (100, 0, 100)
 
 
-async def test_a_stream_of_renewals_that_fails_counts_once(fake: Fake) -> None:
+async def test_a_stream_of_renewals_that_fails_is_opened_again(fake: Fake) -> None:
     fake.broken = True
-    load = Load(operation=Operation.KEEP_ALIVE, endpoints=(fake.endpoint,), clients=7, total=7)
+    load = Load(operation=Operation.KEEP_ALIVE, endpoints=(fake.endpoint,), clients=7, total=20)
     report = await run_load(load)
-    assert (report.answered, report.failed) == (0, 7)
+    assert (report.answered, report.failed) == (0, 20)
 
 
 async def test_every_client_has_one_request_in_flight(fake: Fake) -> None:

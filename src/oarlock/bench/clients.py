@@ -178,23 +178,32 @@ class KeepAliveClient:
         self._run.tasks.append(asyncio.get_running_loop().create_task(self._renew()))
 
     async def _renew(self) -> None:
-        run = self._run
-        try:
-            request = rpc_pb2.LeaseGrantRequest(TTL=LEASE_SECONDS).SerializeToString()
-            granted = rpc_pb2.LeaseGrantResponse.FromString(await self._channel.unary(GRANT, request))
-            renewal = rpc_pb2.LeaseKeepAliveRequest(ID=granted.ID).SerializeToString()
-            if not run.over:
+        """Renew the lease until the run is over. After an error, the client opens another stream."""
+        run, renewal = self._run, None
+        while not run.over:
+            self._started = run.begin()
+            try:
+                if renewal is None:
+                    renewal = await self._grant()
+                    self._started = time.perf_counter()
                 stream = self._channel.stream(KEEP_ALIVE)
                 stream.on_message = partial(self._renewed, stream, renewal)
-                self._started = run.begin()
                 await stream.send(renewal)
                 await stream.receive()
-                run.errors["the server has ended a stream of renewals"] += 1
-        except RpcError as error:
-            run.errors[str(error)] += 1
-        if self._started is not None:
-            run.in_flight -= 1
+                problem = "the server has ended a stream of renewals"
+            except RpcError as error:
+                problem = str(error)
+            if self._started is not None:
+                run.in_flight -= 1
+                run.errors[problem] += 1
+            await asyncio.sleep(ERROR_PAUSE)
         run.check_finished()
+
+    async def _grant(self) -> bytes:
+        """Get a lease, and return the request that renews it."""
+        request = rpc_pb2.LeaseGrantRequest(TTL=LEASE_SECONDS).SerializeToString()
+        granted = rpc_pb2.LeaseGrantResponse.FromString(await self._channel.unary(GRANT, request))
+        return rpc_pb2.LeaseKeepAliveRequest(ID=granted.ID).SerializeToString()
 
     def _renewed(self, stream: ClientStream, renewal: bytes, answer: bytes) -> None:
         run = self._run
