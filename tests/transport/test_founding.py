@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock.errors import DataLost
-from oarlock.raft.messages import AppendEntriesReply
+from oarlock.raft.messages import AppendEntries, AppendEntriesReply, PreVote
 from oarlock.raft.types import Configuration, Member
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
@@ -42,6 +42,34 @@ async def test_a_member_that_joined_later_cannot_refuse_a_founder() -> None:
         await until(lambda: 9 in one.peer_status() and "lost its data" in one.peer_status()[9].last_error)
         one.set_members(GROUP, [member_of(two), member_of(three)])
         assert await asyncio.wait_for(outcome, 30) == "takes part"
+
+
+@pytest.mark.parametrize(
+    ("seconds", "message", "gives_up"),
+    [
+        (0.0, AppendEntries(5, 9, 1, 50, 5, 50), True),
+        (0.0, PreVote(5, 9, 1, 50, 5), False),  # without a leader, the cluster may need this founder
+        (600.0, AppendEntries(5, 9, 1, 50, 5, 50), False),
+    ],
+)
+async def test_a_founder_that_has_outlived_the_others_counts_as_lost(monkeypatch, seconds, message, gives_up):
+    monkeypatch.setattr("oarlock.transport.founding.OUTLIVED_SECONDS", seconds)
+    (one, founding), (joined, _) = await member(1, (1, 2, 3)), await member(9)
+    async with closing(one, joined):
+        events: list[object] = []
+        await founding.begin(
+            lambda: Configuration(voters=(1, 2, 3)),
+            position=lambda: (1, 1),
+            take_part=lambda: events.append("takes part"),
+            fail=events.append,
+        )
+        founding.heard([message])
+        assert not events, "nobody has refused it yet"
+        joined.set_members(GROUP, [member_of(one), member_of(joined)])
+        await until(lambda: 9 in one.peer_status() and "lost its data" in one.peer_status()[9].last_error)
+        founding.heard([message])
+        assert [error.peer_urls for error in events] == [member_of(joined).peer_urls] * gives_up
+        await founding.close()
 
 
 async def test_a_founder_does_not_take_part_if_the_last_answer_reveals_an_old_copy() -> None:

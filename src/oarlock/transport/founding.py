@@ -4,7 +4,8 @@ The other members know that. Questions and answers are part of the handshake, so
 their own. Until this member may take part, its Raft core receives and sends nothing.
 
 - **A founding member without data** may never have had any, or may have lost them. It takes part when enough
-  of the others have confirmed that it is new: `oarlock.raft.founding` explains the rule.
+  of the others have confirmed that it is new: `oarlock.raft.founding` explains the rule. If later members
+  have taken their places, nobody can confirm that, and it counts as lost.
 - **A member with data** may have an old copy: `oarlock.transport.memories` explains how the others notice
   that. Or another member has begun a new cluster without it (`oarlock.storage.survivor`). It waits for their
   answers only while they can be reached, and not longer than an election timeout.
@@ -16,12 +17,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from oarlock.errors import DataDirError, DataLost, StorageError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId
 from oarlock.raft.founding import RollCall
+from oarlock.raft.messages import AppendEntries, InstallSnapshot
 from oarlock.transport.introductions import Introductions
 from oarlock.transport.memories import Position, is_old_copy
 from oarlock.transport.status import PeerStatus
@@ -32,6 +35,8 @@ _logger = logging.getLogger(__name__)
 PATIENCE_SECONDS = 2.0
 """When to first log the missing members. The interval then doubles, up to `PATIENCE_SECONDS_MAX`."""
 PATIENCE_SECONDS_MAX = 60.0
+OUTLIVED_SECONDS = 5.0
+"""How long a founder without data still waits for the other founders once a later member has refused it."""
 
 _REMEMBERS = (RefusalCode.FORGOTTEN, RefusalCode.REMOVED)
 """Refusals which show that a founding member without data was in the cluster before."""
@@ -102,6 +107,8 @@ class Founding:
         self._caller: NodeId = NOBODY
         """The latest member that connected to this one and takes part."""
         self._roll: RollCall | None = None
+        self._outlived_at = math.inf
+        """From when on this member no longer expects that the other founders confirm it."""
         self._news = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         transport.introductions.bind = self._bind
@@ -151,10 +158,15 @@ class Founding:
 
     def heard(self, messages: list[Message]) -> None:
         """Handle messages for this member's group while it waits."""
-        if self._roll is not None:
-            for message in messages:
-                self._roll.heard(message)
-            self._news.set()
+        if self._roll is None:
+            return
+        for message in messages:
+            self._roll.heard(message)
+        self._news.set()
+        # A leader shows that there is a majority without this member, so the cluster can give it a new ID.
+        led = any(isinstance(message, AppendEntries | InstallSnapshot) for message in messages)
+        if led and not self._roll.complete and asyncio.get_running_loop().time() >= self._outlived_at:
+            self._lose("this member has no data, and too few founders are left to confirm that it is new")
 
     async def close(self) -> None:
         """Stop waiting. Idempotent."""
@@ -247,14 +259,13 @@ class Founding:
             # With a leader, its own cluster still has a majority.
             if not self._skip and not self._has_leader():
                 self._lose("this member's cluster was replaced by a new one, after a majority was lost")
-        elif (
-            answer is not None
-            and self._roll is not None
-            and answer.code in _REMEMBERS
-            # A member that joined later refuses every founder, because it was not there at the founding.
-            and member in self._configuration().voters
-        ):
-            self._lose("this member was in the cluster before and has lost its data, including its votes")
+        elif answer is not None and self._roll is not None and answer.code in _REMEMBERS:
+            if member in self._configuration().voters:
+                self._lose("this member was in the cluster before and has lost its data, including its votes")
+            else:
+                # A member that joined later refuses every founder, because it was not there at the founding.
+                now = asyncio.get_running_loop().time()
+                self._outlived_at = min(self._outlived_at, now + OUTLIVED_SECONDS)
 
     def _compare(self, member: NodeId, answer: Welcome | Refusal) -> None:
         own = (0, 0) if self._position is None else self._position()
