@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from oarlock.client import Client
+from oarlock.errors import OarlockError
 from oarlock.server.processes import MemberProcess, ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.polling import PATIENCE, comes_true
@@ -28,13 +30,13 @@ async def put(cluster: ProcessCluster, *keys: str) -> None:
             await client.put(key, "acknowledged")
 
 
-async def all_vote(cluster: ProcessCluster) -> None:
-    """Wait until the cluster has three voters, each with a name, and no other members."""
+async def all_vote(cluster: ProcessCluster, names: tuple[str, ...] = ("m1", "m2", "m3")) -> None:
+    """Wait until the cluster has voters with these names, and no other members."""
 
     async def settled() -> None:
         async with Client(cluster.endpoints, timeout=PATIENCE) as client:
             members = (await client.members()).members
-        assert sorted(member.name for member in members) == ["m1", "m2", "m3"], members
+        assert sorted(member.name for member in members) == list(names), members
         assert not any(member.is_learner for member in members), members
 
     await comes_true(settled)
@@ -115,3 +117,29 @@ async def test_one_after_the_other_can_lose_its_data(cluster: ProcessCluster, tm
         victim.kill()
         lose(tmp_path / victim.name)
         await returns(cluster, victim, number)
+
+
+async def test_the_last_founder_returns_although_its_flags_name_no_other_member(
+    cluster: ProcessCluster, tmp_path: Path
+) -> None:
+    last, *others = cluster.members
+    async with Client(last.endpoint, timeout=PATIENCE) as client:
+        await client.put("k1", "acknowledged")
+        for founder in others:
+            added = cluster.new_member()
+            await comes_true(partial(client.member_add, [added.peer_url]), OarlockError)
+            added.start()
+            await added.wait_ready(page="/readyz")
+            (old,) = [each for each in (await client.members()).members if each.name == founder.name]
+            await comes_true(partial(client.member_remove, old.id), OarlockError)
+            founder.kill()
+    await all_vote(cluster, ("m1", "m4", "m5"))
+    for losses in (1, 2):  # the second time, the others look for its new ID
+        last.kill()
+        lose(tmp_path / last.name)
+        last.start()
+        await last.wait_ready()
+        await all_vote(cluster, ("m1", "m4", "m5"))
+        async with Client(last.endpoint, timeout=PATIENCE) as client:
+            assert (await client.get("k", prefix=True)).count == 1
+        assert last.log_file.read_text().count("this member returns as") == losses

@@ -15,6 +15,7 @@ from oarlock.raft.types import Configuration, Member
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
 from oarlock.transport import Founding, TcpTransport
+from oarlock.wire.handshake import Hello
 from tests.transport.test_tcp import closing, member_of, until
 
 
@@ -69,6 +70,36 @@ async def test_a_founder_that_has_outlived_the_others_counts_as_lost(monkeypatch
         await until(lambda: 9 in one.peer_status() and "lost its data" in one.peer_status()[9].last_error)
         founding.heard([message])
         assert [error.peer_urls for error in events] == [member_of(joined).peer_urls] * gives_up
+        await founding.close()
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "senders", "looked_for", "gives_up"),
+    [
+        (77, (8, 9), 7, True),
+        (77, (9, 9), 7, False),
+        (77, (8, 9), 2, False),  # the addresses of two founders are mixed up
+        (78, (8, 9), 7, False),
+    ],
+)
+async def test_a_founder_counts_as_lost_if_its_cluster_looks_for_a_later_member_at_its_address(
+    monkeypatch, cluster_id, senders, looked_for, gives_up
+):
+    monkeypatch.setattr("oarlock.transport.founding.OUTLIVED_SECONDS", 0.0)
+    one, founding = await member(1, (1, 2, 3))
+    async with closing(one):
+        events: list[object] = []
+        await founding.begin(
+            lambda: Configuration(voters=(1, 2, 3)),
+            position=lambda: (1, 1),
+            take_part=lambda: events.append("takes part"),
+            fail=events.append,
+        )
+        for sender in senders:
+            urls = (f"http://127.0.0.1:{sender}", "no URL")
+            one.introductions.answer(Hello(1, 1, cluster_id, sender, looked_for, urls))
+        expected = [("http://127.0.0.1:8", "http://127.0.0.1:9")] * gives_up
+        assert [error.peer_urls for error in events] == expected
         await founding.close()
 
 

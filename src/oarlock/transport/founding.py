@@ -21,14 +21,15 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from oarlock.errors import DataDirError, DataLost, StorageError
+from oarlock.errors import DataDirError, DataLost, StorageError, UsageError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId
 from oarlock.raft.founding import RollCall
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
+from oarlock.transport.addresses import parse_peer_url
 from oarlock.transport.introductions import Introductions
 from oarlock.transport.memories import Position, is_old_copy
 from oarlock.transport.status import PeerStatus
-from oarlock.wire.handshake import Refusal, RefusalCode, Welcome
+from oarlock.wire.handshake import Hello, Refusal, RefusalCode, Welcome
 
 _logger = logging.getLogger(__name__)
 
@@ -36,7 +37,8 @@ PATIENCE_SECONDS = 2.0
 """When to first log the missing members. The interval then doubles, up to `PATIENCE_SECONDS_MAX`."""
 PATIENCE_SECONDS_MAX = 60.0
 OUTLIVED_SECONDS = 5.0
-"""How long a founder without data still waits for the other founders once a later member has refused it."""
+"""How long a founder without data still waits for the other founders once a later member has turned up."""
+_SEEKERS_MAX = 16
 
 _REMEMBERS = (RefusalCode.FORGOTTEN, RefusalCode.REMOVED)
 """Refusals which show that a founding member without data was in the cluster before."""
@@ -79,6 +81,14 @@ def _memory(answer: Welcome | Refusal) -> tuple[bool, int, int]:
     return isinstance(answer, Refusal) and answer.replaced, answer.seen_term, answer.seen_index
 
 
+def _is_peer_url(url: str) -> bool:
+    try:
+        parse_peer_url(url)
+    except UsageError:
+        return False
+    return True
+
+
 class Founding:
     """Asks the other members whether this one may take part, and answers them when they ask.
 
@@ -109,10 +119,13 @@ class Founding:
         self._roll: RollCall | None = None
         self._outlived_at = math.inf
         """From when on this member no longer expects that the other founders confirm it."""
+        self._seekers: dict[NodeId, tuple[str, ...]] = {}
+        """The peer URLs of the members that look for a later member at this one's address."""
         self._news = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         transport.introductions.bind = self._bind
         transport.introductions.on_answer = self._answered
+        transport.introductions.on_misdirected = self._sought
         if record.unconfirmed and not skip:
             transport.ask_founders(record.unconfirmed)
 
@@ -163,10 +176,9 @@ class Founding:
         for message in messages:
             self._roll.heard(message)
         self._news.set()
-        # A leader shows that there is a majority without this member, so the cluster can give it a new ID.
-        led = any(isinstance(message, AppendEntries | InstallSnapshot) for message in messages)
-        if led and not self._roll.complete and asyncio.get_running_loop().time() >= self._outlived_at:
-            self._lose("this member has no data, and too few founders are left to confirm that it is new")
+        # A leader has had a majority without this member a moment ago, which can give it a new ID.
+        if any(isinstance(message, AppendEntries | InstallSnapshot) for message in messages):
+            self._lose_if_outlived()
 
     async def close(self) -> None:
         """Stop waiting. Idempotent."""
@@ -264,8 +276,25 @@ class Founding:
                 self._lose("this member was in the cluster before and has lost its data, including its votes")
             else:
                 # A member that joined later refuses every founder, because it was not there at the founding.
-                now = asyncio.get_running_loop().time()
-                self._outlived_at = min(self._outlived_at, now + OUTLIVED_SECONDS)
+                self._later_member_exists()
+
+    def _sought(self, hello: Hello) -> None:
+        """Handle a member that looks for another ID here: this founder may have had that ID before a loss."""
+        if self._roll is None or hello.incarnation or hello.to in self._configuration().voters:
+            return
+        if len(self._seekers) < _SEEKERS_MAX:
+            self._seekers[hello.sender] = tuple(filter(_is_peer_url, hello.urls))
+        self._later_member_exists()
+        if len(self._seekers) > 1:  # one alone is no majority, and may be left over from an earlier cluster
+            self._lose_if_outlived()
+
+    def _later_member_exists(self) -> None:
+        self._outlived_at = min(self._outlived_at, asyncio.get_running_loop().time() + OUTLIVED_SECONDS)
+
+    def _lose_if_outlived(self) -> None:
+        waits = self._roll is not None and not self._roll.complete
+        if waits and asyncio.get_running_loop().time() >= self._outlived_at:
+            self._lose("this member has no data, and too few founders are left to confirm that it is new")
 
     def _compare(self, member: NodeId, answer: Welcome | Refusal) -> None:
         own = (0, 0) if self._position is None else self._position()
@@ -281,8 +310,9 @@ class Founding:
     def _lose(self, what: str) -> None:
         if self._lost is not None:
             return
-        urls = tuple(status.address for status in self._transport.peer_status().values() if status.address)
-        self._lost = DataLost(what, urls)
+        urls = [status.address for status in self._transport.peer_status().values() if status.address]
+        urls += [url for each in self._seekers.values() for url in each]
+        self._lost = DataLost(what, tuple(urls))
         self._news.set()
         if self._fail is not None:
             self._fail(self._lost)

@@ -92,7 +92,7 @@ async def join_cluster(
             refused_since = None
             patient |= isinstance(error, AskLater)
             if not patient and clock() - began > ASK_SECONDS:
-                raise UsageError(str(error)) from None
+                raise UsageError(f"{error}. Give the peer URL of a member that is running") from None
             if patient and str(error) != told and clock() - began > _TELL_SECONDS:
                 told = str(error)
                 _logger.warning("%s. This member waits, and keeps asking", told)

@@ -31,6 +31,7 @@ class Introductions:
             yet.
         on_answer: called with each peer's answer to our introduction, or with None if a peer cannot be
             reached.
+        on_misdirected: called with each introduction of a member of this cluster that looks for another ID.
         unlogged_renewals: whether this member renews leases without the log, which its peers have to know.
     """
 
@@ -48,6 +49,7 @@ class Introductions:
         self.incarnation = 0
         self.bind: Callable[[NodeId, int], Refusal | bool] | None = None
         self.on_answer: Callable[[NodeId, Welcome | Refusal | None], None] = lambda peer, answer: None
+        self.on_misdirected: Callable[[Hello], None] = lambda hello: None
         self.unlogged_renewals = False
         self._group = 0
         self._memories: Memories | None = None
@@ -76,6 +78,8 @@ class Introductions:
     def answer(self, hello: Hello) -> Welcome | Refusal:
         """Answer a peer's introduction. A founding member that took part before may be refused."""
         if refusal := self.refusal(hello):
+            if hello.cluster_id == self._cluster_id and hello.to != self._node_id:
+                self.on_misdirected(hello)
             return refusal
         version = welcome_to(hello).version
         seen = self._remembered(hello.sender)
