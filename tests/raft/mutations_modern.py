@@ -275,8 +275,8 @@ MODERN = (
         "early_entries_count",
         "early entries are only in memory, so they do not count towards a commit",
         leader._kept_early,
-        "progress.keeps_early(message.early_index)",
-        "_matched(raft, message.sender, progress, message.early_index)",
+        "progress.keeps_early(index)",
+        "_matched(raft, message.sender, progress, index)",
         profile="snapshots",
     ),
     Mutation(

@@ -153,6 +153,21 @@ def test_lost_early_entries_are_sent_again():
     assert pair.caught_up
 
 
+def test_an_answer_that_was_overtaken_does_not_end_the_transfer():
+    pair = Pair()
+    snapshot = pair.offered()
+    had = pair.follower.snapshots.early.last_index
+    beat = pair.beat(5)[0]
+    grow(pair.leader, 5, 2)
+    assert pair.leader.log.base_index > had
+    gap = AppendEntriesReply(2, 3, 1, False, had + 5, beat.round, 2, 2, had, False)
+    pair.leader.step(gap, pair.leader.now)
+    pair.beat()
+    assert pair.beat()[-1].snapshot == snapshot.snapshot
+    pair.install(snapshot)
+    assert pair.caught_up
+
+
 def test_a_follower_that_restarts_gets_a_newer_snapshot_and_the_entries_after_that():
     pair = Pair()
     old = pair.offered()

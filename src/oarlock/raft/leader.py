@@ -315,16 +315,21 @@ def _refused(raft: Raft, progress: Progress, message: AppendEntriesReply) -> Non
 
 
 def _kept_early(raft: Raft, progress: Progress, message: AppendEntriesReply) -> None:
-    """Take note of the early entries that a follower keeps. The next answer corrects an outdated one."""
+    """Take note of the early entries that a follower keeps, or has lost."""
     if message.early_index > raft.log.last_index:
         raise WireError(
             f"AppendEntriesReply from {message.sender:x}: early entries up to {message.early_index}, "
             f"but the leader has only sent {raft.log.last_index}"
         )
+    index = message.early_index
+    if index > progress.early_index:
+        progress.early_round = leading_of(raft).round
+    elif message.round <= progress.early_round:
+        index = progress.early_index  # the answer was overtaken: only one of a later round proves a loss
     if message.wants_early:
-        progress.keeps_early(message.early_index)
+        progress.keeps_early(index)
     else:
-        progress.pause_early(message.early_index, raft.log.base_index)
+        progress.pause_early(index, raft.log.base_index)
 
 
 def advance_commit(raft: Raft) -> None:

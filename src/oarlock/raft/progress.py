@@ -110,6 +110,8 @@ class Progress:
         """In the state SNAPSHOT, the entries after this index are sent early: see `early_entries`."""
         self.early_index: Index = 0
         """The follower has said that it keeps the early entries up to this index."""
+        self.early_round = 0
+        """The latest round that had begun when the leader learned that."""
         self.wants_early = False
         """Whether the follower has said that it would keep more early entries."""
         self.snapshot_bytes = 0
