@@ -294,8 +294,8 @@ class SimMember:
                     await runtime.hand_over()
                     reason = "clean shutdown"
                 await self._parts.aclose()
-        except Exception as error:
-            reason = self._exit_reason(error)
+        except Exception as error:  # or the coroutine of a killed process is closed, after the simulation
+            reason = "disposed of" if loop.dead else self._exit_reason(error)
         self.log("stop", reason)
         loop.call_soon(self._ended, loop)
 
