@@ -93,6 +93,14 @@ _TXNS = ("txn-put", *_PUTS[1:])
 _STM = ("stm", f"--keys={KEYS}", f"--val-size={VALUE_SIZE}", "--txn-wr-percent=100")
 _WATCH = load(Operation.WATCH, 100, 10)
 _STEADY = load(PUT, 100, 10, rate=2000)
+_RENEWALS = Row(
+    "lease renewals, 1,000 leases",
+    load(Operation.KEEP_ALIVE, 1000, 100),
+    "≤ 0.40",
+    "≥ 1.6",
+    etcds=("lease-keepalive",),
+)
+_UNLOGGED = ("OARLOCK_UNLOGGED_RENEWALS=true",)
 ROWS = (
     Row("puts, 1,000 clients on 100 connections", load(PUT, 1000, 100), "≤ 0.30", "≥ 2.0", etcds=_PUTS),
     Row("the same, over all members", load(PUT, 1000, 100), everywhere=True),
@@ -115,21 +123,8 @@ ROWS = (
     Row("transactions: compare, put, get", load(Operation.TXN, 1000, 100)),
     Row("transactions with one put", load(TXN_PUT, 1000, 100), "≤ 0.50", "≥ 1.5", etcds=_TXNS),
     Row("software transactional memory", load(STM, 1000, 100), "≤ 0.50", "≥ 1.3", etcds=_STM),
-    Row(
-        "lease renewals, 1,000 leases",
-        load(Operation.KEEP_ALIVE, 1000, 100),
-        "≤ 0.40",
-        "≥ 1.6",
-        etcds=("lease-keepalive",),
-    ),
-    Row(
-        "lease renewals with --unlogged-renewals",
-        load(Operation.KEEP_ALIVE, 1000, 100),
-        "≤ 0.40",
-        "≥ 1.6",
-        etcds=("lease-keepalive",),
-        settings=("OARLOCK_UNLOGGED_RENEWALS=true",),
-    ),
+    _RENEWALS,
+    replace(_RENEWALS, name="lease renewals with --unlogged-renewals", settings=_UNLOGGED),
     Row("events to 100 watchers of all keys", _WATCH),
     Row("put → event, 100 watchers, median", _WATCH, figure=latency("p50"), unit="ms"),
     Row("2,000 puts/s of 100 clients: median", _STEADY, "", "≤ 1.0", latency("p50"), "ms"),

@@ -15,7 +15,7 @@ from oarlock.raft.membership import bootstrap
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, RequestVote
 from oarlock.raft.progress import ProgressState
 from oarlock.raft.raft import Raft
-from oarlock.raft.types import Entry, HardState
+from oarlock.raft.types import Entry, HardState, StoredSnapshot
 from tests.raft.alone import acknowledge, sent
 from tests.raft.test_snapshots import THREE, behind, grow, one, take
 
@@ -115,7 +115,7 @@ def test_a_snapshot_suits_although_the_leader_has_moved_on_while_it_was_written(
     for _ in range(4):
         pair.beat(5)
     assert pair.leader.log.base_index > described.index
-    snapshot = msgspec.structs.replace(take(Pair().leader), snapshot=described)
+    snapshot = StoredSnapshot(described, 1000, 1)
     pair.leader.snapshots.taken(snapshot, pair.leader.now)
     assert pair.beat(5)[-1].snapshot == described
     pair.install(snapshot)

@@ -26,6 +26,18 @@ async def member(node_id: int, founders: Iterable[int] = ()) -> tuple[TcpTranspo
     return transport, founding
 
 
+async def begin_without_data(founding: Founding, founders: tuple[int, ...]) -> list[object]:
+    """Return the list that gets the founder's outcome: "takes part", or an error."""
+    events: list[object] = []
+    await founding.begin(
+        lambda: Configuration(voters=founders),
+        position=lambda: (1, 1),
+        take_part=lambda: events.append("takes part"),
+        fail=events.append,
+    )
+    return events
+
+
 async def test_a_member_that_joined_later_cannot_refuse_a_founder() -> None:
     """It was not a member when the cluster was founded, so it does not know the founders."""
     founders = (1, 2, 3)
@@ -57,13 +69,7 @@ async def test_a_founder_that_has_outlived_the_others_counts_as_lost(monkeypatch
     monkeypatch.setattr("oarlock.transport.founding.OUTLIVED_SECONDS", seconds)
     (one, founding), (joined, _) = await member(1, (1, 2, 3)), await member(9)
     async with closing(one, joined):
-        events: list[object] = []
-        await founding.begin(
-            lambda: Configuration(voters=(1, 2, 3)),
-            position=lambda: (1, 1),
-            take_part=lambda: events.append("takes part"),
-            fail=events.append,
-        )
+        events = await begin_without_data(founding, (1, 2, 3))
         founding.heard([message])
         assert not events, "nobody has refused it yet"
         joined.set_members(GROUP, [member_of(one), member_of(joined)])
@@ -88,13 +94,7 @@ async def test_a_founder_counts_as_lost_if_its_cluster_looks_for_a_later_member_
     monkeypatch.setattr("oarlock.transport.founding.OUTLIVED_SECONDS", 0.0)
     one, founding = await member(1, (1, 2, 3))
     async with closing(one):
-        events: list[object] = []
-        await founding.begin(
-            lambda: Configuration(voters=(1, 2, 3)),
-            position=lambda: (1, 1),
-            take_part=lambda: events.append("takes part"),
-            fail=events.append,
-        )
+        events = await begin_without_data(founding, (1, 2, 3))
         for sender in senders:
             urls = (f"http://127.0.0.1:{sender}", "no URL")
             one.introductions.answer(Hello(1, 1, cluster_id, sender, looked_for, urls))
@@ -107,13 +107,7 @@ async def test_a_founder_does_not_take_part_if_the_last_answer_reveals_an_old_co
     founders = (1, 2)
     (old, founding), (other, _) = [await member(node_id, founders) for node_id in founders]
     async with closing(old, other):
-        events: list[object] = []
-        await founding.begin(
-            lambda: Configuration(voters=founders),
-            position=lambda: (1, 1),
-            take_part=lambda: events.append("takes part"),
-            fail=events.append,
-        )
+        events = await begin_without_data(founding, founders)
         other.introductions.share_memories(GROUP)
         other.deliver(GROUP, [AppendEntriesReply(4, 1, 2, True, 1)])
         old.set_members(GROUP, [member_of(old), member_of(other)])

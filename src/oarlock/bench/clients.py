@@ -165,7 +165,7 @@ class StmClient(UnaryClient):
 class KeepAliveClient:
     """A benchmark client that renews its own lease again and again, over its own stream.
 
-    Its task only begins and ends the stream. Waking it for each renewal would cost more than a server spends.
+    Its task only begins and ends the stream. If it woke for each renewal, the client would limit the rate.
     """
 
     def __init__(self, run: Run, channel: Channel) -> None:

@@ -111,7 +111,7 @@ class Progress:
         self.early_index: Index = 0
         """The follower has said that it keeps the early entries up to this index."""
         self.early_round = 0
-        """The latest round that had begun when the leader learned that."""
+        """The leader's round when `early_index` last rose. Only an answer to a later round can lower it."""
         self.wants_early = False
         """Whether the follower has said that it would keep more early entries."""
         self.snapshot_bytes = 0

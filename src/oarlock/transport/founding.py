@@ -118,7 +118,7 @@ class Founding:
         """The latest member that connected to this one and takes part."""
         self._roll: RollCall | None = None
         self._outlived_at = math.inf
-        """From when on this member no longer expects that the other founders confirm it."""
+        """When this member stops expecting that the other founders will confirm it."""
         self._seekers: dict[NodeId, tuple[str, ...]] = {}
         """The peer URLs of the members that look for a later member at this one's address."""
         self._news = asyncio.Event()
@@ -176,7 +176,7 @@ class Founding:
         for message in messages:
             self._roll.heard(message)
         self._news.set()
-        # A leader has had a majority without this member a moment ago, which can give it a new ID.
+        # A leader shows that the others had a majority a moment ago. They need one to give it a new ID.
         if any(isinstance(message, AppendEntries | InstallSnapshot) for message in messages):
             self._lose_if_outlived()
 
@@ -285,7 +285,7 @@ class Founding:
         if len(self._seekers) < _SEEKERS_MAX:
             self._seekers[hello.sender] = tuple(filter(_is_peer_url, hello.urls))
         self._later_member_exists()
-        if len(self._seekers) > 1:  # one alone is no majority, and may be left over from an earlier cluster
+        if len(self._seekers) > 1:  # a single one may be left over from an earlier cluster
             self._lose_if_outlived()
 
     def _later_member_exists(self) -> None:

@@ -294,7 +294,7 @@ class SimMember:
                     await runtime.hand_over()
                     reason = "clean shutdown"
                 await self._parts.aclose()
-        except Exception as error:  # or the coroutine of a killed process is closed, after the simulation
+        except Exception as error:  # closing the coroutine of a killed process can raise, too: that is no bug
             reason = "disposed of" if loop.dead else self._exit_reason(error)
         self.log("stop", reason)
         loop.call_soon(self._ended, loop)
