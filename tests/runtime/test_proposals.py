@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, cast
 
 import pytest
@@ -17,7 +18,7 @@ from hypothesis import strategies as st
 
 from oarlock.errors import Busy, NotLeader, RequestTimeout, Stopped, UsageError
 from oarlock.raft import Entry, EntryKind, Raft
-from oarlock.runtime.proposals import Proposals
+from oarlock.runtime.proposals import ANY, Proposals
 
 ORIGIN = 0xABCD
 US, OTHER, NOBODY = 1, 2, 0
@@ -74,15 +75,21 @@ class World:
         self.count += 1
         data = data or b"command %d" % self.count
 
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + timeout
+
         def on_done(result: Any, error: BaseException | None) -> None:
             self.answers.setdefault(data, []).append(result if error is None else error)
+            if isinstance(error, RequestTimeout) and loop.time() < deadline:
+                self.complaints.append(f"{data!r} timed out early")
             misled = isinstance(error, RequestTimeout | Stopped) and (
                 error.outcome_unknown != (data in self.doubtful)
             )
             if misled:  # what a callback raises is only reported
                 self.complaints.append(f"{data!r} was told {error}")
 
-        self.proposals.add(data, on_done, None, timeout, asyncio.get_running_loop().time())
+        if not self.proposals.join(data, on_done, data, timeout, ANY):
+            self.proposals.add(data, on_done, data, timeout, loop.time())
         return data
 
     def send(self) -> None:
@@ -130,6 +137,7 @@ class World:
         commands, ours = self.proposals.commands(entries)
         newest = max((entry.term for entry in entries), default=0)
         applied = {command.data for command in commands}
+        assert all(command.request in (None, command.data) for command in commands)
         for data, (term, _) in list(self.doubtful.items()):
             if data in applied or term < newest:
                 del self.doubtful[data]
@@ -142,6 +150,8 @@ class World:
 
     def check(self) -> None:
         assert not self.complaints
+        errors = [answer for [answer, *_] in self.answers.values() if isinstance(answer, Exception)]
+        assert len(set(errors)) == len(errors), "callers share an exception"
         applied = self.applied_data()
         assert len(applied) == len(set(applied)), "a command was applied twice"
         for data, answers in self.answers.items():
@@ -168,6 +178,7 @@ class World:
 ACTIONS = (
     "add",
     "add",
+    "add several",
     "send",
     "send",
     "deliver",
@@ -186,6 +197,9 @@ def act(world: World, action: str, number: int) -> float:
     batches = list(world.sent)
     if action == "add":
         world.add(timeout=1 + number % 4)
+    elif action == "add several":
+        for _ in range(number):
+            world.add(timeout=3)
     elif action == "send":
         world.send()
     elif action == "deliver" and batches:
@@ -218,6 +232,7 @@ async def test_in_any_schedule_each_command_is_applied_at_most_once_and_its_call
         if seconds:
             await asyncio.sleep(seconds)
         world.check()
+        assert len(world.proposals) == world.count - len(world.answers)
     if stop_early:
         world.proposals.close()
     else:
@@ -249,6 +264,66 @@ async def test_commands_keep_their_order(mishap: str) -> None:
     world.leader_id = world.leader_id or OTHER
     world.settle()
     assert world.applied_data() == expected
+
+
+@pytest.mark.parametrize("survive", range(5))
+@pytest.mark.parametrize("at_once", [1, 2, 10])
+async def test_only_the_lost_part_of_a_group_is_sent_again(survive: int, at_once: int) -> None:
+    world = World()
+    world.elect(US, 0)
+    expected = [world.add() for _ in range(4)]
+    world.send()
+    expected.append(world.add())
+    world.send()
+    world.elect(OTHER, 1 + survive)
+    foreign = [b"theirs %d" % number for number in range(3)]
+    world._append([struct.pack(">QQ", ORIGIN + 1, number) + data for number, data in enumerate(foreign)])
+    while world.tail:
+        world.commit(at_once)
+    assert list(world.answers) == expected[:survive]
+    world.settle()
+    world.check()
+    assert world.applied_data() == [*expected[:survive], *foreign, *expected[survive:]]
+    assert list(world.answers) == expected
+
+
+async def test_a_command_joins_a_group_only_with_the_same_limits_and_before_it_is_sent() -> None:
+    world = World()
+    world.add(timeout=5)
+    join = partial(world.proposals.join, b"x", lambda result, error: None, None)
+    assert not join(4, ANY)
+    assert not join(5, world.term)
+    assert join(5, ANY)
+    world.send()
+    assert not join(5, ANY)
+
+
+async def test_a_command_that_joins_late_gets_all_its_time() -> None:
+    """The event loop may be blocked between two commands of one iteration."""
+    world = World()
+    world.leader_id = NOBODY
+    world.add(timeout=5)
+    await asyncio.sleep(4)
+    world.add(timeout=5)
+    world.send()
+    await asyncio.sleep(4.5)
+    assert not world.answers
+    await asyncio.sleep(1)
+    assert [type(answer) for [answer] in world.answers.values()] == [RequestTimeout] * 2
+
+
+async def test_commands_that_a_failed_caller_adds_during_send_are_sent_with_their_tags() -> None:
+    world = World()
+    added: list[bytes] = []
+
+    def retry(result: Any, error: BaseException | None) -> None:
+        added.extend(world.add() for _ in range(3))
+
+    world.proposals.add(b"x", retry, None, 5, asyncio.get_running_loop().time(), only_in=world.term)
+    world.elect(OTHER, 0)
+    world.settle()
+    assert len(added) == 3
+    assert world.applied_data() == list(world.answers) == added
 
 
 async def test_a_late_refusal_does_not_affect_a_command_that_is_queued_again() -> None:

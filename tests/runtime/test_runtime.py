@@ -312,6 +312,19 @@ async def test_above_its_limits_a_member_is_busy_and_recovers() -> None:
         await runtime.submit(b"x" * 84)
 
 
+async def test_a_member_that_has_begun_to_close_takes_no_command() -> None:
+    async with Cluster() as cluster:
+        runtime = (await cluster.follower()).runtime
+        errors: list[BaseException | None] = []
+        closing = asyncio.create_task(runtime.close())
+        late = asyncio.create_task(runtime.submit(b"in the same iteration"))
+        runtime.propose(b"before", lambda result, error: errors.append(error))
+        await closing
+        with pytest.raises(Stopped, match="not running"):
+            await late
+        assert [type(error) for error in errors] == [Stopped]
+
+
 async def test_closing_tells_waiting_callers_whether_the_outcome_is_unknown() -> None:
     async with Cluster() as cluster:
         follower = await cluster.follower()

@@ -14,6 +14,10 @@ The receiver appends a proposal only in the term in which it was sent, and the t
 decrease. So if an entry of a later term is applied before the proposal, the proposal is not in the log, and
 can safely be sent again. The outcome remains unknown if the caller's time runs out while the proposal is
 SENT, or if this member gets a snapshot in place of entries that may include the proposal.
+
+Proposals that are made together form a *group*, which passes through these states as a whole. So a busy
+member keeps its books once per group, and not once per command. The commands of a group follow each other in
+the log. If only the first ones are applied, the group is split.
 """
 
 from __future__ import annotations
@@ -23,6 +27,7 @@ import math
 import struct
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -35,7 +40,7 @@ from oarlock.runtime.deadlines import Expiry, report
 
 OnDone = Callable[[Any, BaseException | None], None]
 Ours = dict[int, bytes]
-"""The tags of this process's commands in a batch, by their positions."""
+"""The tags of this process's groups in a batch, by the positions of their first commands."""
 
 _TAG = struct.Struct(">QQ")
 TAG_BYTES = _TAG.size
@@ -56,11 +61,13 @@ def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None
         future.set_exception(error)
 
 
-class _Proposal(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` ends any cycle
-    data: bytes
-    """The command, after its tag."""
-    on_done: OnDone
-    request: Any
+class _Group(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` ends any cycle
+    """Proposals that share their state and their limits. The first one's tag is the tag of the group."""
+
+    commands: list[bytes]
+    """Each one after its tag."""
+    callers: list[OnDone]
+    requests: list[Any]
     timeout: float
     deadline: float
     only_in: Term = ANY
@@ -68,6 +75,17 @@ class _Proposal(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` 
     sent_in: Term = _QUEUED
     batch: int = 0
     """The latest batch in which it was forwarded; 0 if this member appended it as the leader."""
+
+    def tag(self, place: int) -> bytes:
+        return self.commands[place][:TAG_BYTES]
+
+    def split(self, count: int) -> _Group:
+        """Keep the first `count` proposals, and return the others as a group in the same state."""
+        rest = msgspec.structs.replace(
+            self, commands=self.commands[count:], callers=self.callers[count:], requests=self.requests[count:]
+        )
+        del self.commands[count:], self.callers[count:], self.requests[count:]
+        return rest
 
 
 class Proposals:
@@ -90,16 +108,21 @@ class Proposals:
         self._bytes_max = bytes_max
         self._batch_bytes_max = batch_bytes_max
         self._number = 0
+        self._count = 0
         self._bytes = 0
         self.failed = 0
         """Number of proposals that failed or whose outcome is unknown."""
-        self._waiting: dict[bytes, _Proposal] = {}
-        """All unanswered proposals by tag, the oldest first."""
+        self._waiting: dict[bytes, _Group] = {}
+        """All unanswered groups by tag."""
         self._queue: deque[bytes] = deque()
-        """Tags of QUEUED proposals. Some may have been answered meanwhile."""
+        """Tags of QUEUED groups. Some may have been answered meanwhile."""
+        self._open: _Group | None = None
+        """The newest group, until `_seal`. The proposals that have joined it are not tagged or counted."""
+        self._open_bytes = self._open_count_max = 0
+        """The bytes that may still join that group, and the number of proposals that it may have."""
         self._batch = first_batch
         self._batches: dict[int, tuple[bytes, ...]] = {}
-        """The proposals in each forwarded batch, in case it is refused."""
+        """The groups in each forwarded batch, in case it is refused."""
         self._applied_term: Term = 0
         self._refused_in: Term = 0
         """The latest term in which a batch was refused. Its leader has stepped down, and nobody else can lead
@@ -107,7 +130,7 @@ class Proposals:
         self._expiry = Expiry(self._expire)
 
     def __len__(self) -> int:
-        return len(self._waiting)
+        return self._count + (0 if self._open is None else len(self._open.commands) - 1)
 
     @property
     def queued(self) -> bool:
@@ -116,7 +139,7 @@ class Proposals:
     def add(
         self, data: bytes, on_done: OnDone, request: Any, timeout: float, now: float, only_in: Term = ANY
     ) -> None:
-        """Queue a proposal. `on_done` is called exactly once, later.
+        """Queue a proposal, as the first of a new group. `on_done` is called exactly once, later.
 
         Args:
             only_in: a term in which this member leads. In a later one, the proposal fails with `NotLeader`.
@@ -125,28 +148,62 @@ class Proposals:
             Busy: too many proposals wait already. Nothing was done.
             UsageError: the command is too large.
         """
+        self._seal()
         size = len(data) + TAG_BYTES
         if size > self._batch_bytes_max:
             limit = self._batch_bytes_max - _TAG.size
             raise UsageError(f"the command has {len(data)} bytes; the limit is {limit}")
-        if len(self._waiting) >= self._count_max or self._bytes + size > self._bytes_max:
-            raise Busy(f"{len(self._waiting)} commands with {self._bytes} bytes wait already: retry later")
+        if self._count >= self._count_max or self._bytes + size > self._bytes_max:
+            raise Busy(f"{self._count} commands with {self._bytes} bytes wait already: retry later")
+        self._open_bytes = min(self._batch_bytes_max, self._bytes_max - self._bytes) - size
+        self._open_count_max = self._count_max - self._count
         self._number += 1
+        self._count += 1
+        self._bytes += size
         deadline = now + timeout
         tag = _TAG.pack(self._origin, self._number)
-        self._waiting[tag] = _Proposal(tag + data, on_done, request, timeout, deadline, only_in)
-        self._bytes += size
+        self._open = self._waiting[tag] = _Group(
+            [tag + data], [on_done], [request], timeout, deadline, only_in
+        )
         self._queue.append(tag)
         if deadline < self._expiry.due:
             self._expiry.watch(deadline)
 
+    def join(self, data: bytes, on_done: OnDone, request: Any, timeout: float, only_in: Term) -> bool:
+        """Queue a proposal in the group of the last `add`, if that is possible. Return whether it was."""
+        group = self._open
+        if group is None or timeout != group.timeout or only_in != group.only_in:
+            return False
+        left = self._open_bytes - TAG_BYTES - len(data)
+        if left < 0 or len(group.commands) >= self._open_count_max:
+            return False
+        self._open_bytes = left
+        group.commands.append(data)
+        group.callers.append(on_done)
+        group.requests.append(request)
+        return True
+
+    def _seal(self) -> None:
+        """Let no more proposals join the open group. Tag and count those that have joined it."""
+        group, self._open = self._open, None
+        if group is None or len(group.commands) == 1:
+            return
+        pack, origin = _TAG.pack, self._origin
+        numbered = enumerate(group.commands[1:], self._number + 1)
+        group.commands[1:] = joined = [pack(origin, number) + data for number, data in numbered]
+        self._number += len(joined)
+        self._count += len(joined)
+        self._bytes += sum(map(len, joined))
+        group.deadline = asyncio.get_running_loop().time() + group.timeout  # so the last one gets its time
+
     def send(self, raft: Raft, now: float) -> None:
         """Append what is queued if this member leads, or forward it to the leader if one is known."""
+        self._seal()
         while self._queue and raft.leader_id != NOBODY and raft.term > self._refused_in:
-            tags, proposals = self._next_batch(raft.term)
-            if not tags:
+            groups, commands = self._next_batch(raft.term)
+            if not groups:
                 return
-            batch, commands = 0, [proposal.data for proposal in proposals]
+            batch = 0
             try:
                 if raft.leader_id == raft.id:
                     raft.propose(commands, now)
@@ -154,45 +211,56 @@ class Proposals:
                     self._batch += 1
                     batch = self._batch
                     raft.forward(batch, commands, now)
-                    self._remember_batch(batch, tuple(tags))
+                    self._remember_batch(batch, tuple(groups))
             except NotLeader:
-                self._queue.extendleft(reversed(tags))
+                self._queue.extendleft(reversed(groups))
                 return
             except Busy as busy:
-                for tag in tags:
-                    self._finish(tag, None, busy)
+                for tag in groups:
+                    self._fail(tag, partial(Busy, str(busy)))
                 continue
-            for proposal in proposals:
-                proposal.sent_in = raft.term
-                proposal.batch = batch
+            for group in groups.values():
+                group.sent_in, group.batch = raft.term, batch
 
     def refused(self, batch: int, busy: bool) -> None:
         """Handle the leader's refusal of a forwarded batch, which was certainly not appended."""
         for tag in reversed(self._batches.pop(batch, ())):
-            proposal = self._waiting.get(tag)
-            if proposal is None or proposal.sent_in == _QUEUED or proposal.batch != batch:
+            group = self._waiting.get(tag)
+            if group is None or group.sent_in == _QUEUED or group.batch != batch:
                 continue  # it was answered or sent again meanwhile, so this refusal no longer matters
             if busy:
-                self._finish(tag, None, Busy("the leader has too many uncommitted entries: retry later"))
+                self._fail(tag, partial(Busy, "the leader has too many uncommitted entries: retry later"))
             else:
-                self._refused_in = max(self._refused_in, proposal.sent_in)
-                proposal.sent_in = _QUEUED
+                self._refused_in = max(self._refused_in, group.sent_in)
+                group.sent_in = _QUEUED
                 self._queue.appendleft(tag)
 
     def commands(self, entries: Sequence[Entry]) -> tuple[list[Command], Ours]:
         """Return the commands among committed entries. Those of this process get their request object."""
-        waiting = self._waiting
-        commands: list[Command] = []
+        entries = [entry for entry in entries if entry.kind is COMMAND]
+        requests: list[Any] = [None] * len(entries)
         ours: Ours = {}
-        for entry in entries:
-            if entry.kind is not COMMAND:
+        place = 0
+        while self._waiting and place < len(entries):
+            tag = entries[place].data[:TAG_BYTES]
+            group = self._waiting.get(tag)
+            if group is None:
+                place += 1
                 continue
-            data = entry.data
-            request = None
-            if waiting and (proposal := waiting.get(tag := data[:TAG_BYTES])) is not None:
-                request = proposal.request
-                ours[len(commands)] = tag
-            commands.append(Command(entry.index, entry.term, data[TAG_BYTES:], request, entry.time))
+            # The rest of the group may be committed later, or a new leader has replaced it.
+            count = min(len(group.commands), len(entries) - place)
+            while count > 1 and not entries[place + count - 1].data.startswith(group.tag(count - 1)):
+                count -= 1
+            if count < len(group.commands):
+                rest = group.split(count)
+                self._waiting[rest.tag(0)] = rest
+            requests[place : place + count] = group.requests
+            ours[place] = tag
+            place += count
+        commands = [
+            Command(entry.index, entry.term, entry.data[TAG_BYTES:], request, entry.time)
+            for entry, request in zip(entries, requests, strict=True)
+        ]
         return commands, ours
 
     def applied(self, ours: Ours, results: Sequence[Any], term: Term) -> None:
@@ -203,11 +271,8 @@ class Proposals:
             results: the result of each command.
         """
         for place, tag in ours.items():
-            result = results[place]
-            if isinstance(result, BaseException):
-                self._finish(tag, None, result)
-            else:
-                self._finish(tag, result, None)
+            if (group := self._waiting.get(tag)) is not None:
+                self._finish(tag, results[place : place + len(group.commands)])
         if term > self._applied_term:
             self._lost_before(term)
 
@@ -218,50 +283,53 @@ class Proposals:
         it again could apply it twice.
         """
         self._applied_term = max(self._applied_term, term)
-        for tag, proposal in list(self._waiting.items()):
-            if _QUEUED < proposal.sent_in <= term:
-                self._finish(tag, None, OutcomeUnknown("a snapshot may include the command"))
+        for tag, group in list(self._waiting.items()):
+            if _QUEUED < group.sent_in <= term:
+                self._fail(tag, partial(OutcomeUnknown, "a snapshot may include the command"))
 
     def close(self) -> None:
         """Answer all callers, because the replica is stopping."""
+        self._seal()
         self._expiry.close()
-        for tag, proposal in list(self._waiting.items()):
-            sent = proposal.sent_in != _QUEUED
-            self._finish(tag, None, Stopped("the replica is stopping", outcome_unknown=sent))
+        for tag, group in list(self._waiting.items()):
+            sent = group.sent_in != _QUEUED
+            self._fail(tag, partial(Stopped, "the replica is stopping", outcome_unknown=sent))
 
     def _lost_before(self, term: Term) -> None:
         """Queue again, in order, what was sent before `term` and not applied: it never will be."""
         self._applied_term = term
-        lost = [tag for tag, proposal in self._waiting.items() if 0 < proposal.sent_in < term]
-        for tag in reversed(lost):
+        lost = [tag for tag, group in self._waiting.items() if 0 < group.sent_in < term]
+        for tag in sorted(lost, reverse=True):
             self._waiting[tag].sent_in = _QUEUED
             self._queue.appendleft(tag)
 
-    def _next_batch(self, term: Term) -> tuple[list[bytes], list[_Proposal]]:
-        tags: list[bytes] = []
-        proposals: list[_Proposal] = []
+    def _next_batch(self, term: Term) -> tuple[dict[bytes, _Group], list[bytes]]:
+        """Take groups from the queue. Return them by tag, and all their commands."""
+        groups: dict[bytes, _Group] = {}
+        commands: list[bytes] = []
         size = 0
         while self._queue:
             tag = self._queue.popleft()
-            proposal = self._waiting.get(tag)
-            if proposal is None:
+            group = self._waiting.get(tag)
+            if group is None:
                 continue  # it was answered meanwhile
-            if proposal.only_in != ANY and proposal.only_in != term:
-                self._finish(tag, None, NotLeader())
+            if group is self._open:  # a caller that was answered during `send` has added it
+                self._seal()
+            if group.only_in != ANY and group.only_in != term:
+                self._fail(tag, NotLeader)
                 continue
-            size += len(proposal.data)
-            if size > self._batch_bytes_max and tags:
+            size += sum(map(len, group.commands))
+            if size > self._batch_bytes_max and groups:
                 self._queue.appendleft(tag)
                 break
-            tags.append(tag)
-            proposals.append(proposal)
-        return tags, proposals
+            groups[tag] = group
+            commands += group.commands
+        return groups, commands
 
     def _remember_batch(self, batch: int, tags: tuple[bytes, ...]) -> None:
         self._batches[batch] = tags
-        # Refusals arrive soon or never, so the oldest batches are dropped once all their proposals are
-        # answered. A batch whose callers have long timeouts must not keep all later ones, so their number is
-        # limited.
+        # Refusals arrive soon or never, so the oldest batches are dropped once all their groups are answered.
+        # A batch whose callers have long timeouts must not keep all later ones, so their number is limited.
         while self._batches:
             oldest = next(iter(self._batches))
             unanswered = any(tag in self._waiting for tag in self._batches[oldest])
@@ -270,24 +338,34 @@ class Proposals:
             del self._batches[oldest]
 
     def _expire(self, now: float) -> float:
+        self._seal()
         earliest = math.inf
-        for tag, proposal in list(self._waiting.items()):
-            if proposal.deadline <= now:
-                sent = proposal.sent_in != _QUEUED
-                self._finish(tag, None, RequestTimeout(proposal.timeout, outcome_unknown=sent))
+        for tag, group in list(self._waiting.items()):
+            if group.deadline <= now:
+                sent = group.sent_in != _QUEUED
+                self._fail(tag, partial(RequestTimeout, group.timeout, outcome_unknown=sent))
             else:
-                earliest = min(earliest, proposal.deadline)
+                earliest = min(earliest, group.deadline)
         # Without a leader, `send` does not remove them.
         self._queue = deque(tag for tag in self._queue if tag in self._waiting)
         return earliest
 
-    def _finish(self, tag: bytes, result: Any, error: BaseException | None) -> None:
-        proposal = self._waiting.pop(tag, None)
-        if proposal is not None:
-            self._bytes -= len(proposal.data)
-            if error is not None:
-                self.failed += 1
+    def _fail(self, tag: bytes, error: Callable[[], BaseException]) -> None:
+        """Give each caller in a group an exception of its own, because raising one changes it."""
+        if (group := self._waiting.get(tag)) is not None:
+            self._finish(tag, [error() for _ in group.callers])
+
+    def _finish(self, tag: bytes, outcomes: Sequence[Any]) -> None:
+        """Remove a group, and give each of its callers a result or an exception."""
+        group = self._waiting.pop(tag)
+        self._count -= len(group.commands)
+        self._bytes -= sum(map(len, group.commands))
+        for on_done, outcome in zip(group.callers, outcomes, strict=True):
             try:
-                proposal.on_done(result, error)
+                if isinstance(outcome, BaseException):
+                    self.failed += 1
+                    on_done(None, outcome)
+                else:
+                    on_done(outcome, None)
             except Exception as raised:
                 report(raised)

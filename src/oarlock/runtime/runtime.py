@@ -326,12 +326,15 @@ class Runtime(RunningMember):
             Stopped: the member is not running.
             UsageError: the command is too large.
         """
+        seconds = self._limits.request_timeout if timeout is None else timeout
+        if not self._closed and self._proposals.join(data, on_done, request, seconds, only_in):
+            return  # the rest was done for the first proposal of this iteration
         ready_loop = self._running()
         raft = ready_loop.raft
         lag = raft.log.commit_index - raft.applied_index
         if lag > self._limits.apply_lag_max:
             raise Busy(f"this member has yet to apply {lag} entries: retry later, or ask another member")
-        self._proposals.add(data, on_done, request, self._seconds(timeout), self._loop.time(), only_in)
+        self._proposals.add(data, on_done, request, seconds, self._loop.time(), only_in)
         ready_loop.schedule()
 
     def read_barrier(
