@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from types import MethodType
 from typing import Any
 
 import msgspec
@@ -19,7 +20,7 @@ from oarlock.machine.ports import CaptureFailed, Command
 from oarlock.machine.sessions import CLOSE, FAILED, MANAGEMENT, OPEN, VALUE, WRONG_RESULT, Outcome, Sessions
 from oarlock.machine.snapshot import Restored, SnapshotMethods, StateCapture
 
-_Target = tuple[StateMachine, Callable[..., Any], Spec]
+_Target = tuple[str, Callable[..., Any], Spec]
 _timeout = msgspec.msgpack.Decoder(int)
 
 
@@ -77,6 +78,7 @@ class MachineAdapter:
         self.inside = True
         try:
             with self._clock.running():
+                self._clock.milliseconds = self._sessions.now
                 if self._wanted:
                     results = [self._apply_after_capture(command) for command in commands]
                 else:
@@ -175,7 +177,7 @@ class MachineAdapter:
         """Apply a command. Return its result, or an exception as the result."""
         if command.time > self._sessions.now:
             self._sessions.advance(command.time)
-        self._clock.milliseconds = self._sessions.now
+            self._clock.milliseconds = command.time
         try:
             call = decode_call(command.data)
         except (msgspec.DecodeError, ValueError) as error:  # a ValueError for text that is not UTF-8
@@ -185,24 +187,26 @@ class MachineAdapter:
                 return self._apply_in_session(call, command)
             spec, result = self._execute(call, command.index)
             # Without a request, no caller on this member could change the result.
-            return result if command.request is None else spec.copy_result(result)
+            if command.request is None or type(result) in spec.needs_no_copy:
+                return result
+            return spec.copy_result(result)
         except (RequestError, UsageError) as error:
             return error
 
     def _execute(self, call: Call, index: int) -> tuple[Spec, Any]:
         """Call the method of a command. Raises `CommandFailed`."""
+        name = ""
         try:
-            machine, function, spec = self._find(call.name)
-            self.last_run[call.name] = self.changed_at = index
-            result = function(machine, *spec.check(call.arguments))
+            name, method, spec = self._commands.get(call.name) or self._find(call.name)
+            self.last_run[name] = self.changed_at = index
+            result = method(*spec.check(call.arguments))
         except (MemoryError, RecursionError):
             raise  # a problem of this member, not a result of the command: the member must not continue
         except Exception as error:
             # The same on every member, because it depends only on the command and the state.
-            name = call.name if call.name in self._commands else ""
             self.fingerprints.add(index, name, type(error).__qualname__)
             raise _failure(error) from error
-        self.fingerprints.add(index, call.name, result)
+        self.fingerprints.add(index, name, result)
         return spec, result
 
     # ---- Sessions
@@ -263,7 +267,7 @@ def _commands_in(machine: StateMachine, prefix: str = "") -> dict[str, _Target]:
     for function in queries_of(type(machine)):
         spec_of(function, machine)
     return {
-        prefix + name: (machine, function, spec_of(function, machine))
+        prefix + name: (prefix + name, MethodType(function, machine), spec_of(function, machine))
         for name, function in commands_of(type(machine)).items()
     }
 

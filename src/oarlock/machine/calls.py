@@ -68,9 +68,9 @@ class Spec:
                 )
         self._names = [parameter.name for parameter in parameters]
         result = hints.get("return", Any)
-        self._needs_no_copy = _atoms_in(result)
+        self.needs_no_copy = _atoms_in(result)
         try:
-            self._types = [msgpack_decoder(hints.get(name, Any), from_fields) for name in self._names]
+            self._decode = [msgpack_decoder(hints.get(name, Any), from_fields).decode for name in self._names]
             self._result = msgpack_decoder(result, from_fields)
         except TypeError as error:
             raise UsageError(
@@ -80,7 +80,9 @@ class Spec:
         comparisons = [comparison_for(hints.get(name, Any), objects=objects) for name in self._names]
         self._comparisons = [(place, compare) for place, compare in enumerate(comparisons) if compare]
         self._compare_result = comparison_for(result)
-        self._required = sum(1 for parameter in parameters if parameter.default is parameter.empty)
+        required = sum(1 for parameter in parameters if parameter.default is parameter.empty)
+        self._counts = tuple(range(required, len(parameters) + 1))
+        """The possible numbers of arguments."""
         self._exact = [_atoms_in(hints.get(name, Any)) & _EXACT for name in self._names]
         """For each parameter, the types whose values certainly match it, and arrive unchanged."""
 
@@ -100,7 +102,7 @@ class Spec:
             UsageError: The method does not accept the arguments, or one would change its value.
         """
         try:
-            if kwargs or not self._required <= len(args) <= len(self._types):
+            if kwargs or len(args) not in self._counts:
                 bound = self.signature.bind(None, *args, **kwargs)
                 if bound.kwargs:
                     bound.apply_defaults()  # arguments are stored by position, so there must be no gaps
@@ -112,7 +114,7 @@ class Spec:
         for place, compare in self._comparisons:
             if place >= len(raw) or not (lost := compare(args[place], received[place])):
                 continue
-            encoded, decode = bytes(raw[place]), self._types[place].decode
+            encoded, decode = bytes(raw[place]), self._decode[place]
             if may_lose_zones(encoded) and (exact := with_zones(args[place], encoded, decode, compare)):
                 raw[place], received[place] = msgspec.Raw(exact), decode(exact)
                 lost = compare(args[place], received[place])
@@ -122,15 +124,15 @@ class Spec:
 
     def check(self, raw: list[msgspec.Raw]) -> list[Any]:
         """Decode the arguments of a stored command. Raises `UsageError` if they do not match the method."""
-        if not self._required <= len(raw) <= len(self._types):
+        if len(raw) not in self._counts:
             raise UsageError(
-                f"{self.name} takes {self._required} to {len(self._types)} arguments, "
+                f"{self.name} takes {self._counts[0]} to {self._counts[-1]} arguments, "
                 f"but {len(raw)} were given"
             )
         arguments: list[Any] = []
         try:
             for value in raw:
-                arguments.append(self._types[len(arguments)].decode(value))
+                arguments.append(self._decode[len(arguments)](value))
         except (msgspec.DecodeError, ValueError) as error:  # a ValueError for text that is not UTF-8
             name = self._names[len(arguments)]
             raise UsageError(f"{self._qualname}: argument {name} does not match: {_reason(error)}") from None
@@ -138,7 +140,7 @@ class Spec:
 
     def copy_result(self, result: Any) -> Any:
         """Copy a result for the caller. Raises `UsageError` if it does not match the annotation."""
-        if type(result) in self._needs_no_copy:
+        if type(result) in self.needs_no_copy:
             return result
         encoded = self.encode_result(result)
         return self.decode_result(self.exact_result(result, encoded) or encoded)

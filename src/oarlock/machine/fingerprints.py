@@ -29,8 +29,6 @@ class Fingerprints:
     def __init__(self) -> None:
         self._sums = array("I", bytes(4 * REMEMBERED))
         self._names = [""] * REMEMBERED
-        self._known: dict[str, str] = {}
-        """Each name once, because every command in the log has a copy of its name."""
         self._first = 1
         self.last = 0
         """The last index that is included."""
@@ -50,8 +48,9 @@ class Fingerprints:
             raise
         except Exception:
             encoded = type(result).__qualname__.encode()  # it cannot be returned to the caller, either
-        self._sums[index % REMEMBERED] = crc32(encoded)
-        self._names[index % REMEMBERED] = self._known.setdefault(name, name)
+        place = index % REMEMBERED
+        self._sums[place] = crc32(encoded)
+        self._names[place] = name
         self.last = index
 
     def reach(self, index: int) -> None:
