@@ -115,7 +115,7 @@ class MessageReader:
             end = pos + PREFIX_SIZE + size
             if end > len(buffer):
                 break
-            message = bytes(buffer[pos + PREFIX_SIZE : end])
+            message = bytes(memoryview(buffer)[pos + PREFIX_SIZE : end])  # one copy: it may be large
             if flags:
                 message = inflate(message, self._max_message)
                 self.inflated += len(message)
