@@ -1,8 +1,8 @@
 """Measure how the costs of Oarlock and etcd grow with the number of keys and the size of values.
 
-A cluster of three members gets more and more keys with values of 100 bytes, and is measured at each number.
-Then another one is measured with 1,000 keys of each size. The data is written in large transactions, so that
-millions of keys take minutes, not hours::
+Each program gets a cluster of three members for each number of keys, with values of 100 bytes. All clusters
+are measured in turn, so that a slow minute of the machine affects them alike. Then the same is done for each
+size of values, with 1,000 keys. With 5,000,000 keys, this takes 16 GB of memory and a quarter of an hour::
 
     .venv/bin/python benchmarks/growth.py --keys 100000 1000000 5000000 --plots docs/reference/figures
 """
@@ -16,8 +16,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
-from functools import partial
-from itertools import pairwise
+from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
@@ -42,21 +41,22 @@ PUTS = 100
 TXN_BYTES = 1 << 20
 AT_ONCE = 8
 CALL_SECONDS = 60.0
+WARMUP_SECONDS = 0.3
 
 
-async def fill(endpoint: str, first: int, last: int, value_bytes: int) -> None:
-    """Write the keys from one number up to another, without the last."""
+async def fill(endpoint: str, keys: int, value_bytes: int) -> None:
+    """Write the keys in large transactions, so that millions of them take minutes, not hours."""
     channel = Address(endpoint).channel(None)
     await channel.connect()
     value = b"v" * value_bytes
     step = max(1, min(PUTS, TXN_BYTES // (value_bytes + 100)))
-    starts = iter(range(first, last, step))
+    starts = iter(range(0, keys, step))
 
     async def write() -> None:
         for start in starts:
             puts = [
                 rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key_of(number, KEY_BYTES), value=value))
-                for number in range(start, min(start + step, last))
+                for number in range(start, min(start + step, keys))
             ]
             request = rpc_pb2.TxnRequest(success=puts)
             await channel.unary(TXN, request.SerializeToString(), timeout=CALL_SECONDS)
@@ -92,40 +92,48 @@ class Measured(NamedTuple):
         )
 
 
-async def measure(
-    clusters: dict[str, ProcessCluster], keys: int, value_bytes: int, options: argparse.Namespace
-) -> list[Measured]:
-    """Measure puts and reads of the programs in turn, so that a slow minute of the machine affects both.
+class Store:
+    """A cluster of one program with a number of keys of one size, and the loads that it has had."""
 
-    Each figure is the median of several rounds, because a member may be writing a snapshot in one of them.
-    """
-    load = partial(
-        Load,
-        clients=100,
-        connections=10,
-        seconds=options.seconds,
-        warmup_seconds=options.seconds / 4,
-        keys=keys,
-        value_size=value_bytes,
-    )
-    rounds: dict[str, list[list[float]]] = {program: [] for program in clusters}
-    for number in range(options.rounds):
-        for program in sorted(clusters, reverse=number % 2 == 1):
-            cluster, figures = clusters[program], []
-            leader = await leader_of(cluster)
-            for operation in (Operation.PUT, Operation.RANGE):
-                meter = MembersCpu(cluster.members)
-                report = await run_load(
-                    load(operation=operation, endpoints=(leader.endpoint,)), meter.progress
-                )
-                figures += (report.per_second, meter.microseconds)
-            rounds[program].append([*figures, resident_megabytes(leader.pid)])
-    measured = [
-        Measured(program, keys, value_bytes, *map(statistics.median, zip(*found, strict=True)))
-        for program, found in rounds.items()
-    ]
-    print(*measured, sep="\n", flush=True)
-    return measured
+    def __init__(self, cluster: ProcessCluster, program: str, keys: int, value_bytes: int) -> None:
+        self._cluster = cluster
+        self._program = program
+        self._keys = keys
+        self._value_bytes = value_bytes
+        self._rounds: dict[Operation, list[tuple[float, float]]] = {Operation.PUT: [], Operation.RANGE: []}
+        """Requests per second, and microseconds of processor time for each."""
+
+    async def fill(self) -> None:
+        await fill((await leader_of(self._cluster)).endpoint, self._keys, self._value_bytes)
+
+    async def load(self, operation: Operation, seconds: float) -> None:
+        load = Load(
+            operation=operation,
+            endpoints=((await leader_of(self._cluster)).endpoint,),
+            clients=100,
+            connections=10,
+            seconds=seconds,
+            warmup_seconds=WARMUP_SECONDS,
+            keys=self._keys,
+            value_size=self._value_bytes,
+        )
+        meter = MembersCpu(self._cluster.members)
+        report = await run_load(load, meter.progress)
+        self._rounds[operation].append((report.per_second, meter.microseconds))
+
+    async def measured(self) -> Measured:
+        """Return the means of all requests.
+
+        Medians of rounds would leave out the work that grows most, because it is rare: a snapshot, or a
+        garbage collection of etcd's index.
+        """
+        figures: list[float] = []
+        for rounds in self._rounds.values():
+            rates, microseconds = zip(*rounds, strict=True)
+            figures += (statistics.fmean(rates), statistics.fmean(microseconds, weights=rates))
+        puts, put, reads, read = figures
+        megabytes = resident_megabytes((await leader_of(self._cluster)).pid)
+        return Measured(self._program, self._keys, self._value_bytes, puts, put, reads, read, megabytes)
 
 
 def plots(measured: Sequence[Measured]) -> dict[str, str]:
@@ -165,31 +173,39 @@ def _curves(measured: Sequence[Measured], position: Callable[[Measured], float])
     return curves
 
 
-async def grow(numbers: Sequence[int], value_bytes: int, options: argparse.Namespace) -> list[Measured]:
-    """Start a cluster of each program, and measure both with each of these numbers of keys."""
+async def compare(cases: Sequence[tuple[int, int]], options: argparse.Namespace) -> list[Measured]:
+    """Measure both programs with each of these numbers of keys and bytes of a value, and print the result."""
     programs = {"oarlock": OARLOCK, "etcd": (etcd_binary(), "--log-level", "error")}
-    measured = []
     async with AsyncExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oarlock-bench-")))
-        clusters = {
-            name: await stack.enter_async_context(
-                ProcessCluster(directory / name, program=program, flags=FLAGS)
-            )
-            for name, program in programs.items()
-        }
-        for before, keys in pairwise([0, *numbers]):
-            for cluster in clusters.values():
-                await fill((await leader_of(cluster)).endpoint, before, keys, value_bytes)
-            measured += await measure(clusters, keys, value_bytes, options)
+        stores: list[Store] = []
+        for (name, program), case in product(programs.items(), cases):
+            cluster = ProcessCluster(directory / str(len(stores)), program=program, flags=FLAGS)
+            stores.append(Store(await stack.enter_async_context(cluster), name, *case))
+        print("filling the stores", file=sys.stderr)
+        await asyncio.gather(*(store.fill() for store in stores))
+        for number in range(options.rounds):
+            print(f"round {number + 1} of {options.rounds}", file=sys.stderr)
+            for operation in (Operation.PUT, Operation.RANGE):
+                for store in stores[::-1] if number % 2 else stores:
+                    await store.load(operation, options.seconds)
+        measured = [await store.measured() for store in stores]
+    print(f"{'':38}{'puts':>12}{'per put':>15}{'reads':>12}{'per read':>15}{'leader':>12}")
+    print(*measured, sep="\n")
+    for first, last in zip(measured[:: len(cases)], measured[len(cases) - 1 :: len(cases)], strict=True):
+        put, read = _growth(first.put, last.put), _growth(first.read, last.read)
+        print(f"{first.program:8}from the first row to the last: a put {put}, a read {read}", flush=True)
     return measured
+
+
+def _growth(first: float, last: float) -> str:
+    return f"{last - first:+,.0f} µs ({last / first:.2f} ×)"
 
 
 async def run(options: argparse.Namespace) -> list[Measured]:
-    print(f"{'':38}{'puts':>12}{'per put':>15}{'reads':>12}{'per read':>15}{'leader':>12}")
-    measured = await grow(options.keys, VALUE_BYTES, options) if options.keys else []
-    for size in options.sizes:
-        measured += await grow([KEYS], size, options)
-    return measured
+    more_keys = [(keys, VALUE_BYTES) for keys in options.keys]
+    larger_values = [(KEYS, size) for size in options.sizes]
+    return [each for cases in (more_keys, larger_values) if cases for each in await compare(cases, options)]
 
 
 def main() -> int:
@@ -198,8 +214,8 @@ def main() -> int:
     )
     parser.add_argument("--keys", type=int, nargs="*", default=[100_000, 1_000_000], help="in rising order")
     parser.add_argument("--sizes", type=int, nargs="*", default=[16, 1000, 100_000], help="bytes of a value")
-    parser.add_argument("--rounds", type=int, default=4, help="rounds of puts and reads at each size")
-    parser.add_argument("--seconds", type=float, default=3.0, help="seconds for each load")
+    parser.add_argument("--rounds", type=int, default=10, help="rounds of puts and reads at each size")
+    parser.add_argument("--seconds", type=float, default=4.0, help="seconds for each load")
     parser.add_argument(
         "--plots", type=Path, help="also draw the processor times, as SVG files in this directory"
     )
