@@ -124,8 +124,8 @@ class Store:
     async def measured(self) -> Measured:
         """Return the means of all requests.
 
-        Medians of rounds would leave out the work that grows most, because it is rare: a snapshot, or a
-        garbage collection of etcd's index.
+        Medians of rounds would leave out rare work, such as a snapshot or a garbage collection of etcd's
+        index. What a member does between its loads is not counted.
         """
         figures: list[float] = []
         for rounds in self._rounds.values():

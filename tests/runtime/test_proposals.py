@@ -16,7 +16,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from oarlock.errors import Busy, NotLeader, RequestTimeout, Stopped, UsageError
+from oarlock.errors import Busy, InvariantViolated, NotLeader, RequestTimeout, Stopped, UsageError
 from oarlock.raft import Entry, EntryKind, Raft
 from oarlock.runtime.proposals import ANY, Proposals
 
@@ -268,7 +268,7 @@ async def test_commands_keep_their_order(mishap: str) -> None:
 
 @pytest.mark.parametrize("survive", range(5))
 @pytest.mark.parametrize("at_once", [1, 2, 10])
-async def test_only_the_lost_part_of_a_group_is_sent_again(survive: int, at_once: int) -> None:
+async def test_only_the_lost_part_of_a_bundle_is_sent_again(survive: int, at_once: int) -> None:
     world = World()
     world.elect(US, 0)
     expected = [world.add() for _ in range(4)]
@@ -287,7 +287,7 @@ async def test_only_the_lost_part_of_a_group_is_sent_again(survive: int, at_once
     assert list(world.answers) == expected
 
 
-async def test_a_command_joins_a_group_only_with_the_same_limits_and_before_it_is_sent() -> None:
+async def test_a_command_joins_a_bundle_only_with_the_same_limits_and_before_it_is_sent() -> None:
     world = World()
     world.add(timeout=5)
     join = partial(world.proposals.join, b"x", lambda result, error: None, None)
@@ -312,7 +312,7 @@ async def test_a_command_that_joins_late_gets_all_its_time() -> None:
     assert [type(answer) for [answer] in world.answers.values()] == [RequestTimeout] * 2
 
 
-async def test_commands_that_a_failed_caller_adds_during_send_are_sent_with_their_tags() -> None:
+async def test_commands_that_a_failed_caller_adds_during_send_are_sent_once() -> None:
     world = World()
     added: list[bytes] = []
 
@@ -324,6 +324,20 @@ async def test_commands_that_a_failed_caller_adds_during_send_are_sent_with_thei
     world.settle()
     assert len(added) == 3
     assert world.applied_data() == list(world.answers) == added
+
+
+async def test_a_violated_invariant_in_one_callback_leaves_no_other_caller_without_an_answer() -> None:
+    world = World()
+
+    def violate(result: Any, error: BaseException | None) -> None:
+        raise InvariantViolated("in a callback")
+
+    world.proposals.add(b"x", violate, None, 5, asyncio.get_running_loop().time())
+    others = [world.add(), world.add()]
+    with pytest.raises(InvariantViolated):
+        world.settle()
+    world.proposals.close()
+    assert list(world.answers) == others
 
 
 async def test_a_late_refusal_does_not_affect_a_command_that_is_queued_again() -> None:

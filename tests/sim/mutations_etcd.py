@@ -201,7 +201,7 @@ _UNLOGGED = (
         "expiry_repeated_in_a_later_term",
         "a lease ends only in the term in which the leader decided that",
         Proposals._next_batch,
-        "if group.only_in != ANY and group.only_in != term:",
+        "if bundle.only_in != ANY and bundle.only_in != term:",
         "if False:",
     ),
     Mutation(

@@ -21,6 +21,7 @@ from oarlock.machine.sessions import CLOSE, FAILED, MANAGEMENT, OPEN, VALUE, WRO
 from oarlock.machine.snapshot import Restored, SnapshotMethods, StateCapture
 
 _Target = tuple[str, Callable[..., Any], Spec]
+"""A command's name, method and signature. Fingerprints keep this name, and not each log entry's copy."""
 _timeout = msgspec.msgpack.Decoder(int)
 
 
@@ -187,9 +188,7 @@ class MachineAdapter:
                 return self._apply_in_session(call, command)
             spec, result = self._execute(call, command.index)
             # Without a request, no caller on this member could change the result.
-            if command.request is None or type(result) in spec.needs_no_copy:
-                return result
-            return spec.copy_result(result)
+            return result if command.request is None else spec.copy_result(result)
         except (RequestError, UsageError) as error:
             return error
 
@@ -197,7 +196,7 @@ class MachineAdapter:
         """Call the method of a command. Raises `CommandFailed`."""
         name = ""
         try:
-            name, method, spec = self._commands.get(call.name) or self._find(call.name)
+            name, method, spec = self._commands.get(call.name) or self._find(call.name)  # which raises
             self.last_run[name] = self.changed_at = index
             result = method(*spec.check(call.arguments))
         except (MemoryError, RecursionError):

@@ -68,7 +68,7 @@ class Spec:
                 )
         self._names = [parameter.name for parameter in parameters]
         result = hints.get("return", Any)
-        self.needs_no_copy = _atoms_in(result)
+        self._needs_no_copy = _atoms_in(result)
         try:
             self._decode = [msgpack_decoder(hints.get(name, Any), from_fields).decode for name in self._names]
             self._result = msgpack_decoder(result, from_fields)
@@ -140,7 +140,7 @@ class Spec:
 
     def copy_result(self, result: Any) -> Any:
         """Copy a result for the caller. Raises `UsageError` if it does not match the annotation."""
-        if type(result) in self.needs_no_copy:
+        if type(result) in self._needs_no_copy:
             return result
         encoded = self.encode_result(result)
         return self.decode_result(self.exact_result(result, encoded) or encoded)

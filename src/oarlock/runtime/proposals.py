@@ -15,9 +15,9 @@ decrease. So if an entry of a later term is applied before the proposal, the pro
 can safely be sent again. The outcome remains unknown if the caller's time runs out while the proposal is
 SENT, or if this member gets a snapshot in place of entries that may include the proposal.
 
-Proposals that are made together form a *group*, which passes through these states as a whole. So a busy
-member keeps its books once per group, and not once per command. The commands of a group follow each other in
-the log. If only the first ones are applied, the group is split.
+Consecutive proposals with the same timeout form a *bundle*, until it is sent or has the size of a batch. A
+bundle passes through these states as a whole, so a busy member keeps its books once per bundle, and not once
+per command. Its commands follow each other in the log. If only the first ones are applied, it is split.
 """
 
 from __future__ import annotations
@@ -32,7 +32,15 @@ from typing import Any
 
 import msgspec
 
-from oarlock.errors import Busy, NotLeader, OutcomeUnknown, RequestTimeout, Stopped, UsageError
+from oarlock.errors import (
+    Busy,
+    InvariantViolated,
+    NotLeader,
+    OutcomeUnknown,
+    RequestTimeout,
+    Stopped,
+    UsageError,
+)
 from oarlock.machine import Command
 from oarlock.raft import Entry, Raft
 from oarlock.raft.types import COMMAND, NOBODY, Term
@@ -40,7 +48,7 @@ from oarlock.runtime.deadlines import Expiry, report
 
 OnDone = Callable[[Any, BaseException | None], None]
 Ours = dict[int, bytes]
-"""The tags of this process's groups in a batch, by the positions of their first commands."""
+"""The tags of this process's bundles in a batch, by the positions of their first commands."""
 
 _TAG = struct.Struct(">QQ")
 TAG_BYTES = _TAG.size
@@ -61,8 +69,8 @@ def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None
         future.set_exception(error)
 
 
-class _Group(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` ends any cycle
-    """Proposals that share their state and their limits. The first one's tag is the tag of the group."""
+class _Bundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` ends any cycle
+    """Proposals that share their state and their limits. The first one's tag is the tag of the bundle."""
 
     commands: list[bytes]
     """Each one after its tag."""
@@ -79,8 +87,8 @@ class _Group(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` end
     def tag(self, place: int) -> bytes:
         return self.commands[place][:TAG_BYTES]
 
-    def split(self, count: int) -> _Group:
-        """Keep the first `count` proposals, and return the others as a group in the same state."""
+    def split(self, count: int) -> _Bundle:
+        """Keep the first `count` proposals, and return the others as a bundle in the same state."""
         rest = msgspec.structs.replace(
             self, commands=self.commands[count:], callers=self.callers[count:], requests=self.requests[count:]
         )
@@ -112,17 +120,17 @@ class Proposals:
         self._bytes = 0
         self.failed = 0
         """Number of proposals that failed or whose outcome is unknown."""
-        self._waiting: dict[bytes, _Group] = {}
-        """All unanswered groups by tag."""
+        self._waiting: dict[bytes, _Bundle] = {}
+        """All unanswered bundles by tag."""
         self._queue: deque[bytes] = deque()
-        """Tags of QUEUED groups. Some may have been answered meanwhile."""
-        self._open: _Group | None = None
-        """The newest group, until `_seal`. The proposals that have joined it are not tagged or counted."""
-        self._open_bytes = self._open_count_max = 0
-        """The bytes that may still join that group, and the number of proposals that it may have."""
+        """Tags of QUEUED bundles. Some may have been answered meanwhile."""
+        self._open: _Bundle | None = None
+        """The newest bundle, while proposals may join it."""
+        self._open_room = 0
+        """The bytes that may still join that bundle."""
         self._batch = first_batch
         self._batches: dict[int, tuple[bytes, ...]] = {}
-        """The groups in each forwarded batch, in case it is refused."""
+        """The bundles in each forwarded batch, in case it is refused."""
         self._applied_term: Term = 0
         self._refused_in: Term = 0
         """The latest term in which a batch was refused. Its leader has stepped down, and nobody else can lead
@@ -130,7 +138,7 @@ class Proposals:
         self._expiry = Expiry(self._expire)
 
     def __len__(self) -> int:
-        return self._count + (0 if self._open is None else len(self._open.commands) - 1)
+        return self._count
 
     @property
     def queued(self) -> bool:
@@ -139,7 +147,7 @@ class Proposals:
     def add(
         self, data: bytes, on_done: OnDone, request: Any, timeout: float, now: float, only_in: Term = ANY
     ) -> None:
-        """Queue a proposal, as the first of a new group. `on_done` is called exactly once, later.
+        """Queue a proposal, as the first of a new bundle. `on_done` is called exactly once, later.
 
         Args:
             only_in: a term in which this member leads. In a later one, the proposal fails with `NotLeader`.
@@ -155,14 +163,13 @@ class Proposals:
             raise UsageError(f"the command has {len(data)} bytes; the limit is {limit}")
         if self._count >= self._count_max or self._bytes + size > self._bytes_max:
             raise Busy(f"{self._count} commands with {self._bytes} bytes wait already: retry later")
-        self._open_bytes = min(self._batch_bytes_max, self._bytes_max - self._bytes) - size
-        self._open_count_max = self._count_max - self._count
+        self._open_room = min(self._batch_bytes_max, self._bytes_max - self._bytes) - size
         self._number += 1
         self._count += 1
         self._bytes += size
         deadline = now + timeout
         tag = _TAG.pack(self._origin, self._number)
-        self._open = self._waiting[tag] = _Group(
+        self._open = self._waiting[tag] = _Bundle(
             [tag + data], [on_done], [request], timeout, deadline, only_in
         )
         self._queue.append(tag)
@@ -170,38 +177,35 @@ class Proposals:
             self._expiry.watch(deadline)
 
     def join(self, data: bytes, on_done: OnDone, request: Any, timeout: float, only_in: Term) -> bool:
-        """Queue a proposal in the group of the last `add`, if that is possible. Return whether it was."""
-        group = self._open
-        if group is None or timeout != group.timeout or only_in != group.only_in:
+        """Queue a proposal in the bundle of the last `add`, if that is possible. Return whether it was."""
+        bundle = self._open
+        if bundle is None or timeout != bundle.timeout or only_in != bundle.only_in:
             return False
-        left = self._open_bytes - TAG_BYTES - len(data)
-        if left < 0 or len(group.commands) >= self._open_count_max:
+        command = _TAG.pack(self._origin, self._number + 1) + data
+        size = len(command)
+        if size > self._open_room or self._count >= self._count_max:
             return False
-        self._open_bytes = left
-        group.commands.append(data)
-        group.callers.append(on_done)
-        group.requests.append(request)
+        self._open_room -= size
+        self._number += 1
+        self._count += 1
+        self._bytes += size
+        bundle.commands.append(command)
+        bundle.callers.append(on_done)
+        bundle.requests.append(request)
         return True
 
     def _seal(self) -> None:
-        """Let no more proposals join the open group. Tag and count those that have joined it."""
-        group, self._open = self._open, None
-        if group is None or len(group.commands) == 1:
-            return
-        pack, origin = _TAG.pack, self._origin
-        numbered = enumerate(group.commands[1:], self._number + 1)
-        group.commands[1:] = joined = [pack(origin, number) + data for number, data in numbered]
-        self._number += len(joined)
-        self._count += len(joined)
-        self._bytes += sum(map(len, joined))
-        group.deadline = asyncio.get_running_loop().time() + group.timeout  # so the last one gets its time
+        """Let no more proposals join the open bundle. If some have, its time begins now, so none has less."""
+        bundle, self._open = self._open, None
+        if bundle is not None and len(bundle.commands) > 1:
+            bundle.deadline = asyncio.get_running_loop().time() + bundle.timeout
 
     def send(self, raft: Raft, now: float) -> None:
         """Append what is queued if this member leads, or forward it to the leader if one is known."""
         self._seal()
         while self._queue and raft.leader_id != NOBODY and raft.term > self._refused_in:
-            groups, commands = self._next_batch(raft.term)
-            if not groups:
+            bundles, commands = self._next_batch(raft.term)
+            if not bundles:
                 return
             batch = 0
             try:
@@ -211,50 +215,54 @@ class Proposals:
                     self._batch += 1
                     batch = self._batch
                     raft.forward(batch, commands, now)
-                    self._remember_batch(batch, tuple(groups))
+                    self._remember_batch(batch, tuple(bundles))
             except NotLeader:
-                self._queue.extendleft(reversed(groups))
+                self._queue.extendleft(reversed(bundles))
                 return
             except Busy as busy:
-                for tag in groups:
+                for tag in bundles:
                     self._fail(tag, partial(Busy, str(busy)))
                 continue
-            for group in groups.values():
-                group.sent_in, group.batch = raft.term, batch
+            for bundle in bundles.values():
+                bundle.sent_in, bundle.batch = raft.term, batch
 
     def refused(self, batch: int, busy: bool) -> None:
         """Handle the leader's refusal of a forwarded batch, which was certainly not appended."""
         for tag in reversed(self._batches.pop(batch, ())):
-            group = self._waiting.get(tag)
-            if group is None or group.sent_in == _QUEUED or group.batch != batch:
+            bundle = self._waiting.get(tag)
+            if bundle is None or bundle.sent_in == _QUEUED or bundle.batch != batch:
                 continue  # it was answered or sent again meanwhile, so this refusal no longer matters
             if busy:
                 self._fail(tag, partial(Busy, "the leader has too many uncommitted entries: retry later"))
             else:
-                self._refused_in = max(self._refused_in, group.sent_in)
-                group.sent_in = _QUEUED
+                self._refused_in = max(self._refused_in, bundle.sent_in)
+                bundle.sent_in = _QUEUED
                 self._queue.appendleft(tag)
 
     def commands(self, entries: Sequence[Entry]) -> tuple[list[Command], Ours]:
-        """Return the commands among committed entries. Those of this process get their request object."""
+        """Return the commands among committed entries. Those of this process get their request object.
+
+        A bundle of which only a part is among them is split, so that `applied` answers whole bundles.
+        """
         entries = [entry for entry in entries if entry.kind is COMMAND]
         requests: list[Any] = [None] * len(entries)
         ours: Ours = {}
         place = 0
         while self._waiting and place < len(entries):
             tag = entries[place].data[:TAG_BYTES]
-            group = self._waiting.get(tag)
-            if group is None:
+            bundle = self._waiting.get(tag)
+            if bundle is None:
                 place += 1
                 continue
-            # The rest of the group may be committed later, or a new leader has replaced it.
-            count = min(len(group.commands), len(entries) - place)
-            while count > 1 and not entries[place + count - 1].data.startswith(group.tag(count - 1)):
+            # The rest may be committed later, or a new leader has replaced it. It is enough to find the last
+            # command that is here, because the rest is not sent again before these entries are applied.
+            count = min(len(bundle.commands), len(entries) - place)
+            while count > 1 and not entries[place + count - 1].data.startswith(bundle.tag(count - 1)):
                 count -= 1
-            if count < len(group.commands):
-                rest = group.split(count)
+            if count < len(bundle.commands):
+                rest = bundle.split(count)
                 self._waiting[rest.tag(0)] = rest
-            requests[place : place + count] = group.requests
+            requests[place : place + count] = bundle.requests
             ours[place] = tag
             place += count
         commands = [
@@ -271,8 +279,8 @@ class Proposals:
             results: the result of each command.
         """
         for place, tag in ours.items():
-            if (group := self._waiting.get(tag)) is not None:
-                self._finish(tag, results[place : place + len(group.commands)])
+            if (bundle := self._waiting.get(tag)) is not None:
+                self._finish(tag, results[place : place + len(bundle.commands)])
         if term > self._applied_term:
             self._lost_before(term)
 
@@ -283,52 +291,52 @@ class Proposals:
         it again could apply it twice.
         """
         self._applied_term = max(self._applied_term, term)
-        for tag, group in list(self._waiting.items()):
-            if _QUEUED < group.sent_in <= term:
+        for tag, bundle in list(self._waiting.items()):
+            if _QUEUED < bundle.sent_in <= term:
                 self._fail(tag, partial(OutcomeUnknown, "a snapshot may include the command"))
 
     def close(self) -> None:
         """Answer all callers, because the replica is stopping."""
         self._seal()
         self._expiry.close()
-        for tag, group in list(self._waiting.items()):
-            sent = group.sent_in != _QUEUED
+        for tag, bundle in list(self._waiting.items()):
+            sent = bundle.sent_in != _QUEUED
             self._fail(tag, partial(Stopped, "the replica is stopping", outcome_unknown=sent))
 
     def _lost_before(self, term: Term) -> None:
         """Queue again, in order, what was sent before `term` and not applied: it never will be."""
         self._applied_term = term
-        lost = [tag for tag, group in self._waiting.items() if 0 < group.sent_in < term]
-        for tag in sorted(lost, reverse=True):
+        lost = [tag for tag, bundle in self._waiting.items() if 0 < bundle.sent_in < term]
+        for tag in sorted(lost, reverse=True):  # the rest of a split bundle comes last in `_waiting`
             self._waiting[tag].sent_in = _QUEUED
             self._queue.appendleft(tag)
 
-    def _next_batch(self, term: Term) -> tuple[dict[bytes, _Group], list[bytes]]:
-        """Take groups from the queue. Return them by tag, and all their commands."""
-        groups: dict[bytes, _Group] = {}
+    def _next_batch(self, term: Term) -> tuple[dict[bytes, _Bundle], list[bytes]]:
+        """Take bundles from the queue. Return them by tag, and all their commands."""
+        bundles: dict[bytes, _Bundle] = {}
         commands: list[bytes] = []
         size = 0
         while self._queue:
             tag = self._queue.popleft()
-            group = self._waiting.get(tag)
-            if group is None:
+            bundle = self._waiting.get(tag)
+            if bundle is None:
                 continue  # it was answered meanwhile
-            if group is self._open:  # a caller that was answered during `send` has added it
+            if bundle is self._open:  # a caller that was answered during `send` has added it
                 self._seal()
-            if group.only_in != ANY and group.only_in != term:
+            if bundle.only_in != ANY and bundle.only_in != term:
                 self._fail(tag, NotLeader)
                 continue
-            size += sum(map(len, group.commands))
-            if size > self._batch_bytes_max and groups:
+            size += sum(map(len, bundle.commands))
+            if size > self._batch_bytes_max and bundles:
                 self._queue.appendleft(tag)
                 break
-            groups[tag] = group
-            commands += group.commands
-        return groups, commands
+            bundles[tag] = bundle
+            commands += bundle.commands
+        return bundles, commands
 
     def _remember_batch(self, batch: int, tags: tuple[bytes, ...]) -> None:
         self._batches[batch] = tags
-        # Refusals arrive soon or never, so the oldest batches are dropped once all their groups are answered.
+        # Refusals arrive soon or never, so the oldest batches are dropped once they are answered.
         # A batch whose callers have long timeouts must not keep all later ones, so their number is limited.
         while self._batches:
             oldest = next(iter(self._batches))
@@ -340,32 +348,37 @@ class Proposals:
     def _expire(self, now: float) -> float:
         self._seal()
         earliest = math.inf
-        for tag, group in list(self._waiting.items()):
-            if group.deadline <= now:
-                sent = group.sent_in != _QUEUED
-                self._fail(tag, partial(RequestTimeout, group.timeout, outcome_unknown=sent))
+        for tag, bundle in list(self._waiting.items()):
+            if bundle.deadline <= now:
+                sent = bundle.sent_in != _QUEUED
+                self._fail(tag, partial(RequestTimeout, bundle.timeout, outcome_unknown=sent))
             else:
-                earliest = min(earliest, group.deadline)
+                earliest = min(earliest, bundle.deadline)
         # Without a leader, `send` does not remove them.
         self._queue = deque(tag for tag in self._queue if tag in self._waiting)
         return earliest
 
     def _fail(self, tag: bytes, error: Callable[[], BaseException]) -> None:
-        """Give each caller in a group an exception of its own, because raising one changes it."""
-        if (group := self._waiting.get(tag)) is not None:
-            self._finish(tag, [error() for _ in group.callers])
+        """Give each caller in a bundle an exception of its own, because raising one changes it."""
+        if (bundle := self._waiting.get(tag)) is not None:
+            self._finish(tag, [error() for _ in bundle.callers])
 
     def _finish(self, tag: bytes, outcomes: Sequence[Any]) -> None:
-        """Remove a group, and give each of its callers a result or an exception."""
-        group = self._waiting.pop(tag)
-        self._count -= len(group.commands)
-        self._bytes -= sum(map(len, group.commands))
-        for on_done, outcome in zip(group.callers, outcomes, strict=True):
+        """Remove a bundle, and give each of its callers a result or an exception."""
+        bundle = self._waiting.pop(tag)
+        self._count -= len(bundle.commands)
+        self._bytes -= sum(map(len, bundle.commands))
+        fatal = None
+        for on_done, outcome in zip(bundle.callers, outcomes, strict=True):
             try:
                 if isinstance(outcome, BaseException):
                     self.failed += 1
                     on_done(None, outcome)
                 else:
                     on_done(outcome, None)
+            except InvariantViolated as violated:
+                fatal = violated  # raised after the others have their answer, because nobody else knows them
             except Exception as raised:
                 report(raised)
+        if fatal is not None:
+            raise fatal

@@ -326,9 +326,9 @@ class Runtime(RunningMember):
             Stopped: the member is not running.
             UsageError: the command is too large.
         """
-        seconds = self._limits.request_timeout if timeout is None else timeout
+        seconds = self._limits.request_timeout if timeout is None else timeout  # `_seconds`, without a call
         if not self._closed and self._proposals.join(data, on_done, request, seconds, only_in):
-            return  # the rest was done for the first proposal of this iteration
+            return  # the rest was done for the first proposal of its bundle
         ready_loop = self._running()
         raft = ready_loop.raft
         lag = raft.log.commit_index - raft.applied_index
