@@ -2,7 +2,7 @@
 
 Each program gets a cluster of three members for each number of keys, with values of 100 bytes. All clusters
 are measured in turn, so that a slow minute of the machine affects them alike. Then the same is done for each
-size of values, with 1,000 keys. With 5,000,000 keys, this takes 16 GB of memory and a quarter of an hour::
+size of values, with 1,000 keys. With 5,000,000 keys, this takes some 25 minutes, on a machine with 24 GB::
 
     .venv/bin/python benchmarks/growth.py --keys 100000 1000000 5000000 --plots docs/reference/figures
 """

@@ -171,7 +171,7 @@ def main() -> None:
         "--under-way",
         type=int,
         nargs="+",
-        default=[1, 100, 1000, 10_000],
+        default=[1, 100, 500, 1000, 10_000],
         help="numbers of calls at the same time",
     )
     parser.add_argument("--member", nargs=6, help=argparse.SUPPRESS)
