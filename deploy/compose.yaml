@@ -3,7 +3,7 @@
 name: oarlock
 
 x-member: &member
-  image: oarlock
+  # No `image`: Compose may fail if several services build the same tag at once.
   build:
     context: ..
     dockerfile: deploy/Dockerfile

@@ -73,6 +73,10 @@ spec:
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
+          startupProbe:  # recovering a large store may take minutes; the liveness probe waits for this one
+            httpGet: {path: /livez, port: client}
+            periodSeconds: 5
+            failureThreshold: 720
           readinessProbe:
             httpGet: {path: /readyz, port: client}
             periodSeconds: 5

@@ -52,6 +52,8 @@ def test_the_members_in_the_compose_file_form_a_cluster() -> None:
         }
         assert settings.advertise_client_urls == (f"http://{name}:2379",)
         assert service["volumes"] == [f"data-{name}:{settings.data_dir}"]
+    tags = [service.get("image", name) for name, service in compose["services"].items() if "build" in service]
+    assert len(set(tags)) == len(tags)
 
 
 def test_the_image_starts_a_member_that_others_can_reach() -> None:
@@ -88,6 +90,9 @@ def test_the_pods_in_kubernetes_form_a_cluster() -> None:
             each: (f"http://{other}:2380",) for each, other in addresses.items()
         }
         assert [str(settings.data_dir)] == [volume["mountPath"] for volume in container["volumeMounts"]]
+    startup = container["startupProbe"]
+    assert startup["httpGet"] == container["livenessProbe"]["httpGet"]
+    assert startup["periodSeconds"] * startup["failureThreshold"] >= 3600
     assert services[spec["serviceName"]]["publishNotReadyAddresses"]
     assert all(each["selector"] == spec["selector"]["matchLabels"] for each in services.values())
 

@@ -5,6 +5,7 @@
     OarlockError
     ├── InvariantViolated          a bug in Oarlock: please report it
     ├── UsageError                 an argument, flag, file or address is wrong
+    │   ├── NotAvailable           something that the settings name is missing now, but may appear
     │   └── HistoryError           a history that cannot be checked (in oarlock.linearizability)
     ├── StorageError
     │   ├── CorruptLog             the log is damaged, and not just by an interrupted write
@@ -64,6 +65,10 @@ def invariant(condition: object, message: str) -> None:
 
 class UsageError(OarlockError):
     """The caller made a mistake. The message is one line that says what to do."""
+
+
+class NotAvailable(UsageError):
+    """Something that the settings name, such as a record in DNS, is missing now. A retry may find it."""
 
 
 class StorageError(OarlockError):

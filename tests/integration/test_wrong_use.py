@@ -1,4 +1,4 @@
-"""Mistakes in the usage cause exit code 2, and a damaged log exit code 1, each with one clear line."""
+"""Mistakes in the usage cause exit code 2, and what may pass exit code 1, each with one clear line."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_a_port_in_use_is_refused(tmp_path: Path, ports: PortReservation, which:
     taken = ports.take()
     with socket.create_server((HOST, taken)):
         flags = urls(taken, ports.take()) if which == "client" else urls(ports.take(), taken)
-        line = refusal(serve(tmp_path, *flags))
+        line = refusal(serve(tmp_path, *flags), 1)
     assert f"{HOST}:{taken}" in line
     assert "in use" in line
 
@@ -61,7 +61,7 @@ def test_a_port_in_use_is_refused(tmp_path: Path, ports: PortReservation, which:
 async def test_a_data_directory_that_is_in_use_is_refused(tmp_path: Path, ports: PortReservation) -> None:
     async with ProcessCluster(tmp_path, size=1) as cluster:
         command = [flag for flag in cluster.members[0].command if flag not in OARLOCK]
-        line = refusal(serve(tmp_path, *command))
+        line = refusal(serve(tmp_path, *command), 1)
         assert f"in use by process {cluster.members[0].pid}" in line
         assert str(tmp_path / "m1") in line
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -18,6 +19,7 @@ from oarlock.cli.options import (
     together,
 )
 from oarlock.cli.running import run_async
+from oarlock.cli.streams import for_drawing
 
 if TYPE_CHECKING:
     from oarlock.bench import Load, Report
@@ -126,7 +128,7 @@ async def _measure(load: Load, show_progress: bool) -> Report:
 
     if load.operation is Operation.RANGE:
         await fill(load.endpoints, load.keys, load.key_size, load.value_size, load.ssl)
-    console = Console(stderr=True)
+    console = Console(file=for_drawing(sys.stderr))
     if not (show_progress and console.is_terminal):
         return await run_load(load)
     with console.status("connecting") as status:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import io
 import json
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -19,6 +20,7 @@ import click
 from oarlock.cli.check_cluster import datascale_command, perf_command
 from oarlock.cli.flags import Group, group
 from oarlock.cli.options import duration_option, json_option
+from oarlock.cli.streams import for_drawing
 from oarlock.errors import UsageError
 
 if TYPE_CHECKING:
@@ -123,7 +125,7 @@ def _clock(timeout: float, operations: int, stack: ExitStack) -> Callable[[], bo
     from rich.console import Console
 
     started = time.monotonic()
-    console = Console(stderr=True)
+    console = Console(file=for_drawing(sys.stderr))
     status = stack.enter_context(console.status("")) if console.is_terminal else None
     shown = -SECONDS_BETWEEN_LINES
 

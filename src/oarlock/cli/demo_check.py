@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -16,6 +17,7 @@ from pathlib import Path
 import click
 
 from oarlock.bench.failover import leader_endpoint
+from oarlock.cli.streams import for_drawing
 from oarlock.client import Client, prefix_end
 from oarlock.errors import OarlockError
 from oarlock.server.processes import ProcessCluster
@@ -229,7 +231,7 @@ class _Progress:
     def __init__(self) -> None:
         from rich.console import Console
 
-        self._console = Console(highlight=False)
+        self._console = Console(file=for_drawing(sys.stdout), highlight=False)
         self._status = self._console.status("") if self._console.is_terminal else None
         self._step = ""
 

@@ -17,6 +17,7 @@ import click
 
 from oarlock.cli.failure import BAD_FEATURE, Failure
 from oarlock.cli.quoting import in_hex, quoted
+from oarlock.host.escapes import one_line
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -60,13 +61,18 @@ def lines(texts: Iterable[str]) -> str:
 
 
 def comma_rows(rows: Sequence[Sequence[str]]) -> str:
-    return lines(", ".join(row) for row in rows)
+    return lines(one_line(", ".join(row)) for row in rows)
 
 
 def pair_lines(pair: kv_pb2.KeyValue, options: dict[str, Any], value_only: bool = False) -> bytes:
     """A key and its value in the simple format."""
     key, value = (in_hex(pair.key), in_hex(pair.value)) if options["hex"] else (pair.key, pair.value)
-    return value + b"\n" if value_only else key + b"\n" + value + b"\n"
+    return value + b"\n" if value_only else key_line(key) + value + b"\n"
+
+
+def key_line(key: bytes) -> bytes:
+    """A line with a key. On a terminal, the key cannot have several lines."""
+    return (key.replace(b"\n", b"\\n") if b"\n" in key and sys.stdout.isatty() else key) + b"\n"
 
 
 def json_line(value: Any) -> str:
@@ -137,6 +143,7 @@ def _go_value(item: str | bytes | int) -> str:
 
 def table(heading: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     """An ASCII table with centred headings and right-aligned cells."""
+    rows = [[one_line(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(heading, *rows, strict=True)]
     rule = "+".join(["", *("-" * (width + 2) for width in widths), ""]) + "\n"
     lines = [_centred(heading, widths), *(_to_the_right(row, widths) for row in rows)]

@@ -11,11 +11,12 @@ from oarlock.cli.connection import ask, change
 from oarlock.cli.flags import group
 from oarlock.cli.kv import range_options
 from oarlock.cli.options import client_options, together
-from oarlock.cli.output import header_fields, lines, show
+from oarlock.cli.output import header_fields, key_line, lines, show
 from oarlock.cli.quoting import quoted
 from oarlock.client import prefix_end
 from oarlock.client.keys import key_range
 from oarlock.etcd_pb import auth_pb2
+from oarlock.host.escapes import one_line
 
 _READ, _WRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE
 
@@ -63,7 +64,7 @@ def list_command(**options: Any) -> None:
     response = ask(options, "Auth/RoleList")
     names = "".join(f" {quoted(role.encode())}" for role in response.roles)
     fields = lines([*header_fields(response.header), f'"Roles" :{names}'])
-    show(options, response, lines(response.roles), fields=fields)
+    show(options, response, lines(map(one_line, response.roles)), fields=fields)
 
 
 @role_command.command("grant-permission")
@@ -112,12 +113,13 @@ def print_permissions(role: str, options: dict[str, Any]) -> None:
 
     def allowed(kind: int) -> bytes:
         return b"".join(
-            b"\t%s\n" % _described(one)
+            b"\t" + key_line(_described(one))
             for one in response.perm
             if one.permType in (kind, auth_pb2.Permission.READWRITE)
         )
 
-    simple = b"Role %s\nKV Read:\n%sKV Write:\n%s" % (role.encode(), allowed(_READ), allowed(_WRITE))
+    name = one_line(role).encode()
+    simple = b"Role %s\nKV Read:\n%sKV Write:\n%s" % (name, allowed(_READ), allowed(_WRITE))
 
     def fields() -> str:
         found = header_fields(response.header)

@@ -9,6 +9,9 @@ import os
 
 import click
 
+from oarlock.cli.failure import Failure, explained
+from oarlock.errors import OarlockError
+
 _HELP = frozenset({"-h", "-help", "--help"})
 _VERSION = frozenset({"-version", "--version"})
 
@@ -57,5 +60,11 @@ def serve_command(flags: tuple[str, ...]) -> int:
     """Run one member of a cluster until SIGTERM or Ctrl-C."""
     from oarlock.server.serve import run
     from oarlock.server.settings import load_settings
+    from oarlock.server.transient import is_transient
 
-    return run(load_settings(flags, os.environ))
+    try:
+        return run(load_settings(flags, os.environ))
+    except OarlockError as error:
+        if is_transient(error):
+            raise Failure(explained(error), 1) from None
+        raise

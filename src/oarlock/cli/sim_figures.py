@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +12,7 @@ import click
 
 from oarlock.cli.flags import command
 from oarlock.cli.options import json_option
+from oarlock.cli.streams import for_drawing
 from oarlock.errors import UsageError
 
 if TYPE_CHECKING:
@@ -95,7 +97,7 @@ def _progress() -> Any:
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
-    console = Console(stderr=True)
+    console = Console(file=for_drawing(sys.stderr))
     return Progress(
         TextColumn("{task.description}"),
         BarColumn(),

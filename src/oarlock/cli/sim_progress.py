@@ -10,6 +10,7 @@ from typing import Self
 from rich.console import Console
 from rich.status import Status
 
+from oarlock.cli.streams import for_drawing
 from oarlock.sim.campaigns.pool import Tally
 from oarlock.sim.campaigns.worker import Outcome
 
@@ -33,7 +34,7 @@ class Progress:
         self._jobs = jobs
         self._started = time.monotonic()
         self._shown = self._started
-        self._console = Console(stderr=True, highlight=False)
+        self._console = Console(file=for_drawing(sys.stderr), highlight=False)
         self._status: Status | None = None
         self._over = False
 

@@ -1,7 +1,8 @@
 """Replaces standard output, so that a command fails if it cannot write all of its output.
 
 Python's own streams can lose output, for example if a pipe accepts only a part of it. Standard error is
-replaced too, but a failure to write to it is ignored.
+replaced too, but a failure to write to it is ignored. A terminal gets escapes instead of control characters,
+because keys, values and names come from others. Files and pipes get every byte.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ import io
 import os
 import select
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TextIO
+
+from oarlock.host.escapes import for_terminal
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
@@ -39,9 +42,15 @@ class _Whole(io.FileIO):
     # With PYTHONUNBUFFERED, Python's own streams drop the rest of a partial write. A pipe that another
     # process has made non-blocking refuses data while it is full.
 
+    def __init__(self, fd: int) -> None:
+        super().__init__(fd, "wb", closefd=False)
+        self.escapes = self.isatty()
+
     def write(self, data: ReadableBuffer, /) -> int:
         rest = memoryview(data).cast("B")
         size = len(rest)
+        if self.escapes:
+            rest = memoryview(for_terminal(bytes(rest)))
         while rest:
             try:
                 written = super().write(rest)
@@ -75,7 +84,17 @@ def write_whole() -> None:
         stream = getattr(sys, name)
         if os.name == "nt" and stream.isatty():
             continue  # a Windows console takes characters, not bytes: Python's own stream handles that
-        setattr(sys, name, _text(kind(stream.fileno(), "wb", closefd=False), stream.encoding))
+        setattr(sys, name, _text(kind(stream.fileno()), stream.encoding))
+
+
+def for_drawing(stream: TextIO) -> TextIO:
+    """Return a stream to the same place that lets control characters pass, for our own progress bars."""
+    whole = getattr(stream, "buffer", None)
+    if not isinstance(whole, _Whole):
+        return stream
+    raw = type(whole)(whole.fileno())
+    raw.escapes = False
+    return _text(raw, stream.encoding)
 
 
 def _text(file: io.FileIO, encoding: str) -> io.TextIOWrapper:

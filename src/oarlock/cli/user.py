@@ -12,6 +12,7 @@ from oarlock.cli.options import client_options
 from oarlock.cli.output import lines, show
 from oarlock.cli.role import print_permissions
 from oarlock.cli.standard_input import input_lines, read_password
+from oarlock.host.escapes import one_line
 
 _interactive_option = click.option(
     "--interactive",
@@ -67,7 +68,7 @@ def get_command(name: str, detail: bool, **options: Any) -> None:
     """Print the roles of a user."""
     response = ask(options, "Auth/UserGet", name=name)
     if not detail:
-        roles = "".join(f" {role}" for role in response.roles)
+        roles = "".join(f" {one_line(role)}" for role in response.roles)
         show(options, response, f"User: {name}\nRoles:{roles}\n", fields=None)
         return
     click.echo(f"User: {name}")
@@ -81,7 +82,7 @@ def get_command(name: str, detail: bool, **options: Any) -> None:
 def list_command(**options: Any) -> None:
     """List all users."""
     response = ask(options, "Auth/UserList")
-    show(options, response, lines(response.users), fields=None)
+    show(options, response, lines(map(one_line, response.users)), fields=None)
 
 
 @user_command.command("passwd")

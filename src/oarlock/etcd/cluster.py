@@ -197,8 +197,8 @@ def _checked(urls: Sequence[str]) -> tuple[str, ...]:
             (host or "").encode("idna")  # fails if the name cannot be looked up
         except ValueError:
             raise RpcError(*BAD_MEMBER_URLS) from None
-        scheme = parts.scheme in ("http", "https")
-        if not (scheme and host and port) or url != f"{parts.scheme}://{parts.netloc}" or "@" in url:
+        plain = parts.scheme in ("http", "https") and url.isprintable()
+        if not (plain and host and port) or url != f"{parts.scheme}://{parts.netloc}" or "@" in url:
             raise RpcError(*BAD_MEMBER_URLS)
     return tuple(sorted(set(urls)))
 

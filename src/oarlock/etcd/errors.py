@@ -6,12 +6,15 @@ was done. After "timed out", the outcome is unknown.
 
 from __future__ import annotations
 
+import logging
 from typing import Any
 
 from oarlock import errors, kv
 from oarlock.errors import ChangeReason
 from oarlock.grpc import RpcError, StatusCode
 from oarlock.kv.auth.errors import AuthReason, AuthRefused
+
+_log = logging.getLogger("oarlock.etcd")
 
 Status = tuple[StatusCode, str]
 
@@ -156,6 +159,12 @@ def status_of(error: BaseException) -> Status:
         if kind in _TABLE:
             return _TABLE[kind]
     return StatusCode.UNKNOWN, f"etcdserver: {error}"
+
+
+def not_encoded(error: Exception, method: str) -> Status:
+    """Log why a response cannot be encoded, and return the status that the client gets instead."""
+    _log.error("%s: cannot encode the response", method, exc_info=error)
+    return StatusCode.INTERNAL, "etcdserver: the request was executed, but its response cannot be encoded"
 
 
 def failure(result: Any, error: BaseException | None) -> BaseException:

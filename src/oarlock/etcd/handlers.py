@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
-from oarlock.etcd.errors import MALFORMED, Status, status_of
+from oarlock.etcd.errors import MALFORMED, Status, not_encoded, status_of
 from oarlock.grpc import Call, RpcError, StatusCode, UnaryHandler
 
 Request = TypeVar("Request", bound=Message)
@@ -22,6 +22,15 @@ def parsed(kind: type[Request], message: bytes) -> Request:
         return kind.FromString(message)
     except DecodeError:
         raise RpcError(*MALFORMED) from None
+
+
+def reply_with(call: Call, encode: Callable[..., bytes], *arguments: Any) -> None:
+    """Reply with `encode(*arguments)`, or with an error if that fails: in a callback, nobody else would."""
+    try:
+        message = encode(*arguments)
+    except Exception as error:
+        return call.fail(*not_encoded(error, call.method))
+    call.reply(message)
 
 
 def awaited(answer: Callable[[Call, bytes], Coroutine[Any, Any, Message | bytes]]) -> UnaryHandler:
@@ -43,7 +52,10 @@ def awaited(answer: Callable[[Call, bytes], Coroutine[Any, Any, Message | bytes]
         if (error := task.exception()) is not None:
             return call.fail(*status_of(error))
         response = task.result()
-        call.reply(response if isinstance(response, bytes) else response.SerializeToString())
+        if isinstance(response, bytes):
+            call.reply(response)
+        else:
+            reply_with(call, response.SerializeToString)
 
     return start
 

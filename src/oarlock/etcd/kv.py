@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from google.protobuf.message import DecodeError
 
 from oarlock.etcd.errors import MALFORMED, NO_SPACE, REQUEST_TOO_LARGE, failure, status_of
-from oarlock.etcd.handlers import parsed
+from oarlock.etcd.handlers import parsed, reply_with
 from oarlock.etcd.header import Headers
 from oarlock.etcd.scheduling.admission import Admission
 from oarlock.etcd.scheduling.turns import Turns
@@ -129,7 +129,7 @@ class KvService(Service):
     def _delete_done(self, call: Call, result: Any, error: BaseException | None) -> None:
         if type(result) is not DeleteResult:
             return call.fail(*status_of(failure(result, error)))
-        call.reply(_encode_delete(self._headers.encode(result.revision), result))
+        reply_with(call, _encode_delete, self._headers.encode(result.revision), result)
 
     # ---- Range
 
@@ -245,7 +245,7 @@ class KvService(Service):
 
     def _txn_done(self, call: Call, result: Any, error: BaseException | None) -> None:
         if type(result) is TxnResult:
-            call.reply(_encode_txn(self._headers.encode(result.revision), result))
+            reply_with(call, _encode_txn, self._headers.encode(result.revision), result)
         else:
             call.fail(*status_of(failure(result, error)))
 

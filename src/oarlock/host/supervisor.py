@@ -11,7 +11,8 @@ import logging
 import os
 import socket
 import threading
-from collections.abc import MutableMapping
+from collections.abc import Iterator, MutableMapping
+from contextlib import contextmanager
 
 _logger = logging.getLogger(__name__)
 
@@ -38,7 +39,7 @@ class Supervisor:
         self.alive_seconds = int(microseconds) / 2e6 if watched else 0.0
         """How often to call `alive`; 0 if the supervisor does not require it."""
         self._started = threading.Event()
-        self._stopping = False
+        self._stopping = self._warned = False
 
     def __enter__(self) -> Supervisor:
         if self._address:
@@ -56,8 +57,26 @@ class Supervisor:
             self._tell("READY=1")
 
     def alive(self) -> None:
-        """Report that the service is not stuck."""
-        self._tell("WATCHDOG=1")
+        """Report that the service is not stuck. The supervisor only watches it once it has started."""
+        if self._started.is_set():
+            self._tell("WATCHDOG=1", 0)
+
+    @contextmanager
+    def recovering(self) -> Iterator[None]:
+        """Call `alive` in a thread meanwhile, because a recovery may keep the event loop busy for minutes."""
+        done = threading.Event()
+
+        def ping() -> None:
+            while not done.wait(self.alive_seconds):
+                self.alive()
+
+        if self.alive_seconds:
+            self.alive()
+            threading.Thread(target=ping, name="supervisor", daemon=True).start()
+        try:
+            yield
+        finally:
+            done.set()
 
     def stopping(self) -> None:
         """Report that the service has begun to shut down."""
@@ -71,15 +90,17 @@ class Supervisor:
             self._tell(f"EXTEND_TIMEOUT_USEC={EXTENSION_SECONDS * 1e6:.0f}")
             self._started.wait(EXTENSION_SECONDS / 3)
 
-    def _tell(self, message: str) -> None:
+    def _tell(self, message: str, seconds: float = _SEND_SECONDS) -> None:
         if not self._address:
             return
         # A leading @ stands for Linux's abstract namespace, whose sockets have no file.
         address = "\0" + self._address[1:] if self._address.startswith("@") else self._address
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
-                sender.settimeout(_SEND_SECONDS)
+                sender.settimeout(seconds)
                 sender.sendto(message.encode(), address)
         except (OSError, ValueError) as error:
-            _logger.warning("cannot tell the supervisor at NOTIFY_SOCKET=%s: %s", self._address, error)
-            self._address = ""
+            # The next message is sent anyway: the supervisor may be busy, and would kill a silent service.
+            if not self._warned:
+                self._warned = True
+                _logger.warning("cannot tell the supervisor at NOTIFY_SOCKET=%s: %s", self._address, error)

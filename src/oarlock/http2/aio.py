@@ -17,10 +17,11 @@ import socket
 import ssl as tls
 from collections.abc import Callable
 from email.utils import formatdate
-from math import isinf
+from math import inf, isinf
 from typing import cast
 
 from oarlock.host import bind_socket, keep_connection_from_children, keep_from_children, remove_socket
+from oarlock.host.descriptors import is_in_reserve
 from oarlock.http2.client_connection import ClientConnection
 from oarlock.http2.connection import Connection
 from oarlock.http2.exchange import Handler, not_found
@@ -34,6 +35,8 @@ logger = logging.getLogger("oarlock.http2")
 
 _PROBE_SECONDS_MAX = 3600
 """The longest keepalive time that we set: the kernel accepts at most 32,767 seconds."""
+_WARNING_SECONDS = 60.0
+"""Refused connections are logged at most once in this period."""
 
 
 class Shell(asyncio.Protocol):
@@ -157,7 +160,7 @@ class _ServerShell(Shell):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        if not self._listener.register(self):
+        if not self._listener.register(self, transport):
             self.abort()
 
     def data_received(self, data: bytes) -> None:
@@ -238,6 +241,7 @@ class Listener:
         self._shells: dict[_ServerShell, None] = {}
         self._ticker: asyncio.TimerHandle | None = None
         self._closing = False
+        self._warned_at = -inf
         self._emptied: asyncio.Event = asyncio.Event()
 
     def new_connection(self) -> ServerConnection:
@@ -302,11 +306,21 @@ class Listener:
             shell.abort()
             total -= held
 
-    def register(self, shell: _ServerShell) -> bool:
+    def register(self, shell: _ServerShell, transport: asyncio.BaseTransport) -> bool:
         """Register a new connection. Return False if there are too many."""
         self._shells[shell] = None
         self._emptied.clear()
-        return len(self._shells) <= self.limits.max_connections and not self._closing
+        if len(self._shells) > self.limits.max_connections:
+            why = f"{self.limits.max_connections} are open, which is the limit"
+        elif is_in_reserve(transport):
+            why = "the process is near its limit of open files: raise that (ulimit -n, LimitNOFILE)"
+        else:
+            return not self._closing
+        now = asyncio.get_running_loop().time()
+        if now - self._warned_at >= _WARNING_SECONDS:
+            self._warned_at = now
+            logger.warning("refusing new connections, such as that of %s: %s", shell.peer, why)
+        return False
 
     def unregister(self, shell: _ServerShell) -> None:
         """Unregister a connection that is gone."""

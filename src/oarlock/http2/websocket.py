@@ -19,10 +19,13 @@ _CONTINUATION: Final = 0x0
 
 NORMAL: Final = 1000
 PROTOCOL_ERROR: Final = 1002
+NO_CODE: Final = 1005
 NOT_TEXT: Final = 1007
 TOO_OFTEN: Final = 1008
 TOO_LARGE: Final = 1009
 """Codes that say why a connection is closed."""
+_SENDABLE: Final = (range(1000, 1004), range(1007, 1015), range(3000, 5000))
+"""The codes that a close frame may have (7.4, and IANA's registry)."""
 
 _CONTROL_MAX: Final = 125
 _FRAME_COST: Final = 64
@@ -57,8 +60,20 @@ def frame_head(kind: int, length: int) -> bytes:
 
 
 def close_frame(code: int, reason: str = "") -> bytes:
-    payload = code.to_bytes(2) + reason.encode()[: _CONTROL_MAX - 2]
+    """Return a close frame. It is empty for `NO_CODE`."""
+    payload = b"" if code == NO_CODE else code.to_bytes(2) + reason.encode()[: _CONTROL_MAX - 2]
     return frame_head(CLOSE, len(payload)) + payload
+
+
+def close_code(payload: bytes) -> int:
+    """Return the code in a client's close frame (5.5.1). Raises `Violation` if the frame is invalid."""
+    if not payload:
+        return NO_CODE
+    code = int.from_bytes(payload[:2])
+    if len(payload) < 2 or not any(code in codes for codes in _SENDABLE):
+        raise Violation(PROTOCOL_ERROR, "a close frame has an invalid code")
+    _checked(TEXT, payload[2:])
+    return code
 
 
 class FrameReader:

@@ -6,11 +6,51 @@ import asyncio
 import errno
 import os
 import socket
+from collections import Counter
 from collections.abc import Awaitable, Sequence
+
+from msgspec.structs import replace
 
 from oarlock.errors import UsageError
 from oarlock.host import bind_socket
+from oarlock.server.settings import Settings
 from oarlock.server.values import Address
+from oarlock.transport.addresses import format_host
+
+_WILDCARDS = ("0.0.0.0", "::")
+
+
+def with_both_families(settings: Settings) -> Settings:
+    """Return settings in which `0.0.0.0` and `[::]` each stand for both, as in etcd.
+
+    A family that the machine lacks is left out. A wildcard stays as it is if another address has its port.
+    """
+    ports = Counter(address.port for addresses in settings.listening.values() for address in addresses)
+
+    def both(address: Address) -> list[Address]:
+        if address.host not in _WILDCARDS or ports[address.port] > 1:
+            return [address]
+        scheme, port = address.url.partition(":")[0], address.port
+        hosts = filter(_has_family_of, _WILDCARDS)
+        return [Address(f"{scheme}://{format_host(host)}:{port}", host, port) for host in hosts] or [address]
+
+    def completed(addresses: tuple[Address, ...]) -> tuple[Address, ...]:
+        return tuple(each for address in addresses for each in both(address))
+
+    return replace(
+        settings,
+        listen_peer=completed(settings.listen_peer),
+        listen_client=completed(settings.listen_client),
+        listen_metrics=completed(settings.listen_metrics),
+    )
+
+
+def _has_family_of(host: str) -> bool:
+    try:
+        socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET).close()
+    except OSError:
+        return False
+    return True
 
 
 async def places_of(address: Address) -> list[tuple[str, int]]:
@@ -64,7 +104,9 @@ async def listen(flag: str, addresses: Sequence[Address], start: Awaitable[objec
     try:
         await start
     except OSError as error:
-        where = ", ".join(address.path or f"{address.host}:{address.port}" for address in addresses)
+        where = ", ".join(
+            address.path or f"{format_host(address.host)}:{address.port}" for address in addresses
+        )
         # The system's message is shorter than asyncio's, and says as much.
         system = error.errno and not isinstance(error, socket.gaierror)
         why = os.strerror(error.errno) if system and error.errno else error.strerror or error

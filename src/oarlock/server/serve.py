@@ -8,13 +8,15 @@ import gc
 import logging
 import os
 import signal
-import sys
 from collections.abc import Callable
 from typing import Any
 
 from oarlock.errors import DataDirError, DataLost, RequestError, Stopped, StorageError
 from oarlock.host import Supervisor, keep_freed_memory
+from oarlock.host.descriptors import raise_limit
 from oarlock.kv.errors import StoreDamaged
+from oarlock.server.addresses import with_both_families
+from oarlock.server.logs import EXIT_SECONDS, configure_logging
 from oarlock.server.replica import MemberReplica
 from oarlock.server.server import Server
 from oarlock.server.settings import Settings
@@ -39,7 +41,11 @@ async def serve(settings: Settings, files: Files | None = None) -> int:
         The exit code: 0 after a signal or a removal, 1 after a failure.
     """
     with Supervisor(os.environ) as supervisor:
-        return await _serve(settings, files, supervisor)
+        pinging = asyncio.get_running_loop().create_task(_ping_watchdog(supervisor))
+        try:
+            return await _serve(with_both_families(settings), files, supervisor)
+        finally:
+            pinging.cancel()
 
 
 async def _serve(settings: Settings, files: Files | None, supervisor: Supervisor) -> int:
@@ -79,7 +85,12 @@ async def _live(
     """
     loop = asyncio.get_running_loop()
     server = Server(settings, files, after)
-    starting = loop.create_task(server.start())
+
+    async def start() -> None:
+        with supervisor.recovering():
+            await server.start()
+
+    starting = loop.create_task(start())
     await asyncio.wait([stop, starting], return_when=asyncio.FIRST_COMPLETED)
     while not starting.done():
         if server.identity is None:
@@ -95,7 +106,7 @@ async def _live(
     gc.collect()
     gc.freeze()  # objects from the start live on, so the collector need not examine them
     gc.set_threshold(*GC_THRESHOLDS)
-    telling = loop.create_task(_tell(supervisor, server.replica))
+    telling = loop.create_task(_tell_when_ready(supervisor, server.replica))
     failed: asyncio.Future[Any] = server.replica.failed
     removed: asyncio.Future[Any] = server.replica.removed
     await asyncio.wait([stop, failed, removed], return_when=asyncio.FIRST_COMPLETED)
@@ -128,32 +139,23 @@ async def _live(
     return 0
 
 
-async def _tell(supervisor: Supervisor, replica: MemberReplica) -> None:
-    """Tell the supervisor when this member is ready, which needs a leader, and then that it is alive."""
+async def _tell_when_ready(supervisor: Supervisor, replica: MemberReplica) -> None:
+    """Tell the supervisor when this member is ready, which needs a leader."""
     while True:
         try:
             await replica.barrier()
-            break
+            return supervisor.ready()
         except Stopped:
             return
         except RequestError:
             await asyncio.sleep(_RETRY_SECONDS)
-    supervisor.ready()
+
+
+async def _ping_watchdog(supervisor: Supervisor) -> None:
+    """Tell the supervisor that the event loop runs, with or without a leader."""
     while supervisor.alive_seconds:
         supervisor.alive()
         await asyncio.sleep(supervisor.alive_seconds)
-
-
-def configure_logging(level: str) -> None:
-    """Log to standard error, one line per event."""
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(
-        logging.Formatter("%(asctime)s.%(msecs)03d %(levelname)-7s %(name)s: %(message)s", "%F %T")
-    )
-    root = logging.getLogger("oarlock")
-    root.handlers[:] = [handler]
-    root.setLevel(level)
-    root.propagate = False
 
 
 def run(settings: Settings, files: Files | None = None) -> int:
@@ -166,7 +168,8 @@ def run(settings: Settings, files: Files | None = None) -> int:
         UsageError, DataDirError: The settings or the data directory cannot be used.
         OarlockError: The member could not start or stop properly for another reason.
     """
-    configure_logging(settings.log_level)
+    log_stream = configure_logging(settings.log_level)
+    raise_limit()
     keep_freed_memory()
     faulthandler.disable()  # the store's mark records crashes, which the next start reports
     for warning in settings.warnings:
@@ -181,6 +184,6 @@ def run(settings: Settings, files: Files | None = None) -> int:
         code = runner.run(serve(settings, files))
         if code:
             # The end of the runner would wait for all threads, and one may be stuck in a failing disk.
-            sys.stderr.flush()
+            log_stream.drain(EXIT_SECONDS)
             os._exit(code)
     return code

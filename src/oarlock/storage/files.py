@@ -20,6 +20,7 @@ except ImportError:
     raise ImportError("a member needs Linux or macOS: on Windows, run it in WSL", name="fcntl") from None
 
 from oarlock.host import keep_from_children
+from oarlock.host.descriptors import with_descriptor
 
 _FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 """On macOS, the command that syncs a file. Its fsync leaves the data in the disk's volatile cache."""
@@ -111,6 +112,10 @@ def write_zeros(file: File, offset: int, size: int) -> None:
         piece = min(len(_ZEROS), end - offset)
         file.pwrite(_ZEROS if piece == len(_ZEROS) else _ZEROS[:piece], offset)
         offset += piece
+
+
+def _open(path: Path, flags: int) -> int:
+    return with_descriptor(lambda: os.open(path, flags | os.O_CLOEXEC, 0o600))
 
 
 def _sync(fd: int) -> None:
@@ -220,10 +225,10 @@ class RealFiles:
     _file: type[RealFile] = RealFile
 
     def open(self, path: Path) -> RealFile:
-        return self._file(os.open(path, os.O_RDWR | os.O_CLOEXEC))
+        return self._file(_open(path, os.O_RDWR))
 
     def create(self, path: Path) -> RealFile:
-        return self._file(os.open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600))
+        return self._file(_open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC))
 
     def rename(self, source: Path, target: Path) -> None:
         os.rename(source, target)
@@ -232,7 +237,7 @@ class RealFiles:
         os.unlink(path)
 
     def list_dir(self, path: Path) -> list[str]:
-        return sorted(os.listdir(path))
+        return sorted(with_descriptor(lambda: os.listdir(path)))
 
     def make_dir(self, path: Path) -> None:
         created = [each for each in (path, *path.parents) if not os.path.exists(each)]
@@ -241,7 +246,7 @@ class RealFiles:
             self.sync_dir(each.parent)
 
     def sync_dir(self, path: Path) -> None:
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        fd = _open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             _sync(fd)
         finally:
@@ -252,7 +257,7 @@ class RealFiles:
         return Space(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
 
     def lock(self, path: Path) -> RealLock:
-        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        fd = _open(path, os.O_RDWR | os.O_CREAT)
         try:
             try:
                 fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)

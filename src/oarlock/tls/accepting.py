@@ -21,6 +21,7 @@ from collections.abc import Callable, Collection
 from typing import Any, cast
 
 from oarlock.host import keep_connection_from_children
+from oarlock.host.descriptors import is_in_reserve
 from oarlock.tls.contexts import RenewedContext
 from oarlock.tls.reasons import reason
 
@@ -28,7 +29,7 @@ _logger = logging.getLogger(__name__)
 
 HANDSHAKES_MAX = 1000
 """Number of simultaneous handshakes on each port. Above it, the oldest is cut: an honest client takes only
-milliseconds. Each handshake needs about 15 KiB."""
+milliseconds. Each handshake needs about 15 KiB. The oldest is also cut if descriptors run short."""
 FAREWELL_SECONDS = 1.0
 """How long a refused client may take to read the reason."""
 REPEAT_SECONDS = 60.0
@@ -75,7 +76,7 @@ class Acceptor:
     def begins(self, connection: TlsTransport) -> None:
         if self._closed:  # the connection was accepted just before the port was closed
             connection.abort()
-        if len(self._shaking) >= HANDSHAKES_MAX:
+        if len(self._shaking) >= HANDSHAKES_MAX or (self._shaking and is_in_reserve(connection)):
             oldest = next(iter(self._shaking))
             self.ends(oldest)
             oldest.abort()

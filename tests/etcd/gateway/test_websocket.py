@@ -113,3 +113,57 @@ async def test_broken_rules_close_the_connection_with_a_code(member: SingleMembe
     with pytest.raises(InvalidStatus, match="404"):
         async with opened(member, "no/such/path"):
             pass
+
+
+@pytest.mark.parametrize(
+    ("payload", "answer"),
+    [
+        (b"", b""),
+        ((1001).to_bytes(2) + b"bye", (1001).to_bytes(2)),
+        ((4999).to_bytes(2), (4999).to_bytes(2)),
+        (b"\x03", (1002).to_bytes(2)),
+        *((code.to_bytes(2), (1002).to_bytes(2)) for code in (0, 999, 1004, 1005, 1006, 1015, 2999, 5000)),
+        ((1000).to_bytes(2) + b"\xff", (1007).to_bytes(2)),
+    ],
+)
+async def test_a_close_frame_is_checked_and_echoed(
+    member: SingleMember, payload: bytes, answer: bytes
+) -> None:
+    reader, writer = await asyncio.open_connection("127.0.0.1", member.port)
+    writer.write(
+        b"GET /v3/watch HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+        b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+    )
+    await reader.readuntil(b"\r\n\r\n")
+    writer.write(bytes((0x80 | ws.CLOSE, 0x80 | len(payload))) + bytes(4) + payload)
+    frame = await reader.read()
+    writer.close()
+    assert (frame[0], frame[2:4]) == (0x80 | ws.CLOSE, answer)
+
+
+@pytest.mark.parametrize("depth", [48, 49, 50])
+async def test_the_deepest_transaction_is_answered(member: SingleMember, depth: int) -> None:
+    request: Any = {"success": [{"request_put": {"key": A}}, {"request_range": {"key": A}}]}
+    for _ in range(depth - 1):
+        request = {"success": [{"request_txn": request}]}
+    async with opened(member, "kv/txn") as socket:
+        answer = await asyncio.wait_for(ask(socket, request), 10)
+    assert answer["header"]["revision"] == "2"
+    for _ in range(depth - 1):
+        assert answer["succeeded"] is True
+        [operation] = answer["responses"]
+        answer = operation["response_txn"]
+    assert answer["responses"][1]["response_range"]["kvs"][0]["key"] == A
+
+
+@pytest.mark.parametrize("encoder", ["etcd.gateway.json_messages._plain", "etcd.kv._encode_txn"])
+async def test_a_response_that_cannot_be_encoded_becomes_an_error(
+    member: SingleMember, monkeypatch: pytest.MonkeyPatch, encoder: str
+) -> None:
+    def fail(*_: object) -> None:
+        raise MemoryError
+
+    monkeypatch.setattr(f"oarlock.{encoder}", fail)
+    async with opened(member, "kv/txn") as socket:
+        answer = await asyncio.wait_for(ask(socket, {"success": [{"request_put": {"key": A}}]}), 10)
+    assert "was executed, but its response cannot be encoded" in answer["message"]

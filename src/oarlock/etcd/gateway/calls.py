@@ -16,8 +16,8 @@ from typing import Any, Final, TypeVar
 from google.protobuf.message import Message
 
 from oarlock.errors import Busy
-from oarlock.etcd.errors import TIMED_OUT, TOO_MANY_REQUESTS, Status
-from oarlock.etcd.gateway.json_messages import encode, encode_plain
+from oarlock.etcd.errors import TIMED_OUT, TOO_MANY_REQUESTS, Status, not_encoded
+from oarlock.etcd.gateway.json_messages import encode, encode_plain, transcode
 from oarlock.etcd.gateway.websocket import SocketExchange
 from oarlock.etcd.scheduling.worker import Worker
 from oarlock.grpc import RpcError, Server, StatusCode, StreamHandler
@@ -222,8 +222,11 @@ class GatewayCall(_GatewayCall):
             work = partial(self._encode, message)
             self.convert(self._worker, len(message), work, self._respond, refusal=TIMED_OUT)
 
-    def _encode(self, message: bytes) -> bytes:
-        return encode(self.response.FromString(message))
+    def _encode(self, message: bytes) -> bytes | Status:
+        try:
+            return transcode(self.response, message)
+        except Exception as error:
+            return not_encoded(error, self.method)
 
     def fail(self, code: StatusCode, message: str) -> None:
         if self._answers(code):
@@ -235,7 +238,9 @@ class GatewayCall(_GatewayCall):
         self.ended(code)
         return first and not self.exchange.over
 
-    def _respond(self, body: bytes) -> None:
+    def _respond(self, body: bytes | Status) -> None:
+        if isinstance(body, tuple):
+            return refuse(self.exchange, *body)
         self.exchange.respond(200, _JSON, body)
 
 

@@ -19,9 +19,13 @@ from typing import Any, Final
 
 import msgspec
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
-from google.protobuf.message import Message
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.message import DecodeError, Message
+from google.protobuf.message_factory import GetMessageClass
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 from oarlock.grpc import RpcError, StatusCode
+from oarlock.kv.protobuf import varint
 
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
@@ -49,6 +53,29 @@ _INTEGERS: Final = {
 def encode(message: Message) -> bytes:
     """The message as JSON."""
     return encode_plain(_plain(message))
+
+
+def transcode(kind: type[Message], data: bytes) -> bytes:
+    """An encoded message as JSON, however deeply it is nested."""
+    return encode_plain(_plain_of(kind, data))
+
+
+def _plain_of(kind: type[Message], data: bytes) -> dict[str, Any]:
+    try:
+        return _plain(kind.FromString(data))
+    except DecodeError:
+        pass  # protobuf decodes 100 levels, and each transaction takes two: decode this level by itself
+    plain: dict[str, Any] = {}
+    fields: Any = UnknownFieldSet(Empty.FromString(data))
+    for each in fields:
+        field: Any = kind.DESCRIPTOR.fields_by_number[each.field_number]
+        if field.message_type is None:  # a transaction's only other field is a boolean
+            plain |= _plain(kind.FromString(varint(each.field_number << 3) + varint(each.data)))
+        elif field.is_repeated:
+            plain.setdefault(field.name, []).append(_plain_of(GetMessageClass(field.message_type), each.data))
+        else:
+            plain[field.name] = _plain_of(GetMessageClass(field.message_type), each.data)
+    return plain
 
 
 def encode_plain(value: Any) -> bytes:

@@ -79,7 +79,7 @@ class SocketExchange(Exchange):
                 if self._http.over:
                     return
                 if kind == ws.CLOSE:
-                    self._close(ws.NORMAL)
+                    self._close(ws.close_code(payload))
                 elif kind == ws.PING and self._http.writable:  # otherwise the client does not read
                     self._write(ws.frame_head(ws.PONG, len(payload)) + payload)
                 elif kind in (ws.TEXT, ws.BINARY) and payload.strip():

@@ -1,0 +1,40 @@
+"""The log of `oarlock serve`: one line per event on standard error."""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import sys
+
+from oarlock.host.escapes import one_line
+from oarlock.host.log_stream import LogStream
+
+EXIT_SECONDS = 2.0
+"""How long the end of the process waits for the reader of the log."""
+
+
+class LogFormat(logging.Formatter):
+    """Only an event begins a line, whatever text clients have put into it. Tracebacks are indented."""
+
+    def __init__(self) -> None:
+        super().__init__("%(asctime)s.%(msecs)03d %(levelname)-7s %(name)s: %(message)s", "%F %T")
+
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        return one_line(super().formatMessage(record))
+
+    def format(self, record: logging.LogRecord) -> str:
+        return "\n    ".join(map(one_line, super().format(record).split("\n")))
+
+
+def configure_logging(level: str) -> LogStream:
+    """Log to standard error, and replace that, so that no traceback or last message can block either."""
+    sys.stderr = stream = LogStream(sys.stderr)
+    atexit.register(stream.drain, EXIT_SECONDS)
+    handler = logging.StreamHandler(stream)
+    handler.setFormatter(LogFormat())
+    for name in ("oarlock", "asyncio"):
+        logger = logging.getLogger(name)
+        logger.handlers[:] = [handler]
+        logger.propagate = False
+    logging.getLogger("oarlock").setLevel(level)
+    return stream

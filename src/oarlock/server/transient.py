@@ -1,0 +1,31 @@
+"""Tells errors that may pass by themselves from those that need a person.
+
+A supervisor restarts a member after exit code 1, but not after 2. So 2 is for what a retry cannot change.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+
+from oarlock.errors import NotAvailable
+
+_TRANSIENT = frozenset(
+    {
+        *(errno.EADDRINUSE, errno.EAGAIN, errno.EBUSY),  # another process has the port or the lock
+        *(errno.EADDRNOTAVAIL, errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH),
+        *(errno.EIO, errno.ENODEV, errno.ENXIO, errno.ENOTCONN, errno.ESTALE, errno.ETIMEDOUT),  # disks
+        *(errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.ENOSPC, errno.EDQUOT),
+    }
+)
+
+
+def is_transient(error: BaseException | None) -> bool:
+    """Return whether the error, or one that led to it, may be gone at the next start."""
+    while error is not None:
+        if isinstance(error, NotAvailable | socket.gaierror):
+            return True
+        if isinstance(error, OSError) and error.errno in _TRANSIENT:
+            return True
+        error = error.__cause__ or error.__context__  # `raise … from None` keeps the context
+    return False

@@ -1,0 +1,59 @@
+"""Names, keys and values from a cluster cannot control a terminal, or forge a row."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pty
+import sys
+import tty
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from tests.etcd.single import SingleMember
+
+pytestmark = pytest.mark.processes
+ODD = "x\x1b[31m\x9b\r\nforged"
+SHOWN = rb"x\x1b[31m\x9b\r\nforged"
+
+
+@pytest.fixture
+async def member(tmp_path: Path) -> AsyncIterator[SingleMember]:
+    async with SingleMember(tmp_path) as member, member.client() as client:
+        configuration = member.replica.configuration
+        named = replace(configuration.members[0], name=ODD)
+        member.replica.configuration = replace(configuration, members=(named,))
+        await client.put(ODD, "two\nlines\x07")
+        await client.user_add(ODD, "password")
+        yield member
+
+
+async def output(member: SingleMember, words: str, *, terminal: bool) -> bytes:
+    reader, writer = pty.openpty() if terminal else os.pipe()
+    if terminal:
+        tty.setraw(writer)
+    command = ("-m", "oarlock.cli", *words.split(), f"--endpoints={member.endpoint}")
+    try:
+        process = await asyncio.create_subprocess_exec(sys.executable, *command, stdout=writer)
+        assert await process.wait() == 0
+        os.write(writer, b"END")
+        data = b""
+        while not data.endswith(b"END"):
+            data += os.read(reader, 1 << 16)
+        return data.removesuffix(b"END")
+    finally:
+        os.close(reader)
+        os.close(writer)
+
+
+async def test_a_terminal_gets_escapes_and_a_pipe_the_exact_keys_and_values(member: SingleMember) -> None:
+    assert await output(member, "get --prefix x", terminal=True) == SHOWN + b"\ntwo\nlines\\x07\n"
+    assert await output(member, "get --prefix x", terminal=False) == ODD.encode() + b"\ntwo\nlines\x07\n"
+
+
+@pytest.mark.parametrize("words", ["member list", "member list -w table", "user list"])
+async def test_a_name_stays_in_its_row(member: SingleMember, words: str) -> None:
+    assert SHOWN in await output(member, words, terminal=False)

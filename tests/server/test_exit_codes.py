@@ -1,0 +1,69 @@
+"""`oarlock serve` ends with code 2, after which systemd gives up, only if a retry cannot help."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from oarlock.server.processes import HOST, PortReservation
+from tests.polling import PATIENCE
+
+pytestmark = pytest.mark.processes
+
+FAILING = """
+import socket, sys
+from oarlock.cli import main
+
+event, part, number = sys.argv[1:4]
+del sys.argv[1:4]
+
+def fail(name, arguments):
+    if name == event and part in str(arguments):
+        raise (socket.gaierror if int(number) < 0 else OSError)(int(number), "injected")
+
+sys.addaudithook(fail)
+main()
+"""
+
+
+@pytest.mark.parametrize(
+    ("event", "part", "number", "code"),
+    [
+        ("socket.bind", HOST, errno.EADDRNOTAVAIL, 1),
+        ("socket.bind", HOST, socket.EAI_AGAIN, 1),
+        ("socket.bind", HOST, errno.EACCES, 2),
+        ("open", "IDENTITY", errno.EIO, 1),
+        ("open", "settings.toml", errno.EIO, 1),
+        ("open", "settings.toml", errno.ENOENT, 2),
+    ],
+)
+def test_the_exit_code_says_whether_a_retry_may_help(
+    tmp_path: Path, event: str, part: str, number: int, code: int
+) -> None:
+    ports = PortReservation()
+    (tmp_path / "settings.toml").write_text(
+        "".join(f'listen-{kind}-urls = "http://{HOST}:{ports.take()}"\n' for kind in ("client", "peer"))
+    )
+    command = [
+        sys.executable,
+        "-c",
+        FAILING,
+        event,
+        part,
+        str(number),
+        "serve",
+        "--config-file=settings.toml",
+    ]
+    try:
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=PATIENCE)
+    finally:
+        ports.close()
+    assert done.returncode == code, done.stderr
+    assert done.stderr.splitlines()[-1].startswith("oarlock: ")
+    assert "injected" in done.stderr or os.strerror(number) in done.stderr
