@@ -9,7 +9,7 @@ import pytest
 
 from oarlock.client import Client
 from oarlock.etcd_pb import kv_pb2, rpc_pb2
-from oarlock.grpc import RpcError, Server, ServerStream, StatusCode
+from oarlock.grpc import Call, RpcError, Server, ServerStream, StatusCode
 
 
 class Script:
@@ -45,6 +45,15 @@ def progress(revision: int, watch_id: int = 0) -> rpc_pb2.WatchResponse:
 async def watched(script: Script, batches: int, revision: int = 0) -> AsyncIterator[list[int]]:
     server = Server()
     server.add_stream("/etcdserverpb.Watch/Watch", script.serve)
+    now = rpc_pb2.RangeResponse(header=rpc_pb2.ResponseHeader(revision=99)).SerializeToString()
+
+    def read(call: Call, message: bytes) -> None:
+        if rpc_pb2.RangeRequest.FromString(message).revision:
+            call.fail(StatusCode.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
+        else:
+            call.reply(now)
+
+    server.add_unary("/etcdserverpb.KV/Range", read)
     _, port = await server.listen("127.0.0.1", 0)
     try:
         async with (

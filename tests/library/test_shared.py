@@ -20,11 +20,16 @@ from tests.shared_member import has_ended, member_in
 
 import oarlock
 from oarlock.batteries import Dict, Full, Parts
+from oarlock.library import handover
 from oarlock.library.changes import StateChanges
+from oarlock.library.shared import blueprint
 from oarlock.library.shared.blueprint import Blueprint
 from oarlock.library.shared.failures import Failure
 from oarlock.library.shared.service import REQUESTS_MAX
 from oarlock.server.processes import PortReservation
+
+if blueprint.in_member:  # its process imports this file
+    handover.HANDOVER_SECONDS = 0.1
 
 
 class OutOfStock(Exception):

@@ -21,7 +21,7 @@ from oarlock.cli.flags import INT64, command
 from oarlock.cli.options import client_options
 from oarlock.cli.running import run_async
 from oarlock.cli.standard_input import read_password
-from oarlock.client import Compacted, txn
+from oarlock.client import ClusterRestored, Compacted, txn
 from oarlock.client.keys import key_range
 from oarlock.errors import OutcomeUnknown, RequestTimeout
 from oarlock.grpc import RpcError, StatusCode
@@ -174,19 +174,16 @@ class Mirror:
         if revision > 1:
             self.next_revision = revision
         try:
-            reached = await self._revision()
-            if self.next_revision > reached + 1:  # a watch would silently wait for it
-                raise Failure(
-                    f"the source has only reached revision {reached}, so it may have lost changes that were "
-                    f"copied: {_BEGIN_AGAIN}"
-                )
             if not self.next_revision:
+                reached = await self._revision()
                 await self._copy_all(reached)
                 self.next_revision = reached + 1
             await self._follow()
         except (Compacted, RpcError, RequestTimeout) as error:
             hint = self._way_on()
-            if isinstance(error, Compacted) or getattr(error, "code", None) is StatusCode.OUT_OF_RANGE:
+            if isinstance(error, ClusterRestored):
+                hint = f"the source may have lost changes that were copied: {_BEGIN_AGAIN}"
+            elif isinstance(error, Compacted) or getattr(error, "code", None) is StatusCode.OUT_OF_RANGE:
                 hint = (
                     "the source compacted changes before they were copied, and they may be deletions: "
                     f"{_BEGIN_AGAIN}"
@@ -242,6 +239,12 @@ class Mirror:
             self._route.prefix, prefix=True, revision=self.next_revision, progress_notify=True
         )
         async with watch:
+            reached = await self._revision()
+            if self.next_revision > reached + 1:  # the watch would silently wait for it
+                raise Failure(
+                    f"the source has only reached revision {reached}, so it may have lost changes that were "
+                    f"copied: {_BEGIN_AGAIN}"
+                )
             async for batch in watch.batches():
                 for changed, events in groupby(batch.events, lambda event: event.kv.mod_revision):
                     named = [(name, event) for event in events if (name := self._route.of(event.kv.key))]

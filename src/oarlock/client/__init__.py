@@ -16,7 +16,7 @@ modules for each part of the API: `keys`, `txn`, `watch`, `lease`, `lock`, `elec
 from oarlock.client import txn
 from oarlock.client.client import Client
 from oarlock.client.election import Election, Leadership
-from oarlock.client.errors import Compacted, LeaseLost
+from oarlock.client.errors import ClusterRestored, Compacted, LeaseLost
 from oarlock.client.keys import prefix_end
 from oarlock.client.lease import Lease
 from oarlock.client.lock import Lock
@@ -48,6 +48,7 @@ __all__ = [
     "AuthStatusResponse",
     "Batch",
     "Client",
+    "ClusterRestored",
     "CompactResponse",
     "Compacted",
     "DeleteResponse",

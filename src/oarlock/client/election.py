@@ -108,14 +108,14 @@ class Election:
     async def campaign(self, value: Key, *, ttl: int = 60) -> AsyncIterator[Leadership]:
         """Wait to be elected, and lead for the duration of an `async with` block.
 
-        If its lease is lost, the block is cancelled and raises `LeaseLost`: see `Leases.lease`.
+        If its lease or key is lost, the block is cancelled and raises `LeaseLost`: see `Leases.lease`.
 
         Args:
             value: The value that `leader` and `observe` return to other clients, such as an address.
             ttl: Seconds after which another client is elected if this process dies.
         """
         async with self._client.lease(ttl) as lease:
-            place = await self._client._wait_in_queue(self._name, value, lease.id)
+            place = await self._client._wait_in_queue(self._name, value, lease)
             yield Leadership(self._client, place, lease.id)
 
     async def run(self, job: Callable[[Leadership], Awaitable[R]], *, value: Key = b"", ttl: int = 60) -> R:
@@ -145,7 +145,7 @@ class Election:
         while True:
             try:
                 async with self._client.lease(ttl) as lease:
-                    place = await self._client._wait_in_queue(self._name, value, lease.id)
+                    place = await self._client._wait_in_queue(self._name, value, lease)
                     outages.over()
                     result = await job(Leadership(self._client, place, lease.id))
                     if lease._lost is None:

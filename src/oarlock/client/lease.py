@@ -14,6 +14,8 @@ raises `LeaseLost`, so that code that depends on the lease does not continue wit
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Coroutine
+from typing import Any
 
 from oarlock.client.calls import Calls
 from oarlock.client.errors import LeaseLost
@@ -63,13 +65,15 @@ class Lease:
         self.expires = began + self.ttl
         self._body = asyncio.current_task()
         self._cancels_before = self._body.cancelling() if self._body else 0
-        self._renewals = asyncio.create_task(self._keep_alive())
+        self._guards: list[asyncio.Task[None]] = []
+        self._guard(self._keep_alive())
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._own_loop.check()
-        self._renewals.cancel()
-        await asyncio.wait([self._renewals])
+        for guard in self._guards:
+            guard.cancel()
+        await asyncio.wait(self._guards)
         if self._lost is not None:
             if self._ours:
                 self._calls._abandoned += (self.id,)
@@ -87,8 +91,22 @@ class Lease:
             except OarlockError:
                 self._calls._abandoned += (self.id,)
 
+    def _guard(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Run a coroutine until the block ends. It may call `_lose`."""
+        self._guards.append(asyncio.create_task(coroutine))
+
+    def _lose(self, error: LeaseLost) -> None:
+        """Stop the renewals, and cancel the block, which then raises this error."""
+        if self._lost is not None:
+            return
+        self._lost = error
+        for guard in self._guards:
+            guard.cancel()
+        if self._body is not None:
+            self._body.cancel()
+
     async def _keep_alive(self) -> None:
-        """Renew the lease until it is lost, then cancel the block."""
+        """Renew the lease until it is lost."""
         loop = asyncio.get_running_loop()
         try:
             while True:
@@ -97,12 +115,11 @@ class Lease:
                 self.ttl = await self._calls.lease_renew(self.id, timeout=max(self.expires - began, 0))
                 self.expires = began + self.ttl
         except LeaseLost as error:
-            self._lost = error
+            self._lose(error)
         except OarlockError as error:
-            self._lost = LeaseLost(f"lease {self.id:x} could not be renewed: {error}")
-            self._lost.__cause__ = error
-        if self._body is not None:
-            self._body.cancel()
+            lost = LeaseLost(f"lease {self.id:x} could not be renewed: {error}")
+            lost.__cause__ = error
+            self._lose(lost)
 
 
 class Leases(Calls):

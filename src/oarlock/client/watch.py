@@ -10,6 +10,9 @@
 A watch remembers the next revision that it has to report. If its connection fails, the watch continues from
 that revision at the next endpoint that answers. It has no background task, so it receives events only while
 the caller iterates. If the caller is slow, the server has to wait.
+
+A cluster that was restored from a backup uses the same revisions for other changes. So a watch only continues
+if the cluster has the same ID, has reached the revision that the watch has seen, and has its last event.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from typing import Any, Literal, Unpack
 import msgspec
 
 from oarlock.client.calls import FIRST_PAUSE, Calls, decoded
-from oarlock.client.errors import Compacted
+from oarlock.client.errors import ClusterRestored, Compacted
 from oarlock.client.keys import Key, RangeOptions, key_range
 from oarlock.client.results import Header, KeyValue, header, pair
 from oarlock.errors import RequestTimeout
@@ -70,6 +73,10 @@ class Watch:
         """Events that were received but not returned yet."""
         self._beginning: list[Event] = []
         """The first events of a revision whose other events have not arrived yet."""
+        self._cluster_id = 0
+        self._seen = 0
+        """The highest revision that the cluster has reported; 0 before the watch has begun."""
+        self._last: Event | None = None
 
     @property
     def next_revision(self) -> int:
@@ -98,6 +105,7 @@ class Watch:
 
         Raises:
             Compacted: The next revisions have been compacted.
+            ClusterRestored: The cluster has lost the history that the watch has followed.
             RpcError: The server refuses the watch, for example because the user may not read these keys.
         """
         while not self._events:
@@ -133,14 +141,46 @@ class Watch:
         stream, created = await self._calls._open_stream(
             "Watch/Watch", request, rpc_pb2.WatchResponse, _WITH_LEADER
         )
+        try:
+            if created.canceled:
+                raise _reason(created)
+            if self._seen:
+                await self._check_history()
+        except BaseException:
+            stream.cancel()
+            raise
         self._stream, self._id = stream, created.watch_id
         self._own_loop = self._calls._settle()
         self._beginning.clear()
-        if created.canceled:
-            stream.cancel()
-            raise _reason(created)
+        self._cluster_id = self._cluster_id or created.header.cluster_id
         if not self._request.start_revision:
             self._request.start_revision = created.header.revision + 1
+        # etcd's gRPC proxy may answer with the revision that was asked for, which does not exist yet.
+        self._seen = max(self._seen, 1, min(created.header.revision, self._request.start_revision - 1))
+
+    async def _check_history(self) -> None:
+        """Raise `ClusterRestored` unless the cluster still has the history that this watch has followed."""
+        # A linearizable read, because the member that has the new stream may only be lagging.
+        now = (await self._calls._send("KV/Range", key=self._request.key or b"\0", count_only=True)).header
+        if self._cluster_id and now.cluster_id and now.cluster_id != self._cluster_id:
+            why = f"its ID was {self._cluster_id:x}, and is {now.cluster_id:x}"
+        elif now.revision < self._seen:
+            why = f"its revision was {self._seen}, and is {now.revision}"
+        elif self._last is not None and not await self._has(self._last):
+            why = f"revision {self._last.kv.mod_revision} is not the change that it was"
+        else:
+            return
+        raise ClusterRestored(now.revision + 1, why)
+
+    async def _has(self, event: Event) -> bool:
+        """Whether the cluster's history agrees with an event, as far as it is not compacted."""
+        try:
+            found = await self._calls._send("KV/Range", key=event.kv.key, revision=event.kv.mod_revision)
+        except RpcError as error:
+            if error.code is StatusCode.OUT_OF_RANGE:
+                return True
+            raise
+        return list(map(pair, found.kvs)) == ([event.kv] if event.type == "PUT" else [])
 
     async def _receive(self) -> Batch:
         while True:
@@ -171,6 +211,7 @@ class Watch:
         """The complete revisions so far. The last revision of a fragment waits for the next fragment."""
         events = [*self._beginning, *map(_event, response.events)]
         self._beginning = []
+        self._seen = max(self._seen, response.header.revision)
         if response.fragment and events:
             last = events[-1].kv.mod_revision
             self._beginning = [event for event in events if event.kv.mod_revision == last]
@@ -178,6 +219,7 @@ class Watch:
         if events:
             # Not the header's revision: a server that is catching up sends the history in parts.
             self._request.start_revision = events[-1].kv.mod_revision + 1
+            self._last = events[-1]
         elif response.fragment:
             return None
         elif response.watch_id == self._id:

@@ -18,11 +18,14 @@ _CAN_FORK = hasattr(os, "register_at_fork")
 """Whether the system has fork. Windows does not, and its sockets are no descriptors."""
 _private: dict[int, tuple[int, int]] = {}
 """The device and inode of each descriptor, because its number may be reused after it was closed."""
+_process = os.getpid()
+"""The process that has opened them."""
 
 
 def keep_from_children(descriptor: int) -> None:
     """Make every child that is forked from now on close this descriptor before it does anything else."""
     if _CAN_FORK:
+        close_inherited()
         _private[descriptor] = _identity(descriptor)
 
 
@@ -38,17 +41,23 @@ def _identity(descriptor: int) -> tuple[int, int]:
     return found.st_dev, found.st_ino
 
 
-def _close_inherited() -> None:
-    """Close the parent's private descriptors. Runs in a child that was just forked.
+def close_inherited() -> None:
+    """Close the parent's private descriptors, if this is a forked child that still has them.
+
+    Python calls this after a fork. A program that forks in C, as uWSGI does, bypasses that.
 
     Nothing is unlocked or shut down, because that would affect the parent. The numbers stay in use, for the
     null device, because the objects that the child inherited may still write to them and close them.
     """
+    global _process, _private
+    if _process == os.getpid():
+        return
+    inherited, _private, _process = _private, {}, os.getpid()
     try:
         null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     except OSError:
         null = -1  # too many open files: the descriptors are closed without a replacement
-    for descriptor, identity in _private.items():
+    for descriptor, identity in inherited.items():
         try:
             if _identity(descriptor) != identity:
                 continue
@@ -58,10 +67,9 @@ def _close_inherited() -> None:
                 os.dup2(null, descriptor, inheritable=False)
         except OSError:
             continue  # it was closed before the fork
-    _private.clear()
     if null >= 0:
         os.close(null)
 
 
 if _CAN_FORK:
-    os.register_at_fork(after_in_child=_close_inherited)
+    os.register_at_fork(after_in_child=close_inherited)

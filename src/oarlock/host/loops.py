@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from oarlock.errors import RequestTimeout, UsageError
+from oarlock.host.threads import Call
 
 T = TypeVar("T")
 
@@ -72,12 +73,11 @@ class OwnLoop:
         async def look() -> T:
             return function()
 
-        looking = asyncio.run_coroutine_threadsafe(look(), self._loop)
-        try:
-            return looking.result(timeout)
-        except TimeoutError:
+        looking = Call(self._loop, look).start()
+        if not looking.wait(timeout):
             looking.cancel()
-            raise RequestTimeout(timeout, False, f"the event loop of {self._what} is busy") from None
+            raise RequestTimeout(timeout, False, f"the event loop of {self._what} is busy")
+        return looking.result()
 
     def _objection(self) -> str:
         if os.getpid() != self._process:

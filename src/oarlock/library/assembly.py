@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from contextlib import AsyncExitStack
 from pathlib import Path
 
 import msgspec
 
 from oarlock.errors import LOST_DATA, DataDirError, DataLost, UsageError
+from oarlock.host.clock import monotonic
+from oarlock.library.handover import when_released
 from oarlock.library.identity import Origin, identify
 from oarlock.library.monitoring import watch
 from oarlock.library.replica_check import ReplicaCheck
@@ -85,6 +86,9 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             UsageError, StorageError: See `Replica.start`.
         """
+        return await when_released(self.data_dir, lambda: self._start(machine, parts))
+
+    async def _start(self, machine: Machine, parts: AsyncExitStack) -> Runtime:
         while True:
             try:
                 async with AsyncExitStack() as opened:
@@ -134,7 +138,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             own=self.own,
             policy=self.policy,
             group=_GROUP,
-            host=Host(clock=time.monotonic) if self.config.lease_reads else None,
+            host=Host(clock=monotonic),
             limits=self.limits,
             founding=founding,
         )

@@ -38,6 +38,8 @@ from oarlock.runtime.turning_points import TurningPoints
 _log = logging.getLogger("oarlock.runtime")
 
 _VOTES = (PreVoteReply, RequestVoteReply)
+_TIMER_LOST_SECONDS = 0.1
+"""A timer that is this late is set again: it never fires if a test had moved the event loop's clock."""
 _TIMER_SECONDS_MIN = 0.001
 """The shortest timer. uvloop rounds shorter ones down to nothing, so the loop would spin until then."""
 _ITERATIONS_TO_READ = 4
@@ -233,7 +235,7 @@ class ReadyLoop:
     def _set_timer(self) -> None:
         """Set the timer, unless it fires early enough. It may fire too early, and is then set again."""
         due = self.raft.deadline
-        if due < self._timer_due:
+        if due < self._timer_due or self._now > self._timer_due + _TIMER_LOST_SECONDS:
             if self._timer is not None:
                 self._timer.cancel()
             pause = max(due - self._clock(), _TIMER_SECONDS_MIN)

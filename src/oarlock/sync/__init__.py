@@ -7,8 +7,8 @@
         with client.lock("door", ttl=10) as lock:
             lock.check()
 
-Read `background` first: it runs the event loop. Then read `held`, `client`, `lease` and `watch`, or
-`replica`, `leadership` and `changes`.
+Read `background` first: it runs the event loop. Then read `held` and `items`, and `client`, `lease` and
+`watch`, or `replica`, `leadership` and `changes`.
 Results and errors have the same types as in `oarlock.client` and `oarlock`.
 """
 

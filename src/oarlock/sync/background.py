@@ -1,23 +1,29 @@
 """Runs coroutines on an event loop in a background thread, which all synchronous objects of a process share.
 
 The thread starts when it is first needed. It is a daemon thread, so it does not keep the program running. A
-forked child has no copy of the thread, and starts its own if necessary.
+forked child has no copy of the thread, and starts its own if necessary. It is recognized by its process ID,
+because uWSGI forks without telling Python.
 """
 
 from __future__ import annotations
 
 import asyncio
 import atexit
+import inspect
+import logging
 import os
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
-from concurrent import futures
 from concurrent.futures import Executor, Future
+from contextlib import suppress
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, TypeVarTuple
 
-from oarlock.errors import UsageError
+from oarlock.errors import RequestTimeout, UsageError
+from oarlock.host.clock import monotonic
+from oarlock.host.forks import close_inherited
+from oarlock.host.threads import Call, start_thread, unpatched
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -29,6 +35,10 @@ Ts = TypeVarTuple("Ts")
 
 EXIT_SECONDS = 3.0
 """Limit for releasing locks and closing replicas that are still in use when the program ends."""
+GRACE_SECONDS = 1.0
+"""How long the background thread may be silent after the time limit of a call, before the caller gives up."""
+
+_log = logging.getLogger("oarlock.sync")
 
 
 class _Loop(asyncio.SelectorEventLoop):
@@ -37,6 +47,9 @@ class _Loop(asyncio.SelectorEventLoop):
     A standard event loop cannot, because its look-ups need an executor, and Python stops all standard
     executors when the main thread ends. Clients in other threads may still have to connect.
     """
+
+    def time(self) -> float:
+        return monotonic()
 
     def run_in_executor(
         self, executor: Executor | None, func: Callable[[*Ts], R], *args: *Ts
@@ -60,20 +73,20 @@ class _Loop(asyncio.SelectorEventLoop):
 
 
 class _Background:
-    """The background thread and its event loop, which start when they are first needed."""
+    """The background thread of one process and its event loop, which start when they are first needed."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = unpatched("_thread", "allocate_lock")()
         self._loop: asyncio.AbstractEventLoop | None = None
         self.held: set[asyncio.Task[None]] = set()
         """Tasks that have to clean up before the program ends."""
 
     def loop(self) -> asyncio.AbstractEventLoop:
+        if self._loop is None:
+            _check_host()
         with self._lock:
             if self._loop is None:
-                loop = _Loop()
-                threading.Thread(target=loop.run_forever, name="oarlock.sync", daemon=True).start()
-                self._loop = loop
+                self._loop = _start()
             return self._loop
 
     def silence(self) -> None:
@@ -82,43 +95,119 @@ class _Background:
             self._loop.set_exception_handler(lambda loop, context: None)
 
 
-_background = _Background()
+def _check_host() -> None:
+    """Refuse or warn if the program does not let a background thread run."""
+    patcher = sys.modules.get("eventlet.patcher")
+    if patcher is not None and patcher.is_monkey_patched("thread"):
+        raise UsageError("oarlock.sync does not work with eventlet's green threads: use gevent, or threads")
+    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
+        _log.warning("uWSGI stops all threads between requests, so leases can expire: add --enable-threads")
+
+
+def _start() -> asyncio.AbstractEventLoop:
+    """Start an event loop. Its own thread creates it, because gevent ties a socket to its first thread."""
+    made: list[_Loop | Exception] = []
+    starting = unpatched("_thread", "allocate_lock")()
+    starting.acquire()
+
+    def run() -> None:
+        try:
+            made.append(loop := _Loop())
+        except Exception as error:  # too many open files
+            made.append(error)
+            return
+        finally:
+            starting.release()
+        while True:
+            with suppress(SystemExit, KeyboardInterrupt):  # from a query, whose caller gets it
+                loop.run_forever()
+
+    start_thread(run, "oarlock.sync")
+    starting.acquire()
+    if isinstance(made[0], Exception):
+        raise made[0]
+    return made[0]
+
+
+_backgrounds: dict[int, _Background] = {}
+"""The background of this process by its ID, or that of the parent until the fork is noticed."""
 _inherited: list[_Background] = []
 """The parent's event loops. They are kept, because deleting their connections could disturb the parent."""
 
 
-def post(ask: Callable[[], Awaitable[R]]) -> Future[R]:
+def _here() -> _Background:
+    """Return the background of this process."""
+    process = os.getpid()
+    if process not in _backgrounds:
+        close_inherited()
+        for parent in [other for other in list(_backgrounds) if other != process]:
+            with suppress(KeyError):  # another thread was faster
+                _inherited.append(background := _backgrounds.pop(parent))
+                background.silence()
+        _backgrounds.setdefault(process, _Background())
+    return _backgrounds[process]
+
+
+def soon(function: Callable[[], object]) -> None:
+    """Call a function in the background, without waiting."""
+    _here().loop().call_soon_threadsafe(function)
+
+
+def post(ask: Callable[[], Awaitable[R]]) -> Call[R]:
     """Call a function in the background, and await what it returns."""
-
-    async def run() -> R:
-        return await ask()
-
-    return asyncio.run_coroutine_threadsafe(run(), _background.loop())
+    return Call(_here().loop(), ask).start()
 
 
-def wait(ask: Callable[[], Awaitable[R]], instead: str) -> R:
+def prepare(ask: Callable[[], Awaitable[R]], instead: str) -> Call[R]:
+    """Return a call for which this thread may wait. The arguments are those of `wait`."""
+    if asyncio._get_running_loop() is not None:
+        raise UsageError(f"this call would block the event loop that is running here: use {instead}")
+    return Call(_here().loop(), ask)
+
+
+def finish(call: Call[Any], timeout: float | None) -> bool:
+    """Wait until a call is done. Return False if its time is up, and the background thread is blocked.
+
+    Otherwise, the call enforces its time limit itself, and knows whether anything was done.
+    """
+    if call.wait(timeout):
+        return True
+    while True:
+        probe = post(lambda: asyncio.sleep(0))
+        if call.wait(GRACE_SECONDS):
+            return True
+        if not probe.wait(0):
+            return False
+
+
+def wait(ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = None) -> R:
     """Call a function in the background, and return the result of what it returns.
 
     Args:
         instead: The asynchronous class, for the error message.
+        timeout: The time limit that the function has, in seconds.
 
     Raises:
         UsageError: An event loop runs in this thread, and would stand still meanwhile.
+        RequestTimeout: The time is up, and the background thread is blocked.
     """
-    if asyncio._get_running_loop() is not None:
-        raise UsageError(f"this call would block the event loop that is running here: use {instead}")
-    future = post(ask)
+    call = prepare(ask, instead)
     try:
-        return future.result()
-    except BaseException:
-        future.cancel()  # after Ctrl-C
+        if not finish(call.start(), timeout):
+            why = "the background thread is blocked, perhaps by a slow command or query"
+            raise RequestTimeout(timeout or 0.0, True, why)
+    except BaseException:  # also Ctrl-C
+        call.cancel()
         raise
+    return call.result()
 
 
 class Synchronous(Protocol[A_co]):
     """An object whose methods call those of an asynchronous object, and wait for their results."""
 
     _instead: str
+    _timeout: float
+    """The time limit of calls that are given none."""
 
     def _asynchronous(self) -> A_co:
         """The asynchronous object. Called in the background thread."""
@@ -128,10 +217,15 @@ def waits(
     method: Callable[Concatenate[A, P], Awaitable[R]],
 ) -> Callable[Concatenate[Synchronous[A], P], R]:
     """Derive a method that waits for a coroutine method, with the same arguments and result."""
+    parameters = inspect.signature(method).parameters
+    default = parameters["timeout"].default if "timeout" in parameters else None
+    names = list(parameters)[1:]
 
     @wraps(method)
     def call(self: Synchronous[A], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return wait(lambda: method(self._asynchronous(), *args, **kwargs), self._instead)
+        timeout: Any = dict(zip(names, args, strict=False), **kwargs).get("timeout", default)
+        seconds = self._timeout if timeout is None else timeout
+        return wait(lambda: method(self._asynchronous(), *args, **kwargs), self._instead, seconds)
 
     return call
 
@@ -146,7 +240,7 @@ def makes(
         async def ask() -> B:
             return method(self._asynchronous(), *args, **kwargs)
 
-        return make(wait(ask, self._instead))
+        return make(wait(ask, self._instead, self._timeout))
 
     return call
 
@@ -154,30 +248,24 @@ def makes(
 def hold(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     """Start a task, in the background, that is cancelled and can clean up before the program ends."""
     task = asyncio.create_task(coroutine)
-    _background.held.add(task)
-    task.add_done_callback(_background.held.discard)
+    held = _here().held
+    held.add(task)
+    task.add_done_callback(held.discard)
     return task
 
 
 def _clean_up() -> None:
     async def clean_up() -> None:
-        for task in (held := list(_background.held)):
+        for task in (held := list(_here().held)):
             task.cancel()
         await asyncio.gather(*held, return_exceptions=True)
 
-    if _background.held:
-        futures.wait([post(clean_up)], EXIT_SECONDS)
-
-
-def _forget() -> None:
-    global _background
-    _background.silence()
-    _inherited.append(_background)
-    _background = _Background()
+    if _here().held:
+        post(clean_up).wait(EXIT_SECONDS)
 
 
 atexit.register(_clean_up)
 if hasattr(os, "register_at_fork"):  # Windows has no fork
-    os.register_at_fork(after_in_child=_forget)
+    os.register_at_fork(after_in_child=_here)
 if (3, 12) <= sys.version_info < (3, 12, 2):  # they start no more threads once the main thread has ended
-    _background.loop()
+    _here().loop()

@@ -12,9 +12,7 @@ import asyncio
 
 from oarlock.library.changes import StateChange
 from oarlock.library.changes import StateChanges as AsyncStateChanges
-from oarlock.sync.background import wait
-
-_INSTEAD = "oarlock.Replica"
+from oarlock.sync.items import Items
 
 
 class StateChanges:
@@ -24,23 +22,15 @@ class StateChanges:
     """
 
     def __init__(self, changes: AsyncStateChanges) -> None:
-        self._changes = changes
+        self._changes = Items(changes, asyncio.Lock(), "oarlock.Replica")
 
     def __iter__(self) -> StateChanges:
         return self
 
     def __next__(self) -> StateChange:
         """Wait for the next change. Raises `Stopped` when this member stops."""
-        return wait(self._changes.__anext__, _INSTEAD)
+        return self._changes.next()
 
     def poll(self, timeout: float) -> StateChange | None:
         """Wait up to `timeout` seconds for the next change. Return None if there is none."""
-
-        async def ask() -> StateChange | None:
-            try:
-                async with asyncio.timeout(timeout):
-                    return await anext(self._changes)
-            except TimeoutError:
-                return None
-
-        return wait(ask, _INSTEAD)
+        return self._changes.poll(timeout)

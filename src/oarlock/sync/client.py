@@ -62,6 +62,7 @@ class Client:
             token=token,
         )
         self._client = self._make()
+        self._timeout = timeout
         self._process = os.getpid()
 
     def __enter__(self) -> Client:
@@ -227,7 +228,8 @@ class Election:
 
     def leader(self) -> KeyValue | None:
         """The leader's key and value, or None if there is no leader."""
-        return wait(lambda: self._client._asynchronous().election(self._name).leader(), INSTEAD)
+        client = self._client
+        return wait(lambda: client._asynchronous().election(self._name).leader(), INSTEAD, client._timeout)
 
     def observe(self) -> Iterator[KeyValue]:
         """Yield the current leader and each new one, and again when its value changes."""

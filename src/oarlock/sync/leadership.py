@@ -70,7 +70,7 @@ class ReplicaLeadership(Held):
         async def ask() -> None:
             self._leading.check()
 
-        wait(ask, self._instead)
+        wait(ask, self._instead, self._replica._timeout)
 
     @asynccontextmanager
     async def _holding(self) -> AsyncIterator[None]:

@@ -2,7 +2,7 @@
 
 ::
 
-    with client.lock("jobs/nightly", ttl=10) as lock:
+    with client.lock("nightly-jobs", ttl=10) as lock:
         for job in jobs:
             lock.check()
             run(job, fencing_token=lock.token)
@@ -13,7 +13,6 @@ see `oarlock.sync.held`.
 
 from __future__ import annotations
 
-import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
@@ -22,6 +21,7 @@ from oarlock.client import Leadership as AsyncLeadership
 from oarlock.client import Lease as AsyncLease
 from oarlock.client import LeaseLost
 from oarlock.client.keys import Key
+from oarlock.host.clock import monotonic
 from oarlock.sync.background import wait
 from oarlock.sync.held import Held, OnLost
 
@@ -74,7 +74,7 @@ class Lease(Held):
             UsageError: This process is a forked child of the one that has the lease.
         """
         super().check()
-        if time.monotonic() >= self._lease.expires:
+        if monotonic() >= self._lease.expires:
             raise LeaseLost(f"lease {self.id:x} could not be renewed in time")
 
     @asynccontextmanager
@@ -117,7 +117,7 @@ class Lock(Lease):
         self._value = value
 
     async def _acquire(self) -> None:
-        self._place = await self._client()._wait_in_queue(self._name, self._value, self.id)
+        self._place = await self._client()._wait_in_queue(self._name, self._value, self._lease)
         self.key, self.token = self._place.key, self._place.token
 
 
@@ -130,4 +130,5 @@ class Leadership(Lock):
     def proclaim(self, value: Key) -> None:
         """Publish another value. Raises `LeaseLost` if this client is no longer the leader."""
         self.check()
-        wait(lambda: AsyncLeadership(self._client(), self._place, self.id).proclaim(value), INSTEAD)
+        timeout = self._lease._calls._timeout
+        wait(lambda: AsyncLeadership(self._client(), self._place, self.id).proclaim(value), INSTEAD, timeout)

@@ -12,10 +12,12 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from oarlock.errors import RequestError
+from oarlock.host.threads import Messenger, messenger
 from oarlock.library.changes import StateChanges as AsyncStateChanges
 from oarlock.library.members import MemberInfo
 from oarlock.library.monitoring import check_health, make_collector
@@ -48,6 +50,7 @@ class Requests(Generic[M]):
 
     def __init__(self, requests: AsyncRequests[M]) -> None:
         self._requests = requests
+        self._timeout = requests._timeout
 
     @property
     def machine(self) -> M:
@@ -68,11 +71,11 @@ class Requests(Generic[M]):
 
     def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Replicate a command and return its result: ``replica.submit(Counter.add, 5)``."""
-        return wait(lambda: self._requests.submit(command, *args, **kwargs), INSTEAD)
+        return wait(lambda: self._requests.submit(command, *args, **kwargs), INSTEAD, self._timeout)
 
     def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Read the state linearizably: the result includes every command that was answered before."""
-        return wait(lambda: self._requests.query(query, *args, **kwargs), INSTEAD)
+        return wait(lambda: self._requests.query(query, *args, **kwargs), INSTEAD, self._timeout)
 
     def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Read this member's local state immediately. It may be stale."""
@@ -152,7 +155,7 @@ class Replica(Requests[M]):
 
     def start(self) -> None:
         """Recover the stored state and take part in the cluster. `with` calls this and `close`."""
-        wait(self._start, INSTEAD)
+        wait(partial(self._start, messenger()), INSTEAD)
 
     def close(self) -> None:
         """Shut down. Pending requests fail with `Stopped`. The stored data is kept. Idempotent."""
@@ -166,12 +169,12 @@ class Replica(Requests[M]):
         if os.getpid() == self._process:  # a forked child leaves the block, but the parent is still in it
             self.close()
 
-    async def _start(self) -> None:
+    async def _start(self, tell: Messenger) -> None:
         await self._replica.start()
         self._process = os.getpid()
         self._failed, self._removed = Future(), Future()
-        _copy(self._replica.failed, self._failed)
-        _copy(self._replica.removed, self._removed)
+        _copy(self._replica.failed, self._failed, tell)
+        _copy(self._replica.removed, self._removed, tell)
         self._open = hold(self._until_closed())
 
     async def _close(self) -> None:
@@ -190,7 +193,7 @@ class Replica(Requests[M]):
         """Return the asynchronous replica. A shared one knows nothing before it has connected."""
         if self._shared:
             with suppress(RequestError):
-                wait(self._replica._access.configuration, INSTEAD)
+                wait(self._replica._access.configuration, INSTEAD, self._timeout)
         return self._replica
 
     def _need_start(self) -> None:
@@ -213,7 +216,7 @@ class Replica(Requests[M]):
 
     def session(self, timeout: float = 60.0) -> Session[M]:
         """Open a client session, which executes each command exactly once."""
-        return Session(wait(lambda: self._replica.session(timeout), INSTEAD))
+        return Session(wait(lambda: self._replica.session(timeout), INSTEAD, self._timeout), self._timeout)
 
     def resume_session(self, id_: int, next_serial: int, timeout: float = 60.0) -> Session[M]:
         """Resume a session that was opened by another member or by an earlier process."""
@@ -221,7 +224,7 @@ class Replica(Requests[M]):
         async def resume() -> AsyncSession[M]:
             return self._replica.resume_session(id_, next_serial, timeout)
 
-        return Session(wait(resume, INSTEAD))
+        return Session(wait(resume, INSTEAD, self._timeout), self._timeout)
 
     # ---- State of the cluster
 
@@ -280,7 +283,7 @@ class Replica(Requests[M]):
         async def ask() -> AsyncStateChanges:
             return replica.changes(after=after)
 
-        return StateChanges(wait(ask, INSTEAD))
+        return StateChanges(wait(ask, INSTEAD, self._timeout))
 
     # ---- Membership and leadership
 
@@ -301,12 +304,13 @@ class SessionPart(Generic[M]):
     A part is an attribute that is a state machine itself, such as a `Dict`. `Session.part` selects it.
     """
 
-    def __init__(self, part: AsyncSession[M] | AsyncSessionPart[M]) -> None:
+    def __init__(self, part: AsyncSession[M] | AsyncSessionPart[M], timeout: float | None = None) -> None:
         self._part = part
+        self._timeout = timeout
 
     def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a command exactly once: ``session.submit(Counter.add, 5)``."""
-        return wait(lambda: self._part.submit(command, *args, **kwargs), INSTEAD)
+        return wait(lambda: self._part.submit(command, *args, **kwargs), INSTEAD, self._timeout)
 
 
 class Session(SessionPart[M]):
@@ -315,8 +319,8 @@ class Session(SessionPart[M]):
     `Replica.session` opens a session, and `Replica.resume_session` resumes it.
     """
 
-    def __init__(self, session: AsyncSession[M]) -> None:
-        super().__init__(session)
+    def __init__(self, session: AsyncSession[M], timeout: float | None = None) -> None:
+        super().__init__(session, timeout)
         self._session = session
 
     @property
@@ -331,7 +335,7 @@ class Session(SessionPart[M]):
 
     def part(self, part: Part) -> SessionPart[Part]:
         """Address a part of the state machine: see `Replica.part`."""
-        return SessionPart(self._session.part(part))
+        return SessionPart(self._session.part(part), self._timeout)
 
     def close(self) -> None:
         """End the session. Idempotent. Without a leader, the session expires later."""
@@ -348,7 +352,7 @@ class Session(SessionPart[M]):
         self.close()
 
 
-def _copy(source: asyncio.Future[R], target: Future[R]) -> None:
+def _copy(source: asyncio.Future[R], target: Future[R], tell: Messenger) -> None:
     """Make a future for threads follow one of the event loop, which never raises an exception."""
     target.set_running_or_notify_cancel()
-    source.add_done_callback(lambda done: None if done.cancelled() else target.set_result(done.result()))
+    source.add_done_callback(lambda done: done.cancelled() or tell(partial(target.set_result, done.result())))

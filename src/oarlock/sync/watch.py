@@ -10,16 +10,14 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from contextlib import nullcontext
-from typing import TypeVar
 
 from oarlock.client import Batch, Event
 from oarlock.client import Watch as AsyncWatch
 from oarlock.sync.background import post, wait
+from oarlock.sync.items import Items
 from oarlock.sync.lease import INSTEAD
-
-T = TypeVar("T")
 
 
 class Watch:
@@ -32,6 +30,8 @@ class Watch:
     def __init__(self, watch: AsyncWatch) -> None:
         self._watch = watch
         self._turns = asyncio.Lock()
+        self._events = Items(watch, self._turns, INSTEAD)
+        self._timeout = watch._calls._timeout
         self._open = False
 
     @property
@@ -45,7 +45,7 @@ class Watch:
         Raises:
             RequestTimeout: No endpoint answered within the client's timeout.
         """
-        wait(self._watch.__aenter__, INSTEAD)
+        wait(self._watch.__aenter__, INSTEAD, self._timeout)
         self._open = True
         return self
 
@@ -63,30 +63,18 @@ class Watch:
 
     def __next__(self) -> Event:
         """Wait for the next event."""
-        return wait(lambda: self._next(self._watch), INSTEAD)
+        return self._events.next()
 
     def poll(self, timeout: float) -> Event | None:
         """Wait up to `timeout` seconds for the next event. Return None if there is none."""
-
-        async def ask() -> Event | None:
-            try:
-                async with asyncio.timeout(timeout):
-                    return await self._next(self._watch)
-            except TimeoutError:
-                return None
-
-        return wait(ask, INSTEAD)
+        return self._events.poll(timeout)
 
     def batches(self) -> Iterator[Batch]:
         """Yield events as they arrive, in complete revisions, and progress notifications."""
-        batches = self._watch.batches()
+        batches = Items(self._watch.batches(), self._turns, INSTEAD)
         while True:
-            yield wait(lambda: self._next(batches), INSTEAD)
+            yield batches.next()
 
     def request_progress(self) -> None:
         """Request a progress notification: a batch without events. It can be lost with the connection."""
-        wait(self._watch.request_progress, INSTEAD)
-
-    async def _next(self, items: AsyncIterator[T]) -> T:
-        async with self._turns:
-            return await anext(items)
+        wait(self._watch.request_progress, INSTEAD, self._timeout)

@@ -7,10 +7,10 @@ earlier messages and for the peer's event loop, but never for a disk.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 
 from oarlock.errors import WireError
+from oarlock.host.clock import monotonic
 from oarlock.wire.framing import FrameKind, encode_frame
 
 ECHO_SECONDS = 5.0
@@ -35,14 +35,14 @@ class Echoes:
 
     def _ask(self) -> None:
         self._timer = None
-        self._asked_at = time.monotonic()  # the loop's time may date from the start of this iteration
+        self._asked_at = monotonic()  # the loop's time may date from the start of this iteration
         self._write(ECHO)
 
     def answered(self) -> None:
         """Handle an echo that the peer sent back. Raises `WireError` if none was sent."""
         if self._timer is not None:
             raise WireError("the peer returned an echo that was not sent")
-        self._on_round_trip(time.monotonic() - self._asked_at)
+        self._on_round_trip(monotonic() - self._asked_at)
         self._timer = self._loop.call_later(ECHO_SECONDS, self._ask)
 
     def stop(self) -> None:

@@ -50,13 +50,14 @@ class Blueprint(msgspec.Struct, frozen=True):
         name = type(machine).__qualname__
         try:
             blueprint: Blueprint = _describe(kind)
-            importable = blueprint.find() == kind
-        except (AttributeError, ImportError, TypeError):
-            importable = False
-        if not importable:
+            obstacle = "" if blueprint.find() == kind else "its name means another class"
+        except (AttributeError, ImportError, TypeError) as error:
+            obstacle = str(error)
+        if obstacle:
             raise UsageError(
-                f"a shared Replica cannot import {name} in the member's process: define the class at the top "
-                "level of a module, and take types in brackets from there, too"
+                f"a shared Replica cannot import {name} in the member's process ({obstacle}): define the "
+                "class at the top level of a module that can be imported, and take types in brackets from "
+                "there, too"
             )
         if blueprint.needs_main and Program.current().main == "":
             raise UsageError(
@@ -87,7 +88,7 @@ class Blueprint(msgspec.Struct, frozen=True):
 
     def find(self) -> Any:
         """Import the type. Raises `ImportError`, `AttributeError` or `TypeError`."""
-        found: Any = importlib.import_module(self.module)
+        found: Any = _main() if self.module == _MAIN else importlib.import_module(self.module)
         for part in self.name.split("."):
             found = getattr(found, part)
         if self.arguments is None:
@@ -106,7 +107,7 @@ class Program(msgspec.Struct, frozen=True):
     @classmethod
     def current(cls) -> Program:
         """Describe the program that this process runs."""
-        main = sys.modules[_MAIN]
+        main = _main()
         spec = getattr(main, "__spec__", None)
         file = getattr(main, "__file__", None)
         name = spec.name if spec is not None else os.path.abspath(file) if file else ""
@@ -123,6 +124,12 @@ class Program(msgspec.Struct, frozen=True):
         main.__name__ = _MAIN_ELSEWHERE
         sys.modules[_MAIN] = sys.modules[_MAIN_ELSEWHERE] = main
         exec(spec.loader.get_code(spec.name), vars(main))
+
+
+def _main() -> types.ModuleType:
+    """Return the started program. While a spawned worker imports it, `__main__` is still another module."""
+    imported = sys.modules.get(_MAIN_ELSEWHERE)
+    return imported if imported is not None and imported.__name__ == _MAIN_ELSEWHERE else sys.modules[_MAIN]
 
 
 def module_of(kind: Any) -> str:

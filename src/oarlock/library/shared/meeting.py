@@ -16,7 +16,6 @@ import asyncio
 import fcntl
 import os
 import socket
-import subprocess
 import sys
 import tempfile
 from contextlib import ExitStack, suppress
@@ -24,6 +23,8 @@ from pathlib import Path
 
 from oarlock.errors import DataDirError, UsageError
 from oarlock.host import keep_from_children
+from oarlock.host.interpreter import find_interpreter
+from oarlock.host.threads import unpatched
 from oarlock.storage import RealFiles
 
 _PATH_BYTES_MAX = 100
@@ -33,10 +34,12 @@ _BACKLOG = 1024
 """Number of workers that can wait for a member that is still starting."""
 
 _PROGRAM = (
-    "import os, sys; os.fork() and os._exit(0); sys.path[:] = sys.argv[4:]; "
-    "from oarlock.library.shared.process import main; main()"
+    "import os, sys; os.fork() and os._exit(0); os.setsid(); "
+    "os.closerange(3, int(sys.argv[2])); os.closerange(int(sys.argv[3]) + 1, os.sysconf('SC_OPEN_MAX')); "
+    "sys.path[:] = sys.argv[4:]; from oarlock.library.shared.process import main; main()"
 )
-"""Starts the member's process. It is not a child of the worker, which might wait for its children, or end."""
+"""Starts the member's process. It is not a child of the worker, which might wait for its children, or end.
+It has its own session, so Ctrl-C ends the workers, and the member when they have ended."""
 
 
 async def connect(directory: Path, start: bytes) -> socket.socket:
@@ -102,22 +105,38 @@ def _start_if_none_runs(directory: Path, start: bytes) -> bool:
         except BlockingIOError:
             return False
         listener = stack.enter_context(_listen(directory))
-        if not sys.executable:
-            raise UsageError("a shared Replica cannot start a process, because sys.executable is not set")
-        command = [sys.executable, *["-O"] * sys.flags.optimize, "-c", _PROGRAM]
-        inherited = lock, listener.fileno()
         try:
-            subprocess.run(
-                [*command, directory, *map(str, inherited), *sys.path],
-                input=start,
-                stdout=subprocess.DEVNULL,
-                pass_fds=inherited,
-                start_new_session=True,  # Ctrl-C ends the workers, and the member when they have ended
-                check=True,
-            )
-        except subprocess.SubprocessError as error:
+            _spawn(directory, start, lock, listener.fileno())
+        except (OSError, UsageError) as error:
             raise UsageError(f"a shared Replica cannot start the member's process: {error}") from None
     return True
+
+
+def _spawn(directory: Path, start: bytes, lock: int, listener: int) -> None:
+    """Start the member's process. gevent's version of `subprocess` could only do that in the main thread."""
+    python = find_interpreter()
+    reading, writing = os.pipe()
+    with open(reading, "rb") as output, suppress(BrokenPipeError), open(writing, "wb") as pipe:
+        keep_from_children(writing)
+        first = max(lock, listener, reading, 2) + 1
+        arguments = [str(directory), str(first), str(first + 1), *map(str, sys.path)]
+        child = unpatched("os", "posix_spawn")(
+            python,
+            [python, *["-O"] * sys.flags.optimize, "-c", _PROGRAM, *arguments],
+            dict(os.environ),
+            file_actions=[
+                (os.POSIX_SPAWN_DUP2, lock, first),
+                (os.POSIX_SPAWN_DUP2, listener, first + 1),
+                (os.POSIX_SPAWN_DUP2, reading, 0),
+                (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
+            ],
+            setsigmask=(),
+        )
+        output.close()
+        with suppress(ChildProcessError):  # the program reaps all children
+            if code := os.waitstatus_to_exitcode(unpatched("os", "waitpid")(child, 0)[1]):
+                raise UsageError(f"{python} has ended with exit code {code}")
+        pipe.write(start)
 
 
 def _listen(directory: Path) -> socket.socket:

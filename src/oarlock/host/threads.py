@@ -1,0 +1,139 @@
+"""Calls between a program's threads and an event loop that runs in another thread, also under gevent.
+
+gevent's monkey patching turns threads into greenlets. An event loop in a greenlet would seem to run in every
+other greenlet, and would stop whenever one of them blocks. So the loop gets a native thread, and results
+return through the hub of the caller's thread, whose other greenlets continue meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable
+from concurrent.futures import CancelledError
+from contextlib import suppress
+from importlib import import_module
+from typing import Any, Generic, TypeVar
+from weakref import WeakKeyDictionary
+
+R = TypeVar("R")
+Messenger = Callable[[Callable[[], object]], object]
+"""Takes a function that does not block, from any thread, and calls it where the receiver notices it."""
+
+
+def unpatched(module: str, name: str) -> Any:
+    """Return a function of the standard library, even if gevent has replaced it."""
+    monkey = sys.modules.get("gevent.monkey")
+    return getattr(import_module(module), name) if monkey is None else monkey.get_original(module, name)
+
+
+def _has_greenlets() -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and monkey.is_module_patched("threading")
+
+
+def start_thread(target: Callable[[], object], name: str) -> None:
+    """Run a function in a native daemon thread."""
+    if _has_greenlets():
+        unpatched("_thread", "start_new_thread")(target, ())
+    else:
+        threading.Thread(target=target, name=name, daemon=True).start()
+
+
+def messenger() -> Messenger:
+    """Return the way in which other threads can release locks and set futures for which this one waits."""
+    if not _has_greenlets():
+        return _call
+    gevent = sys.modules["gevent"]
+    hub = gevent.get_hub()
+    if hub not in _inboxes:
+        _inboxes[hub] = _Inbox(hub, gevent.spawn_raw)
+    return _inboxes[hub].put
+
+
+def _call(function: Callable[[], object]) -> None:
+    function()
+
+
+class _Inbox:
+    """Runs functions from other threads in greenlets of one hub.
+
+    Its watcher stays active, because a hub without one concludes that its greenlets would wait forever.
+    """
+
+    def __init__(self, hub: Any, spawn: Messenger) -> None:
+        self._functions: deque[Callable[[], object]] = deque()
+        self._spawn = spawn
+        self._watcher = hub.loop.async_()
+        self._watcher.start(self._run)
+
+    def put(self, function: Callable[[], object]) -> None:
+        self._functions.append(function)
+        with suppress(ValueError):  # the hub has ended with its thread
+            self._watcher.send()
+
+    def _run(self) -> None:
+        while self._functions:
+            self._spawn(self._functions.popleft())
+
+
+_inboxes: WeakKeyDictionary[object, _Inbox] = WeakKeyDictionary()
+
+
+class Call(Generic[R]):
+    """A call of a coroutine function on the event loop of another thread.
+
+    Unlike a future of `concurrent.futures`, it has no lock that the loop has to acquire. An exception from a
+    signal handler could leave such a lock held, and the loop would stop for good.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, ask: Callable[[], Awaitable[R]]) -> None:
+        self._loop = loop
+        self._ask = ask
+        self._task: asyncio.Task[R] | None = None
+        self._done = False
+        self._tell = messenger()
+        self._pending = threading.Lock()
+        self._pending.acquire()
+
+    def start(self) -> Call[R]:
+        """Let the loop begin the call."""
+        self._loop.call_soon_threadsafe(self._begin)
+        return self
+
+    def cancel(self, keep: Callable[[R], object] = lambda result: None) -> None:
+        """Let the loop cancel the call. If there is a result already, the loop passes it to `keep`."""
+
+        def cancel() -> None:
+            task = self._task
+            if task is not None and not task.cancel() and not task.cancelled() and not task.exception():
+                keep(task.result())
+
+        self._loop.call_soon_threadsafe(cancel)
+
+    def wait(self, seconds: float | None) -> bool:
+        """Wait until the call is done, and return whether it is. None: no time limit."""
+        if not self._done and (seconds is None or seconds > 0):
+            self._pending.acquire(timeout=-1 if seconds is None else min(seconds, threading.TIMEOUT_MAX))
+        return self._done
+
+    def result(self) -> R:
+        """Return the result of a call that is done, or raise its exception."""
+        if self._task is None or self._task.cancelled():
+            raise CancelledError
+        return self._task.result()
+
+    def _begin(self) -> None:
+        self._task = self._loop.create_task(self._run())
+        self._task.add_done_callback(self._end)
+
+    async def _run(self) -> R:
+        return await self._ask()
+
+    def _end(self, task: asyncio.Task[R]) -> None:
+        if not task.cancelled():
+            task.exception()  # so that asyncio does not complain if the caller has given up
+        self._done = True
+        self._tell(self._pending.release)

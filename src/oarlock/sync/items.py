@@ -1,0 +1,58 @@
+"""`Items`: passes the items of an asynchronous iterator to threads, which may give up waiting for one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator
+from typing import Generic, TypeVar, cast
+
+from oarlock.host.clock import monotonic
+from oarlock.host.threads import Call
+from oarlock.sync.background import finish, prepare
+
+T = TypeVar("T")
+
+
+class Items(Generic[T]):
+    """The items of an iterator that never ends. Each goes to one thread.
+
+    Args:
+        turns: Held while the iterator is used.
+        instead: The asynchronous class, for error messages.
+    """
+
+    def __init__(self, items: AsyncIterator[T], turns: asyncio.Lock, instead: str) -> None:
+        self._items = items
+        self._turns = turns
+        self._instead = instead
+        self._late: deque[T] = deque()
+        """Items that arrived when their caller had given up. Only the background thread uses them."""
+
+    def next(self) -> T:
+        """Wait for the next item."""
+        return cast(T, self.poll(None))
+
+    def poll(self, timeout: float | None) -> T | None:
+        """Wait up to `timeout` seconds for the next item. Return None if there is none."""
+        deadline = None if timeout is None else monotonic() + timeout
+        call: Call[T | None] = prepare(lambda: self._next(deadline), self._instead)
+        try:
+            if finish(call.start(), timeout):
+                return call.result()
+        except BaseException:
+            call.cancel(self._keep)
+            raise
+        call.cancel(self._keep)
+        return None
+
+    async def _next(self, deadline: float | None) -> T | None:
+        try:
+            async with asyncio.timeout_at(deadline), self._turns:
+                return self._late.popleft() if self._late else await anext(self._items)
+        except TimeoutError:
+            return None
+
+    def _keep(self, item: T | None) -> None:
+        if item is not None:
+            self._late.appendleft(item)
