@@ -234,10 +234,10 @@ async def test_a_large_read_is_checked_again_when_it_is_answered(
     store, loop = member.member.store, asyncio.get_running_loop()
     begun, go_on, read = asyncio.Event(), threading.Event(), store.range_in_thread
 
-    def slowly(request: rpc_pb2.RangeRequest) -> Any:
+    def slowly(*arguments: Any) -> Any:
         loop.call_soon_threadsafe(begun.set)
         assert go_on.wait(60)
-        return read(request)
+        return read(*arguments)
 
     store.range_in_thread = slowly
     refusal = asyncio.create_task(member.refusal("KV/Range", rpc_pb2.RangeRequest(**span), ann))

@@ -268,5 +268,20 @@ async def test_a_downgrade_is_refused(client: Client) -> None:
     await refused("CANCEL", "", "no inflight downgrade job")
 
 
-async def test_defragmenting_is_allowed(client: Client) -> None:
+async def test_the_file_has_shrunk_when_defragment_returns(member: SingleMember, client: Client) -> None:
+    lease = await client.lease_grant(600)
+    for number in range(300):
+        await client.put(f"gone{number}", bytes(20_000))
+        await client.put(f"k{number % 7}", str(number), lease=lease.id)
+    await client.compact((await client.delete("gone", prefix=True)).header.revision)
+    for number in range(300):
+        await client.put("long history", str(number))
+    before, hashed = await client.status(), member.store.hash()
     await client.defragment()
+    after = await client.status()
+    assert after.db_size < before.db_size / 20
+    assert after.db_size < 1.5 * after.db_size_in_use
+    assert member.store.hash() == hashed
+    assert sorted(path.name for path in member.store.path.iterdir()) == ["data.mdb", "lock.mdb"]
+    await client.lease_revoke(lease.id)
+    assert [pair.key for pair in (await client.get("", prefix=True)).kvs] == [b"long history"]

@@ -12,7 +12,7 @@ import pytest
 
 from oarlock import grpc
 from oarlock.errors import Busy, NotLeader
-from oarlock.etcd import ETCD_VERSION, kv
+from oarlock.etcd import ETCD_VERSION, kv, large_reads
 from oarlock.etcd.header import Headers
 from oarlock.etcd.scheduling import admission
 from oarlock.etcd_pb import rpc_pb2
@@ -147,7 +147,7 @@ async def test_no_request_waits_for_expensive_ones_of_another_kind(
         await client.put("b", "2")
         reads = [asyncio.ensure_future(each.get("", prefix=True)) for each in others[:3]]
         hashes = [asyncio.ensure_future(each.hash_kv()) for each in others[3:]]
-        for _ in range(kv.READ_THREADS + 1):
+        for _ in range(large_reads.READ_THREADS + 1):
             assert await asyncio.to_thread(begun.acquire, timeout=60)
         try:
             await client.user_add("name", "password")
@@ -167,7 +167,7 @@ async def test_an_answer_that_is_too_large_for_memory_is_refused(
         await channel.unary(
             "/etcdserverpb.KV/Put", rpc_pb2.PutRequest(key=key, value=key * 50).SerializeToString()
         )
-    request = rpc_pb2.RangeRequest(key=b"a", range_end=b"c").SerializeToString()
+    request = rpc_pb2.RangeRequest(key=b"a", range_end=b"c", sort_target="VALUE").SerializeToString()
     code, text = await refusal(channel, "KV/Range", request)
     assert (code, text) == (
         StatusCode.RESOURCE_EXHAUSTED,
@@ -205,9 +205,9 @@ async def test_a_range_of_large_values_is_read_in_a_worker_thread(
     threads = []
     original = Store.range_in_thread
 
-    def range_in_thread(self: Store, request: rpc_pb2.RangeRequest) -> RangeResult:
+    def range_in_thread(self: Store, *arguments: object) -> RangeResult:
         threads.append(threading.get_ident())
-        return original(self, request)
+        return original(self, *arguments)
 
     monkeypatch.setattr(Store, "range_in_thread", range_in_thread)
     monkeypatch.setattr(kv, "INLINE_BYTES", 200_000)

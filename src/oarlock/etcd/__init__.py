@@ -4,7 +4,8 @@
 
     services                                  registers everything on an `oarlock.grpc.Server`
     kv  lease  watch  auth  cluster           one file for each service
-    maintenance  lock  election  health  range_stream
+    maintenance  lock  election  health
+    large_reads  responses                    parts of the KV service
     access/      access control               scheduling/  fairness between clients
     watching/    delivery of changes          upkeep/      space, history, consistency, backups
     gateway/     the API as JSON over HTTP

@@ -7,7 +7,6 @@ request would cost more than the request itself. The service's other method, Com
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
@@ -16,10 +15,18 @@ from google.protobuf.message import DecodeError
 
 from oarlock.etcd.errors import MALFORMED, NO_SPACE, REQUEST_TOO_LARGE, failure, status_of
 from oarlock.etcd.handlers import parsed, reply_with
-from oarlock.etcd.header import Headers
+from oarlock.etcd.large_reads import LargeReads
+from oarlock.etcd.responses import (
+    SUCCEEDED,
+    encode_delete,
+    encode_get,
+    encode_put,
+    encode_range,
+    encode_txn,
+    inner_head,
+)
 from oarlock.etcd.scheduling.admission import Admission
 from oarlock.etcd.scheduling.turns import Turns
-from oarlock.etcd.scheduling.worker import Worker
 from oarlock.etcd.service_base import Parts, Service
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.grpc import Call, Server, StatusCode
@@ -37,7 +44,8 @@ from oarlock.kv import (
 from oarlock.kv.apply.txn_rules import decode_txn
 from oarlock.kv.apply.writer import check_put
 from oarlock.kv.auth.rights import Access
-from oarlock.kv.protobuf import field, varint
+from oarlock.kv.budget import Budget
+from oarlock.kv.protobuf import field
 from oarlock.kv.requests import Put, Transaction, decode_put, plain_get, plain_get_in_txn
 
 _RangeRequest = rpc_pb2.RangeRequest.FromString
@@ -61,10 +69,6 @@ INLINE_BYTES = 4 << 20
 BUSY_INLINE_BYTES = 256 << 10
 """Limit while a worker thread is busy, because each large value then waits for the interpreter lock."""
 
-READ_THREADS = 2
-"""With one, everybody would wait for a read that takes seconds. More would not finish earlier, because they
-need the interpreter lock, and would hold more unfinished answers in memory."""
-
 
 class KvService(Service):
     """Serves `etcdserverpb.KV` for one member: reading and writing keys."""
@@ -73,10 +77,11 @@ class KvService(Service):
         super().__init__(parts)
         self._admission = Admission(self._store, self._replica, self._limits.timeout)
         self._turns = Turns()
-        self._worker = Worker(READ_THREADS)
+        self._large = LargeReads(parts)
 
     def register(self, server: Server) -> None:
         server.add_unary("/etcdserverpb.KV/Range", self.range)
+        server.add_stream("/etcdserverpb.KV/RangeStream", self._large.range_stream)
         server.add_unary("/etcdserverpb.KV/Put", self.put)
         server.add_unary("/etcdserverpb.KV/DeleteRange", self.delete_range)
         server.add_unary("/etcdserverpb.KV/Txn", self.txn)
@@ -109,7 +114,7 @@ class KvService(Service):
 
     def _put_done(self, call: Call, result: Any, error: BaseException | None) -> None:
         if type(result) is PutResult:
-            call.reply(_encode_put(self._headers.encode(result.revision), result))
+            call.reply(encode_put(self._headers.encode(result.revision), result))
         else:
             call.fail(*status_of(failure(result, error)))
 
@@ -129,7 +134,7 @@ class KvService(Service):
     def _delete_done(self, call: Call, result: Any, error: BaseException | None) -> None:
         if type(result) is not DeleteResult:
             return call.fail(*status_of(failure(result, error)))
-        reply_with(call, _encode_delete, self._headers.encode(result.revision), result)
+        reply_with(call, encode_delete, self._headers.encode(result.revision), result)
 
     # ---- Range
 
@@ -166,7 +171,7 @@ class KvService(Service):
 
     def _reply_get(self, call: Call, pair: bytes | None) -> None:
         head = self._headers.encode(self._store.revision)
-        call.reply(_encode_get(head, pair))
+        call.reply(encode_get(head, pair))
 
     def _answer_range(self, call: Call, request: rpc_pb2.RangeRequest, error: BaseException | None) -> None:
         if error is not None:
@@ -183,7 +188,7 @@ class KvService(Service):
         request: Request,
         check: Callable[[Access, Request], None],
         read: Callable[[Request, int, int], Result],
-        read_in_thread: Callable[[Request], Result],
+        read_in_thread: Callable[[Request, Budget | None], Result],
         encode: Callable[[bytes, Result], bytes],
     ) -> None:
         """Read now, or in a worker thread if heartbeats and other clients would have to wait."""
@@ -192,27 +197,13 @@ class KvService(Service):
         ):
             return
         try:
-            found = read(request, INLINE_KEYS, BUSY_INLINE_BYTES if self._worker.busy else INLINE_BYTES)
+            found = read(request, INLINE_KEYS, BUSY_INLINE_BYTES if self._large.busy else INLINE_BYTES)
         except KvError as refusal:
             call.fail(*status_of(refusal))
         except TooManyKeys:
-            work = self._worker.run(call, partial(self._read_in_thread, request, read_in_thread, encode))
-            work.add_done_callback(partial(self._answer_large, call, lambda access: check(access, request)))
+            self._large.answer(call, partial(read_in_thread, request), lambda access: check(access, request))
         else:
             call.reply(encode(self._headers.encode(found.revision), found))
-
-    def _read_in_thread(
-        self, request: Request, read: Callable[[Request], Result], encode: Callable[[bytes, Result], bytes]
-    ) -> bytes:
-        found = read(request)
-        # `Headers` caches the last header, so the event loop's instance must not be used in another thread.
-        return encode(Headers(self._replica).encode(found.revision), found)
-
-    def _answer_large(self, call: Call, check: Callable[[Access], None], work: asyncio.Future[bytes]) -> None:
-        if (error := work.exception()) is not None:
-            call.fail(*status_of(error))
-        elif self._gate.allows(call, check):  # the caller's rights may have changed meanwhile
-            call.reply(work.result())
 
     # ---- Txn
 
@@ -245,7 +236,7 @@ class KvService(Service):
 
     def _txn_done(self, call: Call, result: Any, error: BaseException | None) -> None:
         if type(result) is TxnResult:
-            reply_with(call, _encode_txn, self._headers.encode(result.revision), result)
+            reply_with(call, encode_txn, self._headers.encode(result.revision), result)
         else:
             call.fail(*status_of(failure(result, error)))
 
@@ -256,8 +247,8 @@ class KvService(Service):
             pair = store.get(key)
             if pair is None or len(pair) <= TINY_BYTES:
                 store.count_txn_get()
-                found = field(b"\x0a", _encode_get(_inner_head(store.revision), pair))
-                return call.reply(self._headers.encode(store.revision) + _SUCCEEDED + field(b"\x1a", found))
+                found = field(b"\x0a", encode_get(inner_head(store.revision), pair))
+                return call.reply(self._headers.encode(store.revision) + SUCCEEDED + field(b"\x1a", found))
         self._answer_txn(call, Transaction((), [rpc_pb2.RangeRequest(key=key)], ()), error)
 
     def _answer_txn(self, call: Call, request: Transaction, error: BaseException | None) -> None:
@@ -266,72 +257,6 @@ class KvService(Service):
             return call.fail(*status_of(error))
         store = self._store
         read = partial(
-            self._read, call, request, Access.txn, store.read_txn, store.read_txn_in_thread, _encode_txn
+            self._read, call, request, Access.txn, store.read_txn, store.read_txn_in_thread, encode_txn
         )
         self._turns.take(call, read)
-
-
-# ---- Encoding responses
-
-# Pairs are encoded already, so each response is put together from bytes. `head` is the header as a field.
-
-_EMPTY_HEAD = b"\x0a\x00"
-"""The header of a nested transaction's response: etcd only fills in the outermost one."""
-_SUCCEEDED = b"\x10\x01"
-
-
-def _inner_head(revision: int) -> bytes:
-    """The header of an operation in a transaction, which has only a revision."""
-    return field(b"\x0a", b"\x18" + varint(revision))
-
-
-def _encode_get(head: bytes, pair: bytes | None) -> bytes:
-    """An encoded `RangeResponse` for a single key."""
-    return head if pair is None else b"".join((head, b"\x12", varint(len(pair)), pair, b"\x20\x01"))
-
-
-def _encode_put(head: bytes, result: PutResult) -> bytes:
-    """An encoded `PutResponse`."""
-    return head if result.prev_kv is None else head + field(b"\x12", result.prev_kv)
-
-
-def _encode_delete(head: bytes, result: DeleteResult) -> bytes:
-    """An encoded `DeleteRangeResponse`."""
-    parts = [head]
-    if result.deleted:
-        parts.append(b"\x10" + varint(result.deleted))
-    parts.extend([field(b"\x1a", pair) for pair in result.prev_kvs])
-    return b"".join(parts)
-
-
-def encode_range(head: bytes, found: RangeResult) -> bytes:
-    """An encoded `RangeResponse`."""
-    parts = [head]
-    for pair in found.kvs:  # which may be large, so it is not copied for its tag
-        parts += (b"\x12" + varint(len(pair)), pair)
-    if found.more:
-        parts.append(b"\x18\x01")
-    if found.count:
-        parts.append(b"\x20" + varint(found.count))
-    return b"".join(parts)
-
-
-def _encode_txn(head: bytes, result: TxnResult) -> bytes:
-    """An encoded `TxnResponse`."""
-    parts = [head, _SUCCEEDED] if result.succeeded else [head]
-    for inner in result.results:
-        operation = _encode_operation(inner)
-        parts += (b"\x1a", varint(len(operation)), operation)
-    return b"".join(parts)
-
-
-def _encode_operation(result: PutResult | RangeResult | DeleteResult | TxnResult) -> bytes:
-    """An encoded `ResponseOp`."""
-    if isinstance(result, TxnResult):
-        return field(b"\x22", _encode_txn(_EMPTY_HEAD, result))
-    head = _inner_head(result.revision)
-    if isinstance(result, PutResult):
-        return field(b"\x12", _encode_put(head, result))
-    if isinstance(result, RangeResult):
-        return field(b"\x0a", encode_range(head, result))
-    return field(b"\x1a", _encode_delete(head, result))

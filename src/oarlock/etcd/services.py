@@ -23,7 +23,6 @@ from oarlock.etcd.limits import Limits
 from oarlock.etcd.lock import Lines, LockService
 from oarlock.etcd.maintenance import MaintenanceService
 from oarlock.etcd.ports import Disk, ReplicaPort
-from oarlock.etcd.range_stream import RangeStreams
 from oarlock.etcd.service_base import Parts
 from oarlock.etcd.upkeep.backup import Backups
 from oarlock.etcd.upkeep.compaction import CompactionService
@@ -97,7 +96,6 @@ def register_services(
     ElectionService(lines, parts.headers).register(server)
     LockService(lines, parts.headers).register(server)
     MaintenanceService(parts).register(server)
-    RangeStreams(parts).register(server)
     WatchService(hub, parts.headers, limits, gate).register(server)
     server.put_in_front(gate.unary, gate.stream)
     server.admit = gate.admit

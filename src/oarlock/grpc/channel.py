@@ -30,8 +30,8 @@ from oarlock.tls import reason
 
 MAX_QUEUED: Final = 100_000
 """Calls that may wait until the server permits another stream. Further calls fail with RESOURCE_EXHAUSTED."""
-MAX_RESPONSE: Final = 257 * 1024 * 1024
-"""Largest response accepted by default: a member sends up to 256 MiB of keys and values."""
+MAX_RESPONSE: Final = (1 << 31) - 1
+"""Largest response accepted by default: the most that etcd and Oarlock send."""
 
 
 CLIENT_LIMITS: Final = Limits(keepalive_interval=math.inf)

@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
+from oarlock.errors import invariant
 from oarlock.grpc.framing import ACCEPTED_ENCODINGS, PREFIX, PREFIX_SIZE, MessageReader
 from oarlock.grpc.host import Host, Route, status_of_failure
 from oarlock.grpc.metadata import decode_metadata, encode_message
@@ -160,6 +161,7 @@ class UnaryCall(GrpcCall):
     _reader: MessageReader | None = None
     _message: bytes | None = None  # a complete message whose END_STREAM has not arrived yet
     _large: bool = False  # see `oarlock.http2.intake`
+    _room: asyncio.Event | None = None  # for `reply_in_parts`
 
     @property
     def writable(self) -> bool:
@@ -175,6 +177,37 @@ class UnaryCall(GrpcCall):
         output.message(self, _OK, PREFIX.pack(0, len(message)), message)
         if output.queued and output.overflowing:  # check now: one iteration may answer thousands of calls
             self.connection.fail(ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "answers are not being read"))
+
+    async def reply_in_parts(self, size: int, parts: Iterable[bytes], held: int) -> None:
+        """Answer with one message of `size` bytes. Each part is taken when the client has room for it.
+
+        Args:
+            held: the memory that `parts` takes meanwhile, which counts towards the connection's limits.
+        """
+        if self.closed or self.local_closed:
+            return
+        self._kept += held
+        self.connection.kept += held
+        self._room = room = asyncio.Event()
+        self._headers_sent = True
+        self.send_headers(_HEADERS)
+        self.send_data(PREFIX.pack(0, size))
+        for part in parts:
+            self.send_data(part)
+            size -= len(part)
+            await asyncio.sleep(0)  # a fast reader must not keep the event loop to itself
+            while self.full and not (self.closed or self.local_closed):
+                room.clear()
+                await room.wait()
+            if self.closed or self.local_closed:
+                return
+        invariant(not size, "the parts of a response do not have the announced size")
+        self.release()
+        self.send_headers(_OK_TRAILERS, end=True)
+
+    def on_writable(self) -> None:
+        if self._room is not None:
+            self._room.set()
 
     def on_data(self, data: bytes, end: bool) -> None:
         route = self.route
@@ -231,6 +264,8 @@ class UnaryCall(GrpcCall):
 
     def release(self) -> None:
         super().release()
+        if self._room is not None:
+            self._room.set()
         if self.began:
             self.route.tally.observe(time.monotonic() - self.began)
             self.began = 0.0

@@ -3,7 +3,7 @@
 `Store` is the state machine of the Raft log: it applies batches of committed commands and returns their
 results. Semantics follow etcd 3.5. A good reading order:
 
-- `records` (the layout), `scan` (reading the index), `ranges` (range requests)
+- `records` (the layout), `scan` (reading the index), `ranges` (range requests), `budget` (large ones)
 - `lease_table`, `alarm_table`, `auth` (users, roles and what they permit)
 - `commands` (what is replicated), `requests`, `protobuf`, and `apply`, which carries them out
 - `file` (the file, its space on the disk, and copies of it)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from oarlock.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.kv.budget import Budget
 from oarlock.kv.errors import InvalidSortOption, KeyNotProvided
 from oarlock.kv.results import RangeResult
 from oarlock.kv.scan import Index, TooManyKeys
@@ -27,6 +28,8 @@ _TARGETS: dict[int, Callable[[kv_pb2.KeyValue], Any]] = {
     _Request.VALUE: lambda pair: pair.value,
 }
 _ORDERS = frozenset(_Request.SortOrder.values())
+_SMALL_BYTES = 512
+"""Size of a pair whose value takes less memory than its decoded form does anyway."""
 
 
 def check_range(request: rpc_pb2.RangeRequest) -> None:
@@ -45,6 +48,7 @@ def read(
     at_most: int = 0,
     bytes_max: int = 0,
     answer_max: int = 0,
+    budget: Budget | None = None,
 ) -> RangeResult:
     """Answer `request` from `index`.
 
@@ -52,14 +56,16 @@ def read(
         revision: the store's. The caller has checked the requested revision against it.
         at_most: maximum number of keys in the range; 0: no limit.
         bytes_max: maximum size of the pairs that are read; 0: no limit.
-        answer_max: maximum size of the pairs that are returned; 0: no limit.
+        answer_max: maximum size of the pairs that are returned in memory; 0: no limit.
+        budget: lets pairs stay in the store, unless the request is for keys only or sorts by value. A range
+            with a limit that exceeds the budget is shortened.
 
     Raises:
         KvError: KeyNotProvided, InvalidSortOption.
         TooManyKeys: a maximum was exceeded.
     """
     key = request.key
-    if key and request.ByteSize() == len(key) + 2:  # tag, length and key: most reads have no options
+    if key and request.ByteSize() == len(key) + 2 and budget is None:  # most reads have only a key
         found = index.current(key)
         kvs = [] if found is None else index.records((found,), bytes_max or answer_max)
         return RangeResult(revision, kvs, False, len(kvs))
@@ -80,10 +86,21 @@ def read(
     if limit > 0 and not filtered and not request.sort_order:
         # One more than the limit: if only a sort target is given, etcd sorts just these.
         entries = entries[: limit + 1]
+    if budget is not None and not request.keys_only and request.sort_target != _Request.VALUE:
+        if filtered or ordered:
+            pairs = _decode_kept(request, map(index.record, entries), filtered, answer_max, bare=True)
+            _sort(request, pairs)
+            entries = [entry for pair in pairs for entry in index.find(pair.key, b"", at)]
+        wanted = entries[:limit] if limit > 0 else entries
+        kvs, unread, taken = budget.take(index, wanted, at or revision)
+        if taken < len(wanted) and (limit <= 0 or not taken):
+            raise TooManyKeys
+        return RangeResult(revision, kvs, taken < len(entries), count, unread)
     if filtered or ordered or request.keys_only:
         # These may be all pairs of the store, so only the ones that are kept stay in memory.
         records = index.records(entries, bytes_max) if bytes_max else map(index.record, entries)
-        pairs = _decode_kept(request, records, filtered, answer_max)
+        bare = request.keys_only and request.sort_target != _Request.VALUE
+        pairs = _decode_kept(request, records, filtered, answer_max, bare=bare)
         if ordered:
             _sort(request, pairs)
         if request.keys_only:
@@ -97,13 +114,12 @@ def read(
 
 
 def _decode_kept(
-    request: rpc_pb2.RangeRequest, records: Iterable[bytes], filtered: bool, bytes_max: int
+    request: rpc_pb2.RangeRequest, records: Iterable[bytes], filtered: bool, bytes_max: int, *, bare: bool
 ) -> list[kv_pb2.KeyValue]:
-    """Decode the pairs that belong to the answer, without their values if those are not needed.
+    """Decode the pairs that belong to the answer, without their values if `bare`.
 
     With a limit the list may grow beyond it, but not beyond `bytes_max`: then the excess is dropped.
     """
-    bare = request.keys_only and request.sort_target != _Request.VALUE
     pairs, size = [], 0
     for record in records:
         pair = _decode(record)
@@ -111,6 +127,8 @@ def _decode_kept(
             continue
         if bare:
             pair.value = b""
+            if len(record) > _SMALL_BYTES:  # a message keeps the memory of every value that it ever had
+                pair = _decode(pair.SerializeToString())
         pairs.append(pair)
         if bytes_max:
             size += pair.ByteSize()

@@ -22,21 +22,27 @@ from oarlock.kv.apply import txn as txns
 from oarlock.kv.auth.rights import Access, Auth, Caller
 from oarlock.kv.auth.tables import Accounts
 from oarlock.kv.auth.tokens import Tokens
+from oarlock.kv.budget import Budget
 from oarlock.kv.damage import DAMAGE
 from oarlock.kv.errors import Compacted, FutureRevision, StoreDamaged
 from oarlock.kv.file.mapped_file import MappedFile
 from oarlock.kv.hashing import Hasher
 from oarlock.kv.history import News
 from oarlock.kv.lease_table import Leases
+from oarlock.kv.records import ENTRY_SIZE
 from oarlock.kv.requests import Transaction
-from oarlock.kv.results import HistoryHash, RangeResult, TxnResult
+from oarlock.kv.results import HistoryHash, RangeResult, TxnResult, Unread
 from oarlock.kv.scan import Index
 from oarlock.kv.slices import LACKS_REVISIONS, Slice, hash_slice
 
 ANSWERS_BYTES_MAX = 256 << 20
-"""Limit of the pairs that one read returns, which takes four times as much memory while it is encoded and
+"""Limit of the pairs that one read returns in memory, which takes four times as much while it is encoded and
 sent. It is also the limit of one batch of commands: twice that of a single command. A batch may have
 thousands of them, also when a starting member replays the log, and every member has to survive it."""
+PIECE_BYTES = 256 << 10
+"""Pairs that `read_on` returns at a time, plus the one that exceeds this size."""
+PIECE_PAIRS = 1_000
+"""The most pairs that `read_on` returns at a time: they take about a millisecond."""
 
 Result = TypeVar("Result")
 P = ParamSpec("P")
@@ -70,6 +76,8 @@ class ReadableFile(MappedFile):
         """Called, in any thread, with an error that shows that the store is damaged."""
         self.unremovable = ""
         """The damage that keeps compacted history from being removed."""
+        self._kept: list[int] = []
+        """The `compact_revision` at the start of each read that keeps history."""
 
     @_reports_damage
     def range(self, request: rpc_pb2.RangeRequest, at_most: int = 0, bytes_max: int = 0) -> RangeResult:
@@ -120,7 +128,7 @@ class ReadableFile(MappedFile):
         entry = view.at(key, revision - 1)
         return None if entry is None else view.record(entry)
 
-    def range_in_thread(self, request: rpc_pb2.RangeRequest) -> RangeResult:
+    def range_in_thread(self, request: rpc_pb2.RangeRequest, budget: Budget | None = None) -> RangeResult:
         """Like `range`, for another thread. The state is at least as new as at the time of the call.
 
         Raises:
@@ -128,7 +136,46 @@ class ReadableFile(MappedFile):
         """
         with self._view_in_thread() as (index, revision, _):
             self._check_revision(request.revision)
-            return ranges.read(index, request, revision, answer_max=ANSWERS_BYTES_MAX)
+            return ranges.read(index, request, revision, answer_max=ANSWERS_BYTES_MAX, budget=budget)
+
+    def read_on(self, unread: Unread) -> Iterator[list[bytes]]:
+        """Yield the rest of a large result, a few pairs at a time. The store may change in between.
+
+        Raises:
+            Compacted: a pair has been removed meanwhile. `keeping_history` prevents that.
+        """
+        start = 0
+        while start < len(unread.entries):
+            pairs = self._piece(unread, start)
+            start += len(pairs) * ENTRY_SIZE
+            yield pairs
+
+    @_reports_damage
+    def _piece(self, unread: Unread, start: int) -> list[bytes]:
+        pairs, left = [], PIECE_BYTES
+        end = min(start + PIECE_PAIRS * ENTRY_SIZE, len(unread.entries))
+        with self._env.begin() as txn:  # the event loop's view may be older than the thread's was
+            index = Index(txn, self._tables)
+            while left > 0 and start < end:
+                try:
+                    pairs.append(index.record(unread.entries[start : start + ENTRY_SIZE]))
+                except StoreDamaged:
+                    compacted = state.load(txn, self._tables.meta)[2]
+                    if compacted > unread.revision:
+                        raise Compacted(unread.revision, compacted) from None
+                    raise
+                left -= len(pairs[-1])
+                start += ENTRY_SIZE
+        return pairs
+
+    @contextmanager
+    def keeping_history(self) -> Iterator[None]:
+        """Delay the removal of what later compactions hide."""
+        self._kept.append(compacted := self.compact_revision)
+        try:
+            yield
+        finally:
+            self._kept.remove(compacted)
 
     @_reports_damage
     def read_txn(self, request: Transaction, at_most: int = 0, bytes_max: int = 0) -> TxnResult:
@@ -155,14 +202,14 @@ class ReadableFile(MappedFile):
         with self._view_in_thread() as (index, revision, compacted):
             return costly_writes.work_of(lambda: index, write, revision, compacted)
 
-    def read_txn_in_thread(self, request: Transaction) -> TxnResult:
+    def read_txn_in_thread(self, request: Transaction, budget: Budget | None = None) -> TxnResult:
         """Like `read_txn`, for another thread.
 
         Raises:
             TooManyKeys: the result is too large for any response.
         """
         with self._view_in_thread() as (index, revision, compacted):
-            return txns.read(index, request, revision, compacted, answer_max=ANSWERS_BYTES_MAX)
+            return txns.read(index, request, revision, compacted, answer_max=ANSWERS_BYTES_MAX, budget=budget)
 
     @property
     def accounts(self) -> Accounts:

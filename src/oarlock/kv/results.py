@@ -93,6 +93,20 @@ class Statement(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         return cls(0, (1 << 63) - 1, -1, member, held, asks)
 
 
+class Unread(msgspec.Struct, frozen=True, gc=False):
+    """The pairs of a large result that stay in the store until they are sent."""
+
+    revision: int
+    """The revision that was read. A later compaction may remove the pairs."""
+    entries: bytes
+    """The entries of the pairs in the index, one after the other."""
+    size: int
+    """The size of the pairs as fields of a response."""
+
+    def __len__(self) -> int:
+        return self.size
+
+
 class RangeResult(msgspec.Struct, frozen=True, gc=False):
     """The result of a range request."""
 
@@ -103,6 +117,8 @@ class RangeResult(msgspec.Struct, frozen=True, gc=False):
     """Whether the limit cut the result."""
     count: int
     """Keys in the range, regardless of limit and filters."""
+    unread: Unread | None = None
+    """The pairs that follow `kvs`. Only reads with a `Budget` have them."""
 
 
 class TxnResult(msgspec.Struct, frozen=True):

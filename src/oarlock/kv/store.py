@@ -12,6 +12,7 @@ The `meta` table holds the store's position in the log (`oarlock.kv.state`), the
 
 from __future__ import annotations
 
+import asyncio
 import os
 import threading
 from collections.abc import Callable, Iterable, Sequence
@@ -21,7 +22,7 @@ from typing import Any, Self
 
 import lmdb
 
-from oarlock.errors import DataDirError, DiskFailure, OutcomeUnknown, StorageError, invariant
+from oarlock.errors import DataDirError, DiskFailure, DiskFull, OutcomeUnknown, StorageError, invariant
 from oarlock.kv import alarm_table, state
 from oarlock.kv.apply import compaction
 from oarlock.kv.apply.dispatch import execute
@@ -34,7 +35,7 @@ from oarlock.kv.errors import StoreDamaged
 from oarlock.kv.file import environment
 from oarlock.kv.file.defragmentation import Place, defragment
 from oarlock.kv.file.environment import DATA_FILE, INITIAL_MAP_BYTES, LOCK_FILE
-from oarlock.kv.file.shrinking import shrink
+from oarlock.kv.file.shrinking import ROOM, Rewrite, shrink
 from oarlock.kv.file.snapshot import Prepared, prepare, staging_directory
 from oarlock.kv.history import Observer
 from oarlock.kv.lease_table import Leases
@@ -48,6 +49,9 @@ REMOVAL_STEP = 200
 KEYS_AT_ONCE = 10_000
 """Keys that one batch may visit on the event loop, at 1 to 3 µs each. A larger batch runs in a worker
 thread."""
+_REWRITTEN = "defragmented"
+"""The subdirectory in which `rewrite` builds the new file."""
+_WAIT_SECONDS = 0.01
 
 
 class Store(ReadableFile):
@@ -82,6 +86,7 @@ class Store(ReadableFile):
         self.keys_at_once = KEYS_AT_ONCE
         """Tests set a lower value."""
         self._prepared: Prepared | None = None
+        self._rewrite: Rewrite | None = None
         self._attach(env)
         self._read_in(0)  # after a restart of the machine, nothing is in memory
 
@@ -98,8 +103,12 @@ class Store(ReadableFile):
         """
         path = Path(path)
         try:
-            for unfinished in (staging_directory(path), path.with_name(f"{path.name}.new")):
-                environment.clear(unfinished)  # version 1.0 used the second of these directories
+            for unfinished in (
+                staging_directory(path),
+                path / _REWRITTEN,
+                path.with_name(f"{path.name}.new"),
+            ):
+                environment.clear(unfinished)  # version 1.0 used the last of these directories
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise DataDirError(f"{path}: cannot open the key-value store: {error}") from error
@@ -130,6 +139,7 @@ class Store(ReadableFile):
         Raises:
             DiskFailure: syncing failed, so what the disk holds is unknown.
         """
+        self._end_rewrite()
         try:
             super().close()
         finally:
@@ -142,7 +152,7 @@ class Store(ReadableFile):
         """Apply a batch in one transaction. Returns a result or a `KvError` for each command.
 
         Raises:
-            TakesLong: the batch visits many keys, and has to run in a worker thread.
+            TakesLong: the batch visits many keys, and has to run in a worker thread, or wait for `rewrite`.
             DiskFull: the file cannot grow. Nothing of the batch was applied.
             DiskFailure: LMDB failed in another way.
         """
@@ -152,6 +162,8 @@ class Store(ReadableFile):
             invariant(commands[-1].index <= applied_index, "the applied index is behind its commands")
         elif applied_index == self.applied_index:
             return []
+        if self._rewrite is not None:
+            raise TakesLong(partial(self._apply_beside, commands, applied_index))
         try:
             results, writer = self._transact(lambda: self._write(commands, applied_index, self.keys_at_once))
         except TooManyKeys:
@@ -167,6 +179,7 @@ class Store(ReadableFile):
         def work() -> tuple[list[Any], Writer]:
             return self._write(commands, applied_index, None)
 
+        await self.rewritten()
         results, writer = await self._transact_beside(work, in_thread)
         self._applied(writer, applied_index)
         return results
@@ -195,12 +208,14 @@ class Store(ReadableFile):
     def remove_compacted(self, at_most: int = REMOVAL_STEP) -> bool:
         """Remove some of the history that compaction has hidden; returns whether more is left.
 
-        Takes about a millisecond. Does nothing while a snapshot is being copied, or a large command applied.
+        Takes about a millisecond. Does nothing while a snapshot is being copied, a large command applied,
+        or a large read needs the history.
 
         Raises:
             DiskFull, DiskFailure, StoreDamaged: as `apply`.
         """
-        if self.removal_due and not self._in_use_elsewhere:
+        needed = any(compacted < self.compact_revision for compacted in self._kept)
+        if self.removal_due and not self._in_use_elsewhere and not needed:
             try:
                 self.removal_due = self._transact(lambda: self._remove(at_most))
             except StoreDamaged as error:
@@ -225,6 +240,52 @@ class Store(ReadableFile):
     def _defragment(self, place: Place, at_most: int) -> Place | None:
         with self._env.begin(write=True, buffers=True) as txn:
             return defragment(txn, self._tables, place, at_most)
+
+    async def rewrite(self) -> None:
+        """Replace the file by a copy without free pages. Meanwhile, reads continue and writes wait.
+
+        Raises:
+            DiskFull: there is no space for the copy.
+            StorageError: it failed for another reason.
+        """
+        while self._in_use_elsewhere:  # noqa: ASYNC110 - copies end in other threads
+            await asyncio.sleep(_WAIT_SECONDS)
+        try:
+            size = max(self._map_bytes, int(self.in_use * ROOM))
+            if environment.free_bytes(self.path) < size + 3 * self._headroom():
+                raise DiskFull(f"{self.path}: no space for a copy of {size >> 20} MiB")
+            self._rewrite = rewrite = Rewrite(self._env, self.path / _REWRITTEN, size)
+            self._busy = True
+            while self._rewrite is rewrite and rewrite.step():  # noqa: ASYNC110
+                await asyncio.sleep(0)
+            while self._mapping.locked():  # the event loop must not wait for a reading thread
+                self._may_read.clear()
+                await asyncio.sleep(_WAIT_SECONDS)
+            if self._rewrite is not rewrite:
+                raise StorageError(f"{self.path}: the store was closed or replaced meanwhile")
+        except BaseException as error:
+            self._end_rewrite()
+            if isinstance(error, lmdb.Error | OSError):
+                raise StorageError(f"{self.path}: cannot copy the key-value store: {error}") from error
+            raise
+        self._rewrite, self._busy = None, False
+        try:
+            self._switch_to(rewrite.prepared)
+        except StorageError as error:
+            self.on_damage(error)  # the open file may no longer be the one that has the name
+            raise
+        finally:
+            rewrite.close()
+
+    async def rewritten(self) -> None:
+        """Wait until no `rewrite` is in progress."""
+        while self._rewrite is not None:  # noqa: ASYNC110
+            await asyncio.sleep(_WAIT_SECONDS)
+
+    def _end_rewrite(self) -> None:
+        if self._rewrite is not None:
+            self._rewrite.close()
+            self._rewrite, self._busy = None, False
 
     def _write(
         self, commands: Sequence[Command], applied_index: int, keys_max: int | None
@@ -290,6 +351,14 @@ class Store(ReadableFile):
             raise StorageError(
                 f"{self.path}: a snapshot of index {applied_index} holds a store of {prepared.applied_index}"
             )
+        self._end_rewrite()
+        self._switch_to(prepared)
+        self._prepared = None
+        if self.observer is not None:
+            self.observer.replaced()
+
+    def _switch_to(self, prepared: Prepared) -> None:
+        """Use another file from now on. Raises `DiskFailure`."""
         with self._alone():
             invariant(not self._closed, "the store is closed")
             self._cancel_captures()
@@ -302,12 +371,9 @@ class Store(ReadableFile):
                 self._env.close()
                 self._attach(env)
             except (lmdb.Error, OSError) as error:
-                raise DiskFailure(f"{self.path}: cannot install a snapshot: {error}") from error
-            self._prepared = None
+                raise DiskFailure(f"{self.path}: cannot install the new file: {error}") from error
             self.mark.written()
         threading.Thread(target=os.close, args=(held,), name="oarlock-kv-free").start()
-        if self.observer is not None:
-            self.observer.replaced()
 
     def skip_revisions(self, number: int) -> None:
         """Continue with a higher revision, and compact all earlier ones."""

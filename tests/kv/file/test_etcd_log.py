@@ -7,12 +7,11 @@ than the last, because it only counts those that change a key, a user or a role.
 from __future__ import annotations
 
 import struct
-import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
+from google_crc32c import extend
 
 from oarlock.bbolt import write_database
 from oarlock.errors import StorageError
@@ -50,9 +49,9 @@ def varint(value: int) -> bytes:
     return bytes([head]) + (varint(value >> 7) if value > 0x7F else b"")
 
 
-def record(index: int, request: Message) -> bytes:
-    """Frame an entry as etcd's log does."""
-    data = encoded({1: 2, 3: encoded({1: 0, 2: 2, 3: index, 4: encoded(request)})})
+def record(kind: int, checksum: int, content: bytes = b"") -> bytes:
+    """Frame a record as etcd's log does."""
+    data = encoded({1: kind, 2: checksum} | ({3: content} if content else {}))
     padding = -len(data) % 8
     return (
         struct.pack("<Q", len(data) | (0x80 | padding) << 56 if padding else len(data))
@@ -69,11 +68,15 @@ def member(
     database.parent.mkdir(parents=True)
     log = directory / "member" / "wal"
     log.mkdir()
-    middle = len(entries) // 2
+    entries = [(REACHED - 1, PUT), (REACHED, PUT), *entries]
+    middle, checksum = len(entries) // 2, 0
     for number, part in enumerate((entries[:middle], entries[middle:])):
-        begin = part[0][0] if part else REACHED + 1
-        content = b"".join(record(*entry) for entry in part)
-        (log / f"{number:016x}-{begin:016x}.wal").write_bytes(content.ljust(4096, b"\0"))
+        content = record(4, checksum)
+        for index, request in part:
+            entry = encoded({1: 0, 2: 2, 3: index, 4: encoded(request)})
+            checksum = extend(checksum, entry)
+            content += record(2, checksum, entry)
+        (log / f"{number:016x}-{part[0][0]:016x}.wal").write_bytes(content.ljust(4096, b"\0"))
     granted = rpc_pb2.LeaseCheckpoint(ID=LEASE, remaining_TTL=600).SerializeToString()
     state = [(b"authEnabled", b"\1" if access else b"\0"), (b"authRevision", struct.pack(">Q", 5))]
     with database.open("w+b") as file:
@@ -115,15 +118,38 @@ def test_entries_that_a_new_leader_replaced_do_not_count(tmp_path: Path) -> None
     create_store(member(tmp_path, entries), tmp_path).close()
 
 
-@settings(max_examples=30)
-@given(st.data())
-def test_a_damaged_log_is_read_without_another_error(data: st.DataObject) -> None:
-    entries = list(enumerate([PUT, GRANT, ENABLE, MEMBER, LOGIN], REACHED))
-    with tempfile.TemporaryDirectory() as name:
-        database = member(Path(name), entries)
-        for file in (database.parent.parent / "wal").iterdir():
-            content = bytearray(file.read_bytes())
-            for _ in range(data.draw(st.integers(0, 5))):
-                content[data.draw(st.integers(0, 150))] = data.draw(st.integers(0, 255))
-            file.write_bytes(content)
-        missing_writes(file.parent, REACHED, {LEASE}, access_control=True)
+def test_no_changed_bit_hides_a_write(tmp_path: Path) -> None:
+    log = member(tmp_path, list(enumerate([LOGIN, LOGIN, PUT], REACHED + 1))).parent.parent / "wal"
+    for file in log.iterdir():
+        intact = file.read_bytes()
+        for bit in range(8 * len(intact.rstrip(b"\0"))):
+            file.write_bytes((int.from_bytes(intact, "little") ^ 1 << bit).to_bytes(len(intact), "little"))
+            with suppress(StorageError):
+                assert missing_writes(log, REACHED, {LEASE}, access_control=True) == 1, (file, bit)
+        file.write_bytes(intact)
+
+
+@pytest.mark.parametrize(
+    "harm", ["no file", "empty file", "zeros", "only the first file", "zeros in the first file"]
+)
+def test_an_incomplete_log_is_not_trusted(tmp_path: Path, harm: str) -> None:
+    database = member(tmp_path, [(REACHED + 1, PUT)])
+    first, last = sorted((database.parent.parent / "wal").iterdir())
+    if harm == "no file":
+        first.unlink()
+    if harm in ("no file", "only the first file"):
+        last.unlink()
+    elif harm == "zeros in the first file":
+        first.write_bytes(bytes(4096))
+        last.write_bytes(last.read_bytes()[:16])
+    else:
+        last.write_bytes(bytes(4096 if harm == "zeros" else 0))
+    with pytest.raises(StorageError, match=r"may (be missing|lack acknowledged writes)"):
+        create_store(database, tmp_path)
+
+
+def test_a_write_that_a_crash_interrupted_does_not_count(tmp_path: Path) -> None:
+    database = member(tmp_path, [(REACHED + 1, LOGIN), (REACHED + 2, {**PUT, 4: b"x" * 2000})])
+    last = max((database.parent.parent / "wal").iterdir())
+    last.write_bytes(last.read_bytes()[:1024].ljust(4096, b"\0"))
+    create_store(database, tmp_path).close()

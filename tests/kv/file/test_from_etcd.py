@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import struct
 from pathlib import Path
 
@@ -82,3 +83,24 @@ def test_a_large_database_is_copied_in_pieces(tmp_path: Path, monkeypatch: pytes
     with (tmp_path / "again").open("w+b") as file:
         to_etcd.export_store(tmp_path, file)
     assert list(Database((tmp_path / "again").read_bytes()).items(b"key")) == changes
+
+
+@pytest.mark.parametrize("change", [1, 2, 479, -1, -10, -31, -33])
+def test_a_snapshot_of_another_length_is_refused(tmp_path: Path, change: int) -> None:
+    with (tmp_path / "db").open("w+b") as file:
+        write_database(file, [(b"key", [])])
+    data = (tmp_path / "db").read_bytes() + bytes(4096)
+    data += hashlib.sha256(data).digest()
+    (tmp_path / "db").write_bytes(data + b"\n" * change if change > 0 else data[:change])
+    with pytest.raises(StorageError, match="bytes were added or cut off"):
+        create_store(tmp_path / "db", tmp_path)
+    create_store(tmp_path / "db", tmp_path, verify=False).close()
+
+
+def test_a_file_without_checksum_and_log_is_used_with_a_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with (tmp_path / "db").open("w+b") as file:
+        write_database(file, [(b"key", [])])
+    create_store(tmp_path / "db", tmp_path).close()
+    assert "db: has no checksum" in caplog.text

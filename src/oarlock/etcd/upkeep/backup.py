@@ -73,6 +73,7 @@ class Backups:
     async def _copy(self) -> IO[bytes]:
         """Copy the store to an unnamed file, which disappears when it is closed, even after a crash."""
         for _ in range(ATTEMPTS):
+            await self._store.rewritten()
             try:
                 capture, abandoned = self._store.capture(), threading.Event()
                 copying = asyncio.get_running_loop().run_in_executor(

@@ -39,7 +39,7 @@ class CompactionService(Service):
 
     def register(self, server: Server) -> None:
         server.add_unary("/etcdserverpb.KV/Compact", awaited(self.compact))
-        server.add_unary("/etcdserverpb.Maintenance/Defragment", self.defragment)
+        server.add_unary("/etcdserverpb.Maintenance/Defragment", awaited(self.defragment))
 
     async def compact(self, call: Call, message: bytes) -> Message:
         request = parsed(rpc_pb2.CompactionRequest, message)
@@ -48,10 +48,12 @@ class CompactionService(Service):
             await self._sweeper.removed()
         return rpc_pb2.CompactionResponse(header=self._headers.message(self._store.revision))
 
-    def defragment(self, call: Call, message: bytes) -> None:
-        """Reply at once: the work happens in the background while the member goes on serving."""
-        self._sweeper.tidy()
-        call.reply(rpc_pb2.DefragmentResponse().SerializeToString())
+    async def defragment(self, call: Call, message: bytes) -> Message:
+        """Reply when the store's file has shrunk, as etcd does: tools compare the sizes afterwards."""
+        before = self._store.size
+        await self._sweeper.shrink(lambda: call.cancelled)
+        _log.info("defragmented the store from %d to %d bytes", before, self._store.size)
+        return rpc_pb2.DefragmentResponse()
 
     # ---- Automatic compaction
 

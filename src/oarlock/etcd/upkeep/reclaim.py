@@ -37,7 +37,7 @@ class Sweeper:
         self._waiting: list[asyncio.Event] = []
         self._may_be_fragmented = True
         """Whether something may have been removed since the last defragmentation."""
-        self._defragment_requested = False
+        self._shrinking = asyncio.Lock()
         store.on_compacted = self._wanted.set
 
     async def removed(self) -> None:
@@ -47,10 +47,13 @@ class Sweeper:
         self._wanted.set()
         await removed.wait()
 
-    def tidy(self) -> None:
-        """Defragment the store even if there is enough space."""
-        self._defragment_requested = True
-        self._wanted.set()
+    async def shrink(self, cancelled: Callable[[], bool]) -> None:
+        """Remove what is compacted, and return all free space to the disk. Raises `StorageError`."""
+        async with self._shrinking:
+            await self.removed()
+            if not cancelled():  # otherwise a client that retries would pile up pauses
+                await self._store.rewrite()
+                await asyncio.sleep(LOOK_SECONDS / 10)  # the waiting writes go before the next copy
 
     async def run(self) -> None:
         """Reclaim space whenever there is something to do. Runs until cancelled."""
@@ -58,7 +61,7 @@ class Sweeper:
             self._wanted.clear()
             try:
                 await self._remove()
-                if self._defragment_requested or (self._may_be_fragmented and self._room.over_quota):
+                if self._may_be_fragmented and self._room.over_quota:
                     await self._defragment()
             except StorageError as error:
                 _log.warning("cannot reclaim space yet: %s", error)
@@ -79,7 +82,7 @@ class Sweeper:
 
     async def _defragment(self) -> None:
         place: Place | None = Place()
-        self._may_be_fragmented = self._defragment_requested = False
+        self._may_be_fragmented = False
         while place is not None:
             await self._remove()  # newly compacted history takes precedence
             place = await self._step(partial(self._store.defragment, place))

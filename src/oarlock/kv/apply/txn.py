@@ -19,6 +19,7 @@ from oarlock.errors import InvariantViolated
 from oarlock.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.kv import ranges
 from oarlock.kv.apply.writer import Writer
+from oarlock.kv.budget import Budget
 from oarlock.kv.errors import Compacted, FutureRevision, KeyNotFound, KvError
 from oarlock.kv.records import history_of
 from oarlock.kv.requests import Put, Transaction
@@ -64,6 +65,7 @@ def read(
     at_most: int = 0,
     bytes_max: int = 0,
     answer_max: int = 0,
+    budget: Budget | None = None,
 ) -> TxnResult:
     """Run a transaction that consists of ranges only. `revision` and `compacted` are the store's.
 
@@ -80,7 +82,7 @@ def read(
         _check_revision(wanted.revision, revision, compacted)
     found = []
     for wanted in chosen:
-        found.append(ranges.read(index, wanted, revision, at_most, bytes_max, answer_max))
+        found.append(ranges.read(index, wanted, revision, at_most, bytes_max, answer_max, budget))
         if answer_max:
             answer_max -= answer_bytes(found[-1])
             if answer_max <= 0:

@@ -10,16 +10,25 @@ or a role. So entries that change nothing may follow, even after a clean shutdow
 from __future__ import annotations
 
 import re
-import struct
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 
-_HEAD = struct.Struct("<Q")
+from google_crc32c import extend
+
+from oarlock.errors import StorageError
+
+_HEAD_BYTES = 8
 """The size of a record. If the highest bit is set, the next ones count the bytes of padding after it."""
 _SIZE = (1 << 56) - 1
-_ENTRY = 2
-"""The kind of record that has an entry of the log."""
-_KIND, _DATA = 1, 3
+_LEAD_BYTES = 16
+"""The bytes of a record that precede its data, at most."""
+_SECTOR_BYTES = 512
+"""An interrupted write ends at a multiple of this."""
+_FILE_BYTES = 64_000_000
+"""etcd begins the next file as soon as one has this many bytes of records."""
+_METADATA, _ENTRY, _STATE, _CHAIN, _SNAPSHOT = range(1, 6)
+"""The kinds of records. A file begins with `_CHAIN`, which has the checksum of all earlier data."""
+_KIND, _CHECKSUM, _DATA = 1, 2, 3
 """Fields of a record."""
 _ENTRY_KIND, _INDEX, _REQUEST = 1, 3, 4
 """Fields of an entry: what it is, 0 for a request; its position; and the request, empty at a new term."""
@@ -62,18 +71,27 @@ def missing_writes(directory: Path, reached: int, leases: Collection[int], acces
         reached: the last entry that the database contains, as it says.
         leases: those in the database.
         access_control: whether it is on in the database.
+
+    Raises:
+        StorageError: the log is damaged or incomplete, so the number is unknown.
     """
     requests: dict[int, _Fields] = {}
-    for file in _files(directory, reached + 1):
-        for record in _records(file.read_bytes()):
-            if _number(record, _KIND) == _ENTRY:
-                entry = dict(_fields(record.get(_DATA)))
-                index = _number(entry, _INDEX)
-                while requests and next(reversed(requests)) >= index:
-                    requests.popitem()  # a new leader had other entries from here on
-                if index > reached and not _number(entry, _ENTRY_KIND):
-                    request = _fields(entry.get(_REQUEST))
-                    requests[index] = {name: value if name in _LEASES else 0 for name, value in request}
+    last = 0
+    for kind, content in _records(_files(directory, reached)):
+        if kind == _SNAPSHOT:
+            last = max(last, _number(content, 1))
+        elif kind == _ENTRY:
+            index = _number(content, _INDEX)
+            if index > max(reached, next(reversed(requests), 0)) + 1:
+                raise StorageError(f"{directory}: the entries before {index} are missing")
+            last = index
+            while requests and next(reversed(requests)) >= index:
+                requests.popitem()  # a new leader had other entries from here on
+            if index > reached:
+                request = _fields(None if _number(content, _ENTRY_KIND) else content.get(_REQUEST))
+                requests[index] = {name: value if name in _LEASES else 0 for name, value in request}
+    if last < max(reached, 1):
+        raise StorageError(f"{directory}: the log ends with entry {last}, but the database has {reached}")
     known = dict.fromkeys((lease & _ID for lease in leases), True)
     return _count(requests.values(), known | {_ACCESS: access_control})
 
@@ -105,16 +123,46 @@ def _count(requests: Iterable[_Fields], known: Mapping[int, bool]) -> int:
     return found + sum(known.get(name, False) != state for name, state in latest.items())
 
 
-def _records(log: bytes) -> Iterator[_Fields]:
-    """Yield the records of a file, up to its unused rest."""
-    at = 0
-    while at + _HEAD.size <= len(log):
-        (head,) = _HEAD.unpack_from(log, at)
-        begin, size = at + _HEAD.size, head & _SIZE
-        if not head or begin + size > len(log):
-            return
-        yield dict(_fields(log[begin : begin + size]))
-        at = begin + size + (head >> 56 & 7 if head >> 63 else 0)
+def _records(files: list[Path]) -> Iterator[tuple[int, _Fields]]:
+    """Yield the kind and the content of each record. Raises `StorageError` unless all are intact."""
+    checksum = None
+    for file in files:
+        log = file.read_bytes()
+        used, at = len(log.rstrip(b"\0")), 0
+        while at < used:
+            head = int.from_bytes(log[at : at + _HEAD_BYTES], "little")
+            begin, size = at + _HEAD_BYTES, head & _SIZE
+            record = dict(_fields(log[begin : begin + size]))
+            kind, data = _number(record, _KIND), record.get(_DATA, b"")
+            if checksum is None and kind == _CHAIN:
+                checksum = _number(record, _CHECKSUM)
+            if checksum is None or not isinstance(data, bytes):
+                raise StorageError(f"{file}: damaged at offset {at}")
+            checksum = extend(checksum & 0xFFFFFFFF, data)
+            content = dict(_fields(data))
+            # No checksum covers the kind and the size.
+            is_known = kind == _ENTRY or (kind in (_METADATA, _STATE, _CHAIN, _SNAPSHOT) and 4 not in content)
+            fits = _size_of(log, begin) == size
+            if not (is_known and fits and checksum == record.get(_CHECKSUM, 0)):
+                written = min(-(-used // _SECTOR_BYTES) * _SECTOR_BYTES, len(log))
+                if file == files[-1] and written < begin + size and (fits or written < begin + _LEAD_BYTES):
+                    return  # the write was interrupted, so nothing in it was acknowledged
+                raise StorageError(f"{file}: damaged at offset {at}")
+            yield kind, content
+            at = begin + size + (head >> 56 & 7 if head >> 63 else 0)
+        if not at:
+            raise StorageError(f"{file}: is empty")
+        if file == files[-1] and at >= _FILE_BYTES:
+            raise StorageError(f"{file}: is full, but the next file is missing")
+
+
+def _size_of(log: bytes, begin: int) -> int:
+    """Return the size of a record according to its first bytes: kind, checksum, and the size of its data."""
+    at = _varint(log, _varint(log, begin + 1)[1] + 1)[1]
+    if _varint(log, begin + 1)[0] == _CHAIN:
+        return at - begin
+    size, at = _varint(log, at + 1)
+    return at + size - begin
 
 
 def _number(fields: _Fields, field: int) -> int:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import logging
 import mmap
 import struct
 from collections.abc import Iterator
@@ -23,6 +24,8 @@ from oarlock.kv.file.etcd_log import missing_writes
 from oarlock.kv.file.from_etcd import access_control, consistent_index, import_database, lease_ids
 from oarlock.kv.file.snapshot import PIECE_BYTES
 from oarlock.kv.store import Store
+
+_log = logging.getLogger("oarlock.kv")
 
 DIGEST_BYTES = hashlib.sha256().digest_size
 _SECTOR_BYTES = 512
@@ -67,15 +70,15 @@ def fingerprint(backup: Path) -> int:
 
 def _from_etcd(backup: Path, directory: Path, verify: bool) -> None:
     size = backup.stat().st_size
-    if size % _SECTOR_BYTES == DIGEST_BYTES:
-        size -= DIGEST_BYTES
+    if excess := size % _SECTOR_BYTES:  # a digest, unless bytes were added or cut off
+        size -= excess
         if verify:
             _verify(backup)
     with backup.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         _check_unused(backup, file)
         try:
             database = Database(cast(bytes, data))
-            if size == backup.stat().st_size:
+            if not excess:
                 _check_log(backup, database)
             import_database(database, size, directory, lambda: data.madvise(mmap.MADV_DONTNEED))
         except InvalidFile as error:
@@ -99,6 +102,11 @@ def _check_unused(path: Path, file: BinaryIO) -> None:
 
 def _verify(backup: Path) -> None:
     """Raise `StorageError` if the digest of a snapshot of etcd is wrong."""
+    if backup.stat().st_size % _SECTOR_BYTES != DIGEST_BYTES:
+        raise StorageError(
+            f"{backup}: this snapshot is damaged: bytes were added or cut off, so its checksum is wrong. "
+            "Copy it again, or restore it unchecked with --skip-hash-check"
+        )
     try:
         for _ in _pages(backup):
             pass
@@ -113,13 +121,23 @@ def _check_log(path: Path, database: Database) -> None:
     """Raise `StorageError` if the log of an etcd member has writes that its database lacks."""
     directory = path.absolute().parent.parent
     log = directory / "wal"
-    if directory.name == "member" and not log.is_dir():
+    if not any(log.glob("*.wal")):
+        if directory.name != "member":
+            _log.warning("%s: has no checksum, so damage may go unnoticed. A complete snapshot has one", path)
+            return
         raise StorageError(
             f"{path}: the log of this etcd member is not in {log}, so the last writes may be missing. "
             "Link the directory that etcd's --wal-dir names to that place, or take a snapshot with "
             "`etcdctl snapshot save`"
         )
-    missing = missing_writes(log, consistent_index(database), lease_ids(database), access_control(database))
+    known = consistent_index(database), lease_ids(database), access_control(database)
+    try:
+        missing = missing_writes(log, *known)
+    except StorageError as error:
+        raise StorageError(
+            f"{error}, so {path} may lack acknowledged writes. Use another member, or a snapshot. To accept "
+            "the risk, copy the database to another directory, and use the copy"
+        ) from None
     if missing:
         raise StorageError(
             f"{path}: lacks the last writes in this etcd member's log ({missing}), which may be "

@@ -1,4 +1,4 @@
-"""Makes the large file of a store smaller when a member starts, if most of it is free.
+"""Makes the file of a store smaller: when a client asks for it, and at a start if most of it is free.
 
 LMDB never makes its file smaller. So the records are copied into a new file.
 """
@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing
+from itertools import islice
 from pathlib import Path
 
 import lmdb
@@ -15,6 +17,7 @@ import lmdb
 from oarlock.errors import StorageError
 from oarlock.kv.file import environment, free_pages
 from oarlock.kv.file.environment import DATA_FILE
+from oarlock.kv.file.snapshot import Prepared
 from oarlock.kv.records import Tables
 
 SHRINK_BYTES = 64 << 20
@@ -22,6 +25,8 @@ SHRINK_BYTES = 64 << 20
 ROOM = 1.25
 """Size of the new file, relative to the pages in use. The copy is denser; if it does not fit, the original
 stays."""
+_STEP_BYTES = 1 << 20
+_STEP_RECORDS = 2_000
 
 _log = logging.getLogger("oarlock.kv")
 
@@ -47,30 +52,66 @@ def shrink(path: Path, staging: Path, map_bytes: int, check: Callable[[lmdb.Envi
             free = free_pages.count(file, page_size)
             if free * 2 < pages or free * page_size < SHRINK_BYTES:
                 return
-            staging.mkdir(mode=0o700)
-            _copy(env, staging, max(map_bytes, int((pages - free) * page_size * ROOM)))
+            with closing(
+                Rewrite(env, staging, max(map_bytes, int((pages - free) * page_size * ROOM)))
+            ) as copy:
+                while copy.step():
+                    pass
+                os.replace(staging / DATA_FILE, file)
         finally:
             env.close()
-        os.replace(staging / DATA_FILE, file)
         _log.info("%s: returned %d MiB of free space to the disk", path, free * page_size >> 20)
     except (lmdb.Error, OSError, StorageError) as error:
         _log.warning("%s: could not shrink the key-value store: %s", path, error)
-    finally:
-        environment.clear(staging)
 
 
-def _copy(source: lmdb.Environment, directory: Path, map_bytes: int) -> None:
+class Rewrite:
+    """A copy of a store's records in a new file, made in steps. The store must not change meanwhile.
+
+    Raises:
+        StorageError, OSError, lmdb.Error: here or in `step`. `close` the copy then.
+    """
+
+    def __init__(self, source: lmdb.Environment, directory: Path, map_bytes: int) -> None:
+        environment.clear(directory)
+        directory.mkdir(mode=0o700)
+        try:
+            target = environment.open_at(directory, map_bytes)
+        except BaseException:
+            environment.clear(directory)
+            raise
+        self.prepared = Prepared(directory, target, 0)
+        self._steps = _copy(source, target, directory / DATA_FILE)
+
+    def step(self) -> bool:
+        """Copy some records, for a few milliseconds. Returns whether there may be more."""
+        return next(self._steps, False)
+
+    def close(self) -> None:
+        """Stop reading the store, and delete the copy unless it has been moved. Idempotent."""
+        self._steps.close()
+        self.prepared.drop()
+
+
+def _copy(source: lmdb.Environment, target: lmdb.Environment, file: Path) -> Generator[bool]:
     """Copy all records in order, which fills the pages completely."""
     # LMDB can also copy a file without its free pages, but 0.9.36 may crash on keys with a long history.
-    target = environment.open_at(directory, map_bytes)
-    try:
-        old, new = Tables.of(source), Tables.of(target)
-        with source.begin(buffers=True) as reading, target.begin(write=True) as writing:
-            for name in Tables.__struct_fields__:
-                with (
-                    reading.cursor(getattr(old, name)) as records,
-                    writing.cursor(getattr(new, name)) as copy,
-                ):
-                    copy.putmulti(records, append=True)
-    finally:
-        target.close()
+    old, new = Tables.of(source), Tables.of(target)
+    with source.begin() as reading, file.open("rb", buffering=0) as opened:
+        for name in Tables.__struct_fields__:
+            records = iter(reading.cursor(getattr(old, name)))
+            while some := list(_some(records)):
+                end = target.info()["last_pgno"] * target.stat()["psize"]
+                environment.read_in(opened.fileno(), end, end + 4 * _STEP_BYTES)
+                with target.begin(write=True) as writing, writing.cursor(getattr(new, name)) as copy:
+                    copy.putmulti(some, append=True)
+                yield True
+
+
+def _some(records: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+    left = _STEP_BYTES
+    for record in islice(records, _STEP_RECORDS):
+        yield record
+        left -= len(record[1])
+        if left <= 0:
+            return
