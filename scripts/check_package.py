@@ -1,6 +1,7 @@
 """Check the package as users get it: build it, install it outside the checkout, and try it.
 
-Programs from the guides run first with the two packages that a replica needs, then with all dependencies.
+Programs from the guides run first with the two packages that a replica needs, then with all dependencies. The
+demo and a growing store run with the newest versions of these, and with the lowest that are allowed.
 `--python` selects the interpreter for them, for example to try another version of Python.
 """
 
@@ -12,6 +13,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
 import zipfile
 from contextlib import closing
 from pathlib import Path
@@ -77,6 +79,48 @@ def try_library(python: Path, directory: Path) -> None:
     run(python, "-m", "pytest", "-q", "test_counter.py", cwd=directory)
 
 
+SERVER_TRIAL = """
+import asyncio, os, sys
+from pathlib import Path
+import google_crc32c
+from oarlock.client import Client
+from oarlock.kv.file.environment import INITIAL_MAP_BYTES
+from oarlock.server.processes import ProcessCluster
+
+assert google_crc32c.implementation == "c" or sys.argv[2] == "any"
+
+async def main():
+    values = [os.urandom(1 << 20) for _ in range(2 * INITIAL_MAP_BYTES >> 20)]
+    cluster = ProcessCluster(Path(sys.argv[1]), 1)
+    async with cluster, Client(cluster.endpoints, timeout=60) as client:
+        for number, value in enumerate(values):
+            revision = (await client.put(f"{number:03}", value)).header.revision
+        await client.compact(revision)
+        await client.defragment()
+        await client.snapshot(Path(sys.argv[1], "backup.db"))
+        cluster.kill()
+        cluster.start()
+        assert [pair.value for pair in (await client.get("", prefix=True)).kvs] == values
+
+asyncio.run(main())
+"""
+
+
+def try_server(python: Path, directory: Path, *, fast_checksums: bool) -> None:
+    """Run the demo, and a member whose store grows."""
+    (directory / "growing_store.py").write_text(SERVER_TRIAL)
+    with tempfile.TemporaryDirectory(dir=directory) as data:
+        run(python, "growing_store.py", Path(data), "c" if fast_checksums else "any", cwd=directory)
+    run(python.with_name("oarlock"), "demo", "--check", cwd=directory)
+
+
+def lowest_versions() -> list[str]:
+    """Return a requirement for the lowest allowed version of each dependency."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    requirements = [*project["dependencies"], *project["optional-dependencies"]["discovery"]]
+    return [re.split("[,;]", requirement)[0].replace(">=", "==") for requirement in requirements]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--python", default=sys.executable, help="interpreter for the programs")
@@ -95,6 +139,13 @@ def main() -> None:
         run(python, "-m", "pip", "check", cwd=directory)
         print(run(python, "counter.py", cwd=trial), end="")
         print(run(directory / "env/bin/oarlock", "version", cwd=directory), end="")
+        # The lowest versions have binary packages only for the oldest Python.
+        is_oldest = run(python, "--version", cwd=directory).startswith("Python 3.11.")
+        try_server(python, trial, fast_checksums=is_oldest)
+        if is_oldest:
+            run(python, "-m", "pip", "uninstall", "--quiet", "--yes", "setuptools", cwd=directory)
+            run(*install, "--only-binary=:all:", *lowest_versions(), cwd=directory)
+            try_server(python, trial, fast_checksums=True)
 
 
 if __name__ == "__main__":

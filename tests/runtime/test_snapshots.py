@@ -15,6 +15,7 @@ import msgspec
 import pytest
 
 from oarlock.errors import CorruptSnapshot, DiskFailure, OarlockError, OutcomeUnknown, Stopped, UsageError
+from oarlock.machine import CaptureFailed
 from oarlock.raft.messages import SnapshotPermit
 from oarlock.runtime import SnapshotPolicy
 from oarlock.runtime.pacing import unhurried
@@ -480,6 +481,22 @@ class TestTrouble:
             node.machine.on_capture = lambda: None
             await until(lambda: node.runtime.status().snapshot.index > 50)
             await write(node, 1)
+
+    async def test_the_pause_after_a_failed_snapshot_method_doubles(
+        self, caplog: pytest.LogCaptureFixture
+    ) -> None:
+        def fail() -> None:
+            raise CaptureFailed("Counter.snapshot failed") from ValueError()
+
+        def pauses() -> list[str]:
+            return [line.split()[-2] for line in caplog.messages if "cannot write a snapshot" in line]
+
+        async with Cluster(size=1, policy=SOON) as cluster:
+            node = await cluster.leader()
+            node.machine.on_capture = fail
+            await write(node, 50)
+            await until(lambda: len(pauses()) >= 3)
+        assert pauses()[:3] == ["0.2", "0.4", "0.8"]
 
     async def test_on_a_full_disk_the_log_is_kept_and_the_member_continues(self) -> None:
         async with Cluster(size=1, policy=SOON) as cluster:

@@ -70,13 +70,35 @@ def test_etcds_file_is_obeyed(tmp_path: Path, name: str, encoding: str) -> None:
         ("a: b: c", "not YAML: mapping values are not allowed here"),
         ("- a", "not YAML with settings"),
         ("nmae: x", "unknown setting 'nmae'"),
-        ("1: x", "unknown setting 1"),
+        ("1: x", "unknown setting '1'"),
         ("name: {a: b}", "name: expected a string"),
         ("peer-transport-security: {cert: x}", "unknown setting 'peer-transport-security: cert'"),
-        ("client-transport-security: x", "unknown setting 'client-transport-security'"),
+        ("client-transport-security: x", "line 1: expected settings"),
         ("discovery: https://discovery.example", "--discovery: etcd's discovery service is not supported"),
-        ("name: !!python/object/apply:os.getpid []", "not YAML: could not determine a constructor"),
+        ("name: !!python/object/apply:os.getpid []", "remove the tag"),
+        ("name: !!bool x", "name: line 1: remove the tag '!!bool'"),
+        ("name: !!int ''", "remove the tag '!!int'"),
+        ("name: !!timestamp x", "remove the tag '!!timestamp'"),
+        ("cors: " + "[" * 2000 + "]" * 2000, "nested too deeply"),
+        ("&a {<<: *a}", "nested too deeply"),
+        ("snapshot-count: 0x" + "f" * 5000, "must be a whole number"),
+        ("snapshot-count: 1e999999999", "must be a whole number"),
+        ("grpc-keepalive-interval: '30'", "is not a duration"),
+        ("snapshot-count: 1.5", "must be a whole number"),
+        ("snapshot-count: 100.000", "must be a whole number"),
+        ("snapshot-count: 12:30", "must be a whole number"),
+        ('data-dir: "a\\0b"', "data-dir: a NUL character"),
+        ("data-dir: a\nname: a\ndata-dir: b", "line 3: 'data-dir' is already set in line 1"),
+        (
+            "client-transport-security: {client-cert-auth: true}\nclient-transport-security: {auto-tls: on}",
+            "line 2: 'client-transport-security' is already set in line 1",
+        ),
+        ("auto-tls: on\nclient-transport-security: {auto-tls: off}", "--auto-tls is already set to 'true'"),
+        ("name:\xa0a", "line 1 has a no-break space (U+00A0)"),
+        ("name: a\ndata-dir: b\xa0", "line 2 has a no-break space"),
+        ("name: “a”", "line 1 has a left double quotation mark"),
     ],
+    ids=lambda text: text[:40],
 )
 def test_a_wrong_file_gets_one_line_that_names_the_setting(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(UsageError) as caught:
@@ -90,3 +112,56 @@ def test_a_file_without_a_telling_name_that_is_neither_is_called_wrong_toml(tmp_
         load(tmp_path / "oarlock.conf", "name = ")
     assert load(tmp_path / "oarlock.conf", 'name = "a"').name == "a"
     assert load(tmp_path / "empty.yml", "").name == "default"
+
+
+@pytest.mark.parametrize("text", ["0123", "no", "12:30", "1_000", "1.10", "1e3", "0x1F", "2026-13-45", "="])
+def test_text_stays_as_it_is_written(tmp_path: Path, text: str) -> None:
+    assert load(tmp_path / "a.yaml", f"initial-cluster-token: {text}").initial_cluster_token == text
+
+
+def test_the_flag_determines_the_type(tmp_path: Path) -> None:
+    settings = load(
+        tmp_path / "a.yaml",
+        "name: no\nlease-reads: yes\nproxy: off\nquota-backend-bytes: 8.589934592e+09\n"
+        "snapshot-count: 1_000\nmax-txn-ops: 0x100\ngrpc-keepalive-interval: 7.2e+12\nname: no",
+    )
+    assert (settings.name, settings.lease_reads, settings.quota_backend_bytes) == ("no", True, 8 << 30)
+    assert (settings.snapshot_count, settings.max_txn_ops) == (1000, 256)
+    assert settings.grpc_keepalive_interval == pytest.approx(7200)
+    assert load(tmp_path / "a.toml", "quota-backend-bytes = 8.589934592e+09").quota_backend_bytes == 8 << 30
+
+
+def test_a_section_can_be_merged_into_another(tmp_path: Path) -> None:
+    repeated = ", ".join(f"&a{n + 1} {{<<: [*a{n}, *a{n}, *a{n}]}}" for n in range(50))
+    settings = load(
+        tmp_path / "a.yaml",
+        "client-transport-security: &a0 {cert-file: a.pem, key-file: a.key}\n"
+        f"peer-transport-security: {{<<: [{repeated}], key-file: b.key}}",
+    )
+    assert (settings.peer_tls.cert_file, settings.peer_tls.key_file) == ("a.pem", "b.key")
+
+
+def test_a_member_does_not_leave_the_data_of_the_other_reading_behind(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "false.oarlock").mkdir()
+    with pytest.raises(UsageError, match=r"no can also mean false, and the directory false\.oarlock exists"):
+        load(tmp_path / "a.yaml", "name: no")
+    assert load(tmp_path / "a.yaml", "name: 'no'").name == "no"
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("cors = " + "[" * 2000 + "]" * 2000, "nested too deeply"),
+        ("snapshot-count = 0x" + "f" * 5000, "digits"),
+        ("snapshot-count = nan", "must be a whole number"),
+        ("snapshot-count = 100.000", "must be a whole number"),
+        ('# a\xa0b\nname\xa0= "a"', "line 2 has a no-break space"),
+    ],
+    ids=lambda text: text[:30],
+)
+def test_odd_toml_gets_a_message(tmp_path: Path, text: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        load(tmp_path / "a.toml", text)

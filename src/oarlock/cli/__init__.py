@@ -89,6 +89,8 @@ class _Lazy(click.Group):
         return super().resolve_command(ctx, args)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if args == ["--version"]:
+            args = ["version"]
         return super().parse_args(ctx, self._command_first(ctx, args))
 
     def _command_first(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -126,7 +128,7 @@ class _Lazy(click.Group):
 def oarlock() -> None:
     """Oarlock: a consistent key-value store that speaks the etcd v3 API.
 
-    Run `oarlock COMMAND --help` for the options of a command.
+    Run `oarlock COMMAND --help` for the options of a command, and `oarlock --version` for the version.
     """
 
 
@@ -172,3 +174,10 @@ def run(arguments: list[str]) -> int:
             return READER_LEFT
         print(f"oarlock: {error}", file=sys.stderr)
         return 1
+    except OSError as error:
+        if error.filename is None:
+            raise
+        refused = isinstance(error, PermissionError)
+        advice = ": run this as a user who may use it, or change its owner or mode" if refused else ""
+        print(f"oarlock: {error.filename}: {error.strerror}{advice}", file=sys.stderr)
+        return 2 if refused else 1

@@ -24,20 +24,23 @@ def discover(domain: str, suffix: str, insecure: bool) -> tuple[str, ...]:
         ClickException: The servers are unknown, or none is left.
     """
     services = {scheme: f"{name}-{suffix}" if suffix else name for scheme, name in SERVICES.items()}
-    try:
-        urls = [
-            f"{scheme}://{host}:{port}"
-            for scheme, service in services.items()
-            for host, port in find_servers(service, domain)
-        ]
-    except UsageError as error:
-        raise click.ClickException(str(error)) from None
+    urls: list[str] = []
+    failures: list[str] = []
+    for scheme, service in services.items():
+        try:
+            urls += [f"{scheme}://{host}:{port}" for host, port in find_servers(service, domain)]
+        except UsageError as error:  # one of the two look-ups is enough, as in etcdctl
+            failures.append(str(error))
     for url in urls:
         if url.startswith("http:") and not insecure:
             click.echo(f"ignoring discovered insecure endpoint {url}", err=True)
     usable = tuple(url for url in urls if insecure or not url.startswith("http:"))
+    if not usable and failures:
+        raise click.ClickException("; ".join(dict.fromkeys(failures)))
     if not usable:
         raise click.ClickException(
             f"{domain} has no SRV records for {' or '.join(services.values())} that can be used"
         )
+    for failure in failures:
+        click.echo(f"using only the other SRV records: {failure}", err=True)
     return usable

@@ -54,8 +54,13 @@ def inspect_command(path: Path, bucket: str | None, limit: int) -> None:
         elif bucket not in names:
             raise click.UsageError(f"there is no {bucket!r} in {file}, but {', '.join(names)}")
         else:
+            damaged = 0
             for key, value in islice(database.items(bucket.encode()), limit):
-                click.echo(_entry(bucket, key, value))
+                line, is_intact = _entry(bucket, key, value)
+                click.echo(line)
+                damaged += not is_intact
+            if damaged:
+                raise click.ClickException(f"{file} is damaged: {damaged} of these records cannot be decoded")
 
 
 @contextmanager
@@ -66,20 +71,26 @@ def _database(file: Path) -> Iterator[Database]:
         yield Database(cast(bytes, data))
 
 
-def _entry(bucket: str, key: bytes, value: bytes) -> str:
-    """Describe one entry of a bucket in a line."""
+def _entry(bucket: str, key: bytes, value: bytes) -> tuple[str, bool]:
+    """Describe one entry of a bucket in a line, and return whether it is intact."""
     if bucket == "key" and len(key) >= _revision.size:
+        from google.protobuf.message import DecodeError
+
         from oarlock.etcd_pb import kv_pb2
 
         main, sub = _revision.unpack_from(key)
-        pair = kv_pb2.KeyValue.FromString(value)
+        try:
+            pair = kv_pb2.KeyValue.FromString(value)
+        except DecodeError:
+            return f"{main}.{sub} damaged: {quoted(value)}", False
         if len(key) > _revision.size:
-            return f"{main}.{sub} delete {quoted(pair.key)}"
+            return f"{main}.{sub} delete {quoted(pair.key)}", True
         lease = f", lease {pair.lease:x}" if pair.lease else ""
-        return f"{main}.{sub} put {quoted(pair.key)} {quoted(pair.value)} (version {pair.version}{lease})"
+        written = f"{quoted(pair.key)} {quoted(pair.value)}"
+        return f"{main}.{sub} put {written} (version {pair.version}{lease})", True
     if key in _NUMBERS and len(value) == 8:
-        return f"{quoted(key)} {int.from_bytes(value)}"
-    return f"{quoted(key)} {quoted(value)}"
+        return f"{quoted(key)} {int.from_bytes(value)}", True
+    return f"{quoted(key)} {quoted(value)}", True
 
 
 def _show_member(path: Path) -> None:

@@ -29,6 +29,9 @@ def input_lines() -> Iterator[str]:
     data = stream.readline()
     mark, encoding = marked_encoding(data)
     data = data.removeprefix(mark) if encoding == "utf-8" else data
+    if b"\n" not in data and data.count(b"\r") > 1 and b"\0" not in data:  # all lines end with CR
+        yield from map(os.fsdecode, data.splitlines())
+        return
     while data:
         if b"\0" in data:  # UTF-16, which can only be decoded as a whole
             lines = decode_text(data + stream.read(), _NAME).encode().split(b"\n")

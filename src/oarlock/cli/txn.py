@@ -30,6 +30,7 @@ from oarlock.cli.quoting import QUOTED, unquoted
 from oarlock.cli.standard_input import input_lines, read_command
 from oarlock.client import txn
 from oarlock.etcd_pb import rpc_pb2
+from oarlock.host.text_files import odd_character
 
 Item = TypeVar("Item")
 
@@ -70,7 +71,9 @@ def txn_command(interactive: bool, **options: Any) -> None:
             try:
                 yield parse(line.strip())
             except click.ClickException as error:
-                raise Failure(f"line {number}: {error.format_message()}: {line}", INVALID_INPUT) from None
+                hint = f"; it has {odd}: replace it" if (odd := odd_character(line)) else ""
+                message = f"line {number}: {error.format_message()}: {line}{hint}"
+                raise Failure(message, INVALID_INPUT) from None
         raise Failure(
             "the input ends before the transaction is complete: end each list with an empty line",
             INVALID_INPUT,

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import codecs
 import os
+import re
+import unicodedata
 from pathlib import Path
 
 from oarlock.errors import UsageError
@@ -15,6 +17,14 @@ _MARKS = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
+_ODD = re.compile(r"[\xa0\xad\u2000-\u200b\u202f\u2060\u3000\ufeff]|(?<![^\s=,\[(])[‘“„]")
+"""Spaces that look like plain ones or like nothing, and typographic quotes at the start of a word."""
+
+
+def odd_character(text: str) -> str:
+    """Name the first character that a web page or a word processor may have put into a text; "" if none."""
+    found = _ODD.search(text)
+    return "" if found is None else f"a {unicodedata.name(found[0]).lower()} (U+{ord(found[0]):04X})"
 
 
 def marked_encoding(data: bytes) -> tuple[bytes, str]:

@@ -16,6 +16,7 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.raft import Configuration, Member
+from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.storage import DataDir
 from oarlock.storage.lost_data import lost_data, remembered_peers, remove_lost_data, reserved, urls_in
 from oarlock.storage.survivor import complete_recovery
@@ -149,6 +150,8 @@ def founding_members(initial_cluster: Mapping[str, str] | str, token: str) -> tu
         raise UsageError("initial_cluster: write {name: url, …} or 'name=http://host:port,…'")
     if not addresses:
         raise UsageError("initial_cluster must not be empty: give the name and peer URL of every member")
+    if len(addresses) > MEMBERS_MAX:
+        raise UsageError(f"initial_cluster has {len(addresses)} members, but at most {MEMBERS_MAX} can exist")
     for name, url in addresses.items():
         if not (name and isinstance(name, str) and url and isinstance(url, str)):
             raise UsageError(f"initial_cluster: {name or url!r}: write name=http://host:port")

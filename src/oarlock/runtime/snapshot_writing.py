@@ -92,8 +92,8 @@ class Snapshots:
         """Number of entries applied since `newest`."""
         self._bytes = 0
         """Size of these entries."""
-        self._failures = 0
-        """Number of consecutive failures."""
+        self._delay = 0.0
+        """Seconds to wait after the last of the consecutive failures."""
         self._failed = False
         """Whether the last attempt failed, and the next one is not due yet."""
         self._timer: asyncio.TimerHandle | None = None
@@ -261,7 +261,7 @@ class Snapshots:
 
     def _written(self, stored: StoredSnapshot, entries: int, size: int) -> None:
         """Handle a durable snapshot, which covers `entries` with `size` bytes since the previous one."""
-        self._failures = 0
+        self._delay = 0.0
         now = self._clock()
         # A newer snapshot may have been received meanwhile.
         if self.newest is None or stored.snapshot.index > self.newest.snapshot.index:
@@ -295,12 +295,11 @@ class Snapshots:
         ):
             self._host.fail(error)
             return
-        delay = min(self._policy.retry_after * 2**self._failures, _RETRY_SECONDS_MAX)
-        if isinstance(error, DiskFull):
-            delay = self._policy.retry_after  # checking for space costs nothing
-        elif isinstance(error, CaptureFailed):
-            delay = self._policy.retry_after / 5  # the state machine has made space for the next one
-        self._failures += 1
+        delay = self._policy.retry_after  # also for a full disk, because checking for space costs nothing
+        if isinstance(error, CaptureFailed) and error.__cause__ is None:
+            delay /= 5  # nothing is broken: the store has given up this copy for a write
+        elif not isinstance(error, DiskFull):
+            self._delay = delay = max(delay, min(2 * self._delay, _RETRY_SECONDS_MAX))
         _log.warning(
             "cannot write a snapshot, so the log grows: %s; next attempt in %.3g s",
             error if isinstance(error, OarlockError) else f"{type(error).__name__}: {error}",

@@ -6,12 +6,19 @@ certificates in sections and writes durations as numbers of nanoseconds.
 
 from __future__ import annotations
 
-from pathlib import PurePath
-from typing import Any
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 from oarlock.errors import UsageError
 from oarlock.host import read_text
+from oarlock.host.text_files import odd_character
 from oarlock.server import flag_table, values
+
+if TYPE_CHECKING:
+    from yaml import Node
 
 _SECTIONS = {
     "client-transport-security": {
@@ -35,6 +42,11 @@ _DURATIONS = frozenset(
     for option in flag_table.OBEYED
     if option.parse in (values.period, values.duration_or_never, values.progress_interval)
 )
+_NUMBERS = frozenset(
+    option.flag for option in flag_table.OBEYED if option.default.isdigit() or option.metavar == "N"
+)
+_DIRECTORIES = {"data-dir": "{}", "name": "{}.oarlock"}
+"""The flags that determine the data directory, and how."""
 
 
 def read_config_file(name: str) -> dict[str, str]:
@@ -48,60 +60,123 @@ def read_config_file(name: str) -> dict[str, str]:
     except UsageError as error:
         raise UsageError(f"--config-file {error}") from None
     try:
-        table, in_yaml = _parse(content, PurePath(name).suffix)
+        return _parse(content, Path(name).suffix)
+    except RecursionError:
+        raise UsageError(f"--config-file {name}: lists or sections are nested too deeply") from None
     except ValueError as error:
-        raise UsageError(f"--config-file {name}: {error}") from None
-    found: dict[str, str] = {}
-    for key, value in table.items():
-        if in_yaml and key in _SECTIONS and isinstance(value, dict | None):
-            for inner, setting in (value or {}).items():
-                flag = _SECTIONS[key].get(inner, f"{_PREFIXES.get(key, '')}{inner}")
-                found[flag] = _flag_value(name, f"{key}: {inner}", flag, setting)
-        else:
-            flag = _RENAMED.get(key, key)
-            found[flag] = _flag_value(name, key, flag, value, nanoseconds=in_yaml)
-    return {flag: value for flag, value in found.items() if value or not in_yaml}
+        raise UsageError(f"--config-file {name}: {error}{_hint(content, str(error))}") from None
 
 
-def _parse(content: str, suffix: str) -> tuple[dict[Any, Any], bool]:
-    """Return the settings, and whether the file is YAML. Only the suffixes .toml and .yaml are binding.
+def _hint(content: str, complaint: str) -> str:
+    """Point to a character that may be the cause of an error, and that an editor does not show."""
+    for number, line in enumerate(content.split("\n"), 1):
+        if (odd := odd_character(line.partition("#")[0])) and odd not in complaint:
+            return f"; line {number} has {odd}: replace it"
+    return ""
+
+
+def _parse(content: str, suffix: str) -> dict[str, str]:
+    """Return the settings in TOML or YAML. Only the suffixes .toml and .yaml are binding.
 
     Raises:
-        ValueError: The content is neither.
+        ValueError: The content is neither, or a setting is wrong.
     """
     import tomllib  # here, because most members start without such a file, and this takes a while
 
-    import yaml
+    from oarlock.server.yaml_settings import read_yaml
 
     wrong = None
     if suffix not in {".yaml", ".yml"}:
         try:
-            return tomllib.loads(content), False
-        except tomllib.TOMLDecodeError as error:
+            table = tomllib.loads(content)
+        except ValueError as error:
             wrong = f"not TOML: {error}"
             if suffix == ".toml":
                 raise ValueError(wrong) from None
+        else:
+            return {_flag(key, key): _from_toml(key, value) for key, value in table.items()}
     try:
-        table = yaml.safe_load(content)
-    except yaml.YAMLError as error:
-        raise ValueError(wrong or f"not YAML: {' '.join(str(error).split())}") from None
-    if not isinstance(table, dict | None):
-        raise ValueError(wrong or "not YAML with settings, such as name: a")
-    return table or {}, True
+        nodes = read_yaml(content)
+    except ValueError as error:
+        is_toml = wrong and str(error).startswith("not YAML") and not re.search(r"(?m)^[\w-]+:\s", content)
+        raise ValueError(wrong if is_toml else str(error)) from None
+    found: dict[str, str] = {}
+    for key, flag, node in _flattened(nodes):
+        try:
+            text = _from_yaml(flag, node)
+        except ValueError as error:
+            raise ValueError(f"{key}: {error}") from None
+        if text and found.setdefault(flag, text) != text:
+            raise ValueError(f"{key}: --{flag} is already set to {found[flag]!r}")
+    return found
 
 
-def _flag_value(name: str, key: str, flag: str, value: Any, *, nanoseconds: bool = False) -> str:
-    """Return what the flag would be given on the command line."""
+def _flattened(nodes: dict[str, Node]) -> Iterator[tuple[str, str, Node]]:
+    """Yield the key, the flag and the value of each setting, including those in sections."""
+    from oarlock.server.yaml_settings import entries
+
+    for key, node in nodes.items():
+        if key in _SECTIONS:
+            for inner, setting in entries(node).items():
+                flag = _SECTIONS[key].get(inner, f"{_PREFIXES.get(key, '')}{inner}")
+                yield f"{key}: {inner}", _flag(f"{key}: {inner}", flag), setting
+        else:
+            yield key, _flag(key, key), node
+
+
+def _flag(key: str, flag: str) -> str:
+    flag = _RENAMED.get(flag, flag)
     if flag not in flag_table.KNOWN or flag == "config-file":
-        raise UsageError(f"--config-file {name}: unknown setting {key!r}")
-    if value is None:
-        return ""
+        raise ValueError(f"unknown setting {key!r}")
+    return flag
+
+
+def _from_toml(key: str, value: Any) -> str:
+    """Return what the flag would be given on the command line."""
+    if isinstance(value, list) and all(isinstance(item, str) for item in value):
+        value = ",".join(value)
     if isinstance(value, bool):
         return "true" if value else "false"
-    if isinstance(value, int) and nanoseconds and flag in _DURATIONS:
-        return f"{value}ns"
-    if isinstance(value, str | int):
+    if isinstance(value, int | float) and key in _NUMBERS:
+        if isinstance(value, float) and value < 1000:  # 100.000 may mean a hundred thousand
+            return repr(value)
+        return _whole(str(value))
+    if isinstance(value, int | str) and "\0" not in str(value):
         return str(value)
-    if isinstance(value, list) and all(isinstance(item, str) for item in value):
-        return ",".join(value)
-    raise UsageError(f"--config-file {name}: {key}: expected a string, a number or a list of strings")
+    raise ValueError(f"{key}: expected a string, a number or a list of strings")
+
+
+def _from_yaml(flag: str, node: Node) -> str:
+    """Return what the flag would be given on the command line."""
+    from oarlock.server.yaml_settings import guessed, text_of
+
+    text = text_of(node)
+    if "\0" in text:
+        raise ValueError("a NUL character is not allowed")
+    if flag in flag_table.BOOLEANS:
+        return guessed(node)
+    if flag in _NUMBERS:
+        return _whole(text)
+    if flag in _DURATIONS and not getattr(node, "style", None) and _whole(text).isdigit():
+        return f"{_whole(text)}ns"
+    if flag in _DIRECTORIES and guessed(node) != text:
+        # Otherwise, a member that was started with the other reading would now start without its data.
+        other = Path(_DIRECTORIES[flag].format(guessed(node)))
+        if other.exists():
+            raise ValueError(
+                f"{text} can also mean {guessed(node)}, and the directory {other} exists: write the one "
+                "that you mean in quotes"
+            )
+    return text
+
+
+def _whole(text: str) -> str:
+    """Return the digits of a whole number such as 8.589934592e+09, 100_000 or 0x10; other text unchanged."""
+    from decimal import Decimal
+
+    with suppress(ValueError, ArithmeticError):
+        number = Decimal(int(text, 0)) if text.startswith(("0x", "0o", "0b")) else Decimal(text)
+        # 100.000 may mean a hundred thousand.
+        if abs(number) < 2**64 and number == int(number) and not re.fullmatch(r"[0-9]+\.[0-9]{3}", text):
+            return str(int(number))
+    return text

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import UsageError
 from oarlock.host import find_servers
+from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.server.settings import Settings
 from oarlock.storage import DataDir
 from oarlock.storage.lost_data import lost_data, remembered_peers
@@ -64,6 +65,8 @@ async def _discovered(settings: Settings) -> Settings:
             f"there are no SRV records for {' or '.join(services.values())}, the service of members with "
             f"URLs like {', '.join(settings.advertise_peer_urls)}"
         )
+    if len(urls) > MEMBERS_MAX:
+        raise UsageError(f"DNS names {len(urls)} members, but a cluster can have at most {MEMBERS_MAX}")
     own = [url for url in urls if url in settings.advertise_peer_urls] or [
         url for url in urls if await _is_one_of(url, settings.advertise_peer_urls)
     ]

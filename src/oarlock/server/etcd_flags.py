@@ -15,7 +15,7 @@ _REASONS: dict[str, str] = {
     "obsolete files are removed automatically": "max-snapshots max-wals",
     "the length of the log follows --snapshot-count": """
         snapshot-catchup-entries experimental-snapshot-catchup-entries""",
-    "a starting member always waits for a whole --election-timeout": "initial-election-tick-advance",
+    "a starting member stands for election early, except with --lease-reads": "initial-election-tick-advance",
     "an election always begins with a pre-vote": "pre-vote",
     "the store is not bbolt, and needs no tuning": """
         backend-bbolt-freelist-type backend-batch-interval backend-batch-limit memory-mlock
@@ -28,7 +28,7 @@ _REASONS: dict[str, str] = {
     "--corrupt-check-time makes members compare their data": """
         compact-hash-check-time experimental-compact-hash-check-time
         experimental-compact-hash-check-enabled""",
-    "a lease always keeps its remaining time when the leader changes": """
+    "a lease keeps its remaining time when the leader changes, except with --unlogged-renewals": """
         experimental-enable-lease-checkpoint experimental-enable-lease-checkpoint-persist""",
     "clients may ping as often as a healthy client does": "grpc-keepalive-min-time",
     "connections between members have their own timeouts": "raft-read-timeout raft-write-timeout",

@@ -16,6 +16,7 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.host import socket_path
+from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.server.flag_syntax import parse_duration
 from oarlock.tls.ciphers import for_openssl
 
@@ -187,6 +188,8 @@ def members(flag: str, given: str) -> tuple[tuple[str, str], ...]:
         if not url:
             raise UsageError(f"--{flag}: {part!r} is not NAME=URL")
         pairs.append((name, parse_url(flag, url).url))
+    if (count := len(dict(pairs))) > MEMBERS_MAX:
+        raise UsageError(f"--{flag}: has {count} members, but a cluster can have at most {MEMBERS_MAX}")
     return tuple(pairs)
 
 

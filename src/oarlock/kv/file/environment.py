@@ -13,7 +13,7 @@ import os
 import shutil
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 import lmdb
 
@@ -30,6 +30,8 @@ INITIAL_MAP_BYTES = 16 << 20
 MAX_TABLES = 16
 """More than the store has: an unused handle costs nothing."""
 
+_ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
+"""Selects LMDB 0.9, whatever LMDB_DEFAULT_LIB_VERSION says, because snapshots have its file format."""
 _FILLED_AT_ONCE = 1 << 20
 _READ_AT_ONCE = 128 << 10
 """Linux cuts a request to load pages down to its readahead limit, which is usually at least this."""
@@ -84,6 +86,7 @@ def open_at(path: Path, map_bytes: int = INITIAL_MAP_BYTES) -> lmdb.Environment:
                 writemap=not (kind in COPY_ON_WRITE or is_remote(kind)),
                 max_spare_txns=2,
                 mode=0o600,
+                **_ENGINE,
             )
             on_failure.callback(env.close)
             reserve(file, size)  # only now, because LMDB takes any file with content for an existing store

@@ -1,0 +1,92 @@
+"""Reads settings from YAML as they are written.
+
+YAML guesses types: `0123` would become 83, and `no` false. Here the flag determines the type instead, so only
+the syntax tree is used, and no objects are constructed.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import cache
+
+import yaml
+from yaml import MappingNode, Node, ScalarNode, SequenceNode
+
+from oarlock.host.text_files import odd_character
+
+_TAG = "tag:yaml.org,2002:"
+
+
+def read_yaml(content: str) -> dict[str, Node]:
+    """Return the settings of a document. Raises `ValueError`, or `RecursionError`."""
+    try:
+        root = yaml.compose(content, yaml.SafeLoader)
+    except yaml.YAMLError as error:
+        raise ValueError(f"not YAML: {' '.join(str(error).split())}") from None
+    if root is None or _is_null(root):
+        return {}
+    if not isinstance(root, MappingNode):
+        raise ValueError("not YAML with settings, such as name: a")
+    return entries(root)
+
+
+def _is_null(node: Node) -> bool:
+    """Whether a node is empty, `~` or `null`."""
+    return node.tag == f"{_TAG}null" and re.fullmatch("|~|null|Null|NULL", str(node.value)) is not None
+
+
+def entries(node: Node) -> dict[str, Node]:
+    """Return the entries of a mapping, with those that `<<` merges into it. Raises `ValueError`."""
+
+    @cache  # aliases can repeat a mapping exponentially often
+    def of(node: Node) -> dict[str, Node]:
+        if not isinstance(node, MappingNode):
+            raise ValueError(f"line {_line(node)}: expected settings, such as cert-file: a.pem")
+        merged: dict[str, Node] = {}
+        own: dict[str, Node] = {}
+        for key, value in node.value:
+            if key.tag == f"{_TAG}merge":
+                for other in value.value if isinstance(value, SequenceNode) else [value]:
+                    merged = of(other) | merged
+            elif (first := own.setdefault(name := _scalar(key), value)).value != value.value:
+                raise ValueError(f"line {_line(key)}: {name!r} is already set in line {_line(first)}")
+        return merged | own
+
+    return {} if _is_null(node) else of(node)
+
+
+def text_of(node: Node) -> str:
+    """Return a scalar as it is written, or a list of them with commas. Raises `ValueError`."""
+    if isinstance(node, SequenceNode):
+        _check_tag(node, f"{_TAG}seq")
+        return ",".join(map(_scalar, node.value))
+    return "" if _is_null(node) else _scalar(node)
+
+
+def _scalar(node: Node) -> str:
+    """Return a scalar as it is written. Raises `ValueError`."""
+    if not isinstance(node, ScalarNode):
+        raise ValueError("expected a string, a number or a list of strings")
+    text: str = node.value
+    _check_tag(node, f"{_TAG}str", yaml.resolver.Resolver().resolve(ScalarNode, text, (True, False)))
+    if not node.style and (odd := odd_character(text)):
+        raise ValueError(f"line {_line(node)} has {odd}: replace it, or put the text in double quotes")
+    return text
+
+
+def guessed(node: Node) -> str:
+    """Return the text that etcd makes of a boolean or an integer, and otherwise the text as it is written."""
+    text = text_of(node)
+    if node.tag not in (f"{_TAG}bool", f"{_TAG}int"):
+        return text
+    return str(yaml.safe_load(text)).lower()
+
+
+def _check_tag(node: Node, *usual: str) -> None:
+    if node.tag not in usual:
+        raise ValueError(f"line {_line(node)}: remove the tag {node.tag.replace(_TAG, '!!')!r}")
+
+
+def _line(node: Node) -> int:
+    line: int = node.start_mark.line + 1
+    return line
