@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
@@ -20,7 +21,7 @@ import msgspec
 
 from oarlock import etcd
 from oarlock.errors import DataDirError, UsageError
-from oarlock.kv.file.saved import create_store, fingerprint
+from oarlock.kv.file.saved import content_fingerprint, create_store, fingerprint
 from oarlock.raft.types import HardState, LogBase, Snapshot
 from oarlock.server.identity import initial_configuration
 from oarlock.server.settings import Settings
@@ -43,7 +44,9 @@ class Restored(msgspec.Struct, frozen=True):
     revision: int
 
 
-def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool = True) -> Restored:
+def restore(
+    saved: Path, settings: Settings, skipped: int = 0, *, verify: bool = True, beside: Collection[str] = ()
+) -> Restored:
     """Create the data directory of the member `settings.name` of the cluster `settings.initial_cluster`.
 
     It blocks, so do not call it on an event loop.
@@ -51,6 +54,7 @@ def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool =
     Args:
         skipped: number of revisions to leave out. If it is not 0, all earlier revisions are compacted.
         verify: whether to check the digest of a snapshot of etcd.
+        beside: names that the data directory may already contain.
 
     Raises:
         UsageError: `settings` are for joining a cluster, or the data directory is not empty.
@@ -68,7 +72,7 @@ def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool =
             raise UsageError(f"--data-dir {target}: is a link to {target.readlink()}, which does not exist")
         files.make_dir(target)
         _clear_unfinished(target)
-        found = [path.name for path in target.iterdir() if path.name != "lost+found"]
+        found = [path.name for path in target.iterdir() if path.name not in ("lost+found", *beside)]
         if found:
             raise UsageError(
                 f"--data-dir {target}: is not empty, but contains {min(found)}: "
@@ -108,7 +112,9 @@ def _build(directory: Path, saved: Path, settings: Settings, skipped: int, verif
     configuration = initial_configuration(settings)
     member_id = next(member.id for member in configuration.members if member.name == settings.name)
     # The ID differs from that of a cluster founded with these flags, and is the same on all members.
-    content = [fingerprint(saved), skipped] if skipped else [fingerprint(saved)]
+    # A database inside the data directory was restored by etcd, and differs from member to member.
+    digest = (content_fingerprint if saved.is_relative_to(directory.parent) else fingerprint)(saved)
+    content = [digest, skipped] if skipped else [digest]
     cluster_id = etcd.cluster_id([*configuration.voters, *content])
     data_dir = DataDir.open(
         directory, cluster_id=cluster_id, member_id=member_id, token=settings.initial_cluster_token

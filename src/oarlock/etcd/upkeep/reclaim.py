@@ -20,7 +20,7 @@ _log = logging.getLogger("oarlock.etcd")
 Result = TypeVar("Result")
 
 SHARE = 4
-"""The sweeper takes at most 1/SHARE of the event loop's time."""
+"""The sweeper takes at most 1/SHARE of the event loop's time, unless a defragmentation waits for it."""
 PAUSE_SECONDS = 0.002
 """Minimum time between two steps."""
 LOOK_SECONDS = 1.0
@@ -91,5 +91,6 @@ class Sweeper:
         clock = asyncio.get_running_loop().time
         began = clock()
         result = work()
-        await asyncio.sleep(max((SHARE - 1) * (clock() - began), PAUSE_SECONDS))
+        share = 1 if self._shrinking.locked() else SHARE  # a client waits, by default for five seconds
+        await asyncio.sleep(max((share - 1) * (clock() - began), PAUSE_SECONDS))
         return result

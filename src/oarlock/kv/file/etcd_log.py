@@ -1,4 +1,4 @@
-"""Finds out whether the write-ahead log of a stopped etcd member has writes that its database lacks.
+"""Reads the write-ahead log of a stopped etcd member, mainly to find writes that its database lacks.
 
 etcd writes its database some time after its log. So after a crash, the last acknowledged writes may only be
 in the log, `member/wal`, and not in `member/snap/db`.
@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 from google_crc32c import extend
 
@@ -32,6 +33,8 @@ _KIND, _CHECKSUM, _DATA = 1, 2, 3
 """Fields of a record."""
 _ENTRY_KIND, _INDEX, _REQUEST = 1, 3, 4
 """Fields of an entry: what it is, 0 for a request; its position; and the request, empty at a new term."""
+_MEMBER = 4
+"""The field of a change of the membership that describes the member."""
 _VARINT, _BYTES = 0, 2
 _VARINT_BITS = 63
 """A longer number is damaged."""
@@ -94,6 +97,38 @@ def missing_writes(directory: Path, reached: int, leases: Collection[int], acces
         raise StorageError(f"{directory}: the log ends with entry {last}, but the database has {reached}")
     known = dict.fromkeys((lease & _ID for lease in leases), True)
     return _count(requests.values(), known | {_ACCESS: access_control})
+
+
+class Restoration(NamedTuple):
+    """The new cluster that `etcdutl snapshot restore` has written to a member's log."""
+
+    cluster_id: int
+    member_id: int
+    members: list[bytes]
+    """The description of each member, in JSON."""
+
+
+def restoration(directory: Path) -> Restoration | None:
+    """Return the cluster of a log that a restore has made; None if etcd has used the log since, or made it.
+
+    Raises:
+        StorageError: the log is damaged.
+    """
+    owner: _Fields = {}
+    members: list[bytes] = []
+    covered = 0
+    for kind, content in _records(_files(directory, 0)):
+        if kind == _METADATA:
+            owner = content
+        elif kind == _SNAPSHOT:
+            covered = _number(content, 1)
+        elif kind == _ENTRY:
+            described = dict(_fields(content.get(_REQUEST))).get(_MEMBER)
+            if covered or not _number(content, _ENTRY_KIND) or not isinstance(described, bytes):
+                return None
+            members.append(described)
+    # A restore adds each member with an entry, and ends the log with a snapshot of these.
+    return Restoration(_number(owner, 2), _number(owner, 1), members) if 0 < covered == len(members) else None
 
 
 def _files(directory: Path, index: int) -> list[Path]:

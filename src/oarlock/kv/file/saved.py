@@ -12,6 +12,7 @@ import logging
 import mmap
 import struct
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, cast
 
@@ -68,23 +69,45 @@ def fingerprint(backup: Path) -> int:
         return int.from_bytes(file.read(8), "big")
 
 
+def content_fingerprint(path: Path) -> int:
+    """Return a number that is equal for databases of etcd with the same data, wherever their pages lie.
+
+    Raises:
+        StorageError, OSError: The file is damaged, or cannot be read.
+    """
+    digest = hashlib.sha256()
+    with _database(path) as (database, _):
+        for bucket in (b"key", b"lease", b"auth", b"authUsers", b"authRoles"):
+            for key, value in database.items(bucket):
+                digest.update(key + value)
+    return int.from_bytes(digest.digest()[:8], "big")
+
+
 def _from_etcd(backup: Path, directory: Path, verify: bool) -> None:
     size = backup.stat().st_size
     if excess := size % _SECTOR_BYTES:  # a digest, unless bytes were added or cut off
         size -= excess
         if verify:
             _verify(backup)
-    with backup.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
-        _check_unused(backup, file)
+    with _database(backup) as (database, data):
+        if not excess:
+            _check_log(backup, database)
+        import_database(database, size, directory, lambda: data.madvise(mmap.MADV_DONTNEED))
+
+
+@contextmanager
+def _database(path: Path) -> Iterator[tuple[Database, mmap.mmap]]:
+    """Open a database of etcd, and report damage that is found meanwhile as `StorageError`."""
+    if not path.stat().st_size:
+        raise StorageError(f"{path}: is empty")
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        _check_unused(path, file)
         try:
-            database = Database(cast(bytes, data))
-            if not excess:
-                _check_log(backup, database)
-            import_database(database, size, directory, lambda: data.madvise(mmap.MADV_DONTNEED))
+            yield Database(cast(bytes, data)), data
         except InvalidFile as error:
-            raise StorageError(f"{backup}: {error}") from error
+            raise StorageError(f"{path}: {error}") from error
         except (DecodeError, struct.error, IndexError) as error:
-            raise StorageError(f"{backup}: this database of etcd is damaged: {error}") from error
+            raise StorageError(f"{path}: this database of etcd is damaged: {error}") from error
 
 
 def _check_unused(path: Path, file: BinaryIO) -> None:

@@ -1,0 +1,95 @@
+"""Members start in directories that `etcdutl snapshot restore` has made."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from oarlock.bbolt import write_database
+from oarlock.errors import DataDirError
+from oarlock.etcd_pb import kv_pb2
+from oarlock.server import importing
+from oarlock.server.importing import IMPORTED, import_from_etcd
+from oarlock.server.settings import Settings, load_settings
+from oarlock.storage import DataDir
+
+pytestmark = pytest.mark.processes
+
+
+def backup(path: Path) -> Path:
+    pair = kv_pb2.KeyValue(key=b"k", value=b"saved", create_revision=2, mod_revision=2, version=1)
+    with path.open("w+b") as file:
+        write_database(
+            file, [(b"key", [((2).to_bytes(8) + b"_" + bytes(8), pair.SerializeToString())]), (b"meta", [])]
+        )
+        file.seek(0)
+        file.write(hashlib.sha256(file.read()).digest())
+    return path
+
+
+def etcdutl_restore(etcd_binary: str, saved: Path, *flags: str) -> None:
+    command = [Path(etcd_binary).with_name("etcdutl"), "snapshot", "restore", saved, *flags]
+    subprocess.run(command, check=True, capture_output=True)
+
+
+def etcds_files(directory: Path) -> dict[Path, tuple[int, int]]:
+    return {
+        each: (each.stat().st_size, each.stat().st_mtime_ns) for each in (directory / "member").rglob("*")
+    }
+
+
+@pytest.fixture
+def restored(tmp_path: Path, etcd_binary: str) -> Settings:
+    etcdutl_restore(etcd_binary, backup(tmp_path / "saved"), f"--data-dir={tmp_path / 'd'}")
+    return load_settings([f"--data-dir={tmp_path / 'd'}"], {})
+
+
+def test_a_restore_is_imported_once(restored: Settings) -> None:
+    before = etcds_files(restored.data_dir)
+    import_from_etcd(restored)
+    made = (restored.data_dir / "IDENTITY").stat().st_mtime_ns
+    import_from_etcd(restored)
+    assert (restored.data_dir / "IDENTITY").stat().st_mtime_ns == made
+    assert etcds_files(restored.data_dir) == before
+
+
+def test_a_later_restore_is_not_overlooked(restored: Settings) -> None:
+    import_from_etcd(restored)
+    os.utime(restored.data_dir / "member/snap/db", (1, 1))
+    with pytest.raises(DataDirError, match="a restore of etcd that was not imported"):
+        import_from_etcd(restored)
+
+
+def test_a_member_that_lost_its_data_does_not_go_back_to_the_restore_by_itself(restored: Settings) -> None:
+    import_from_etcd(restored)
+    for path in restored.data_dir.iterdir():
+        if path.name not in ("member", IMPORTED):
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+    with pytest.raises(DataDirError, match="is gone, with all later writes"):
+        import_from_etcd(restored)
+    (restored.data_dir / IMPORTED).unlink()
+    import_from_etcd(restored)
+    assert DataDir.identity(restored.data_dir) is not None
+
+
+@pytest.mark.parametrize("finishes", [False, True])
+def test_an_interrupted_import_continues(
+    restored: Settings, monkeypatch: pytest.MonkeyPatch, finishes: bool
+) -> None:
+    real = importing.restore
+
+    def interrupted(*arguments: object, **options: object) -> None:
+        if finishes:
+            real(*arguments, **options)
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):  # noqa: PT012
+        patched.setattr(importing, "restore", interrupted)
+        import_from_etcd(restored)
+    import_from_etcd(restored)
+    assert DataDir.identity(restored.data_dir) is not None
