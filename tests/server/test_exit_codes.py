@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import socket
@@ -11,7 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from oarlock.errors import UsageError
 from oarlock.server.processes import HOST, PortReservation
+from oarlock.server.transient import is_transient
+from oarlock.transport import identity
 from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.processes
@@ -67,3 +71,16 @@ def test_the_exit_code_says_whether_a_retry_may_help(
     assert done.returncode == code, done.stderr
     assert done.stderr.splitlines()[-1].startswith("oarlock: ")
     assert "injected" in done.stderr or os.strerror(number) in done.stderr
+
+
+def test_a_cluster_that_cannot_be_reached_may_be_reached_later(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(identity, "ASK_SECONDS", 0)
+    ports = PortReservation()
+    try:
+        with pytest.raises(UsageError) as raised:
+            asyncio.run(
+                identity.join_cluster([f"http://{HOST}:{ports.take()}"], [f"http://{HOST}:1"], "a", None)
+            )
+    finally:
+        ports.close()
+    assert is_transient(raised.value)

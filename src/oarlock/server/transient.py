@@ -14,7 +14,7 @@ _TRANSIENT = frozenset(
     {
         *(errno.EADDRINUSE, errno.EAGAIN, errno.EBUSY),  # another process has the port or the lock
         *(errno.EADDRNOTAVAIL, errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH),
-        *(errno.EIO, errno.ENODEV, errno.ENXIO, errno.ENOTCONN, errno.ESTALE, errno.ETIMEDOUT),  # disks
+        *(errno.EIO, errno.ENODEV, errno.ENXIO, errno.ENOTCONN, errno.ESTALE),  # disks
         *(errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.ENOSPC, errno.EDQUOT),
     }
 )
@@ -23,7 +23,7 @@ _TRANSIENT = frozenset(
 def is_transient(error: BaseException | None) -> bool:
     """Return whether the error, or one that led to it, may be gone at the next start."""
     while error is not None:
-        if isinstance(error, NotAvailable | socket.gaierror):
+        if isinstance(error, NotAvailable | ConnectionError | TimeoutError | socket.gaierror):
             return True
         if isinstance(error, OSError) and error.errno in _TRANSIENT:
             return True
