@@ -37,6 +37,10 @@ Flags can also be set by environment variables or in a file. The first source th
 3. the file given by `--config-file`: `data-dir = "/var/lib/oarlock"`; lists may be TOML lists.
    etcd's YAML files work, too
 
+In YAML, the flag determines the type: `name: no` and `initial-cluster-token: 0123` are text, as written. A
+number may be written like `8.589934592e+09`, and is decimal even if it begins with 0. A key or section that
+is repeated with another value is refused.
+
 [etcd compatibility](etcd-compatibility.md#flags) says what happens to etcd's other flags.
 """
 

@@ -138,7 +138,7 @@ def trial(server: str, shared: bool, reloads: int, uwsgi: str) -> bool:
                 load.failed.clear()
                 load.longest = 0.0
                 while done < reloads:
-                    known = set(list(load.answered.values()))
+                    known = set(load.answered.copy().values())
                     process.send_signal(signal.SIGHUP)
                     load.await_new_worker(known)
                     done += 1
@@ -157,7 +157,13 @@ def trial(server: str, shared: bool, reloads: int, uwsgi: str) -> bool:
         )
         log.seek(0)
         messages = log.read()
-        if is_bad := done < reloads or lost or doubled or load.longest >= HANG_SECONDS or "Traceback" in messages:
+        if (
+            is_bad := done < reloads
+            or lost
+            or doubled
+            or load.longest >= HANG_SECONDS
+            or "Traceback" in messages
+        ):
             print(messages[-5000:])
         return not is_bad
 

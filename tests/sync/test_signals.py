@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 import itertools
 import sys
 from types import FrameType
 from typing import Any
-
-import pytest
 
 from oarlock.sync import Client
 from tests.etcd.single import SingleMember
@@ -23,13 +22,13 @@ def interrupt(client: Client, step: int) -> SoftTimeLimit | None:
     steps = itertools.count()
 
     def trace(frame: FrameType, event: str, argument: Any) -> Any:
-        ours = "oarlock" in frame.f_globals["__name__"]
-        if ours and event in ("call", "return") and next(steps) == step:
+        if event in ("call", "return") and next(steps) == step:
             raise SoftTimeLimit
         return trace
 
     lock, before = client.lock("l", ttl=600), sys.gettrace()
     try:
+        gc.disable()  # finalizers of other tests would swallow the exception
         sys.settrace(trace)
         with lock:
             pass
@@ -37,10 +36,11 @@ def interrupt(client: Client, step: int) -> SoftTimeLimit | None:
         return error
     finally:
         sys.settrace(before)
+        gc.enable()
+    assert next(steps) <= step, "the exception was swallowed"
     return None
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_a_lock_is_released_wherever_its_block_is_interrupted(member: SingleMember) -> None:
     def is_free() -> None:
         assert client.get("l/", prefix=True).kvs == []

@@ -93,6 +93,9 @@ class Call(Generic[R]):
         self._loop = loop
         self._ask = ask
         self._task: asyncio.Task[R] | None = None
+        """Only the loop refers to it: freeing a task runs code that would swallow a signal's exception."""
+        self._result: R
+        self._error: BaseException | None = None
         self._done = False
         self._tell = messenger()
         self._pending = threading.Lock()
@@ -107,9 +110,10 @@ class Call(Generic[R]):
         """Let the loop cancel the call. If there is a result already, the loop passes it to `keep`."""
 
         def cancel() -> None:
-            task = self._task
-            if task is not None and not task.cancel() and not task.cancelled() and not task.exception():
-                keep(task.result())
+            if self._task is not None and not self._task.cancel():
+                self._end(self._task)
+            if self._done and self._error is None:
+                keep(self._result)
 
         self._loop.call_soon_threadsafe(cancel)
 
@@ -121,9 +125,9 @@ class Call(Generic[R]):
 
     def result(self) -> R:
         """Return the result of a call that is done, or raise its exception."""
-        if self._task is None or self._task.cancelled():
-            raise CancelledError
-        return self._task.result()
+        if self._error is not None:
+            raise self._error
+        return self._result
 
     def _begin(self) -> None:
         self._task = self._loop.create_task(self._run())
@@ -133,7 +137,11 @@ class Call(Generic[R]):
         return await self._ask()
 
     def _end(self, task: asyncio.Task[R]) -> None:
-        if not task.cancelled():
-            task.exception()  # so that asyncio does not complain if the caller has given up
+        if self._done:
+            return
+        self._task = None
+        self._error = CancelledError() if task.cancelled() else task.exception()
+        if self._error is None:
+            self._result = task.result()
         self._done = True
         self._tell(self._pending.release)

@@ -27,13 +27,16 @@ from oarlock.sync.background import GRACE_SECONDS, hold, soon, wait
 
 OnLost = Callable[[], object]
 """A function that is called once, in a thread of its own, when something is lost."""
+_LOOK_SECONDS = 0.25
+"""How often the background thread looks whether a block has ended without `__exit__`."""
 
 
 class _Exit:
     """Wraps `Held.__exit__`, to notice the end of a block in which that method was interrupted.
 
     A `with` statement looks up the bound method before it calls `__enter__`, and drops it when the block is
-    left in any way. So `__enter__` can attach a finalizer to it.
+    left in any way. So the background thread polls a weak reference to it. A callback of that reference would
+    run in the block's thread, and swallow the exception of a signal that arrived meanwhile.
     """
 
     def __init__(self, function: Callable[..., None]) -> None:
@@ -42,7 +45,8 @@ class _Exit:
     def __get__(self, held: Held | None, owner: type | None = None) -> Any:
         if held is None:
             return self._function
-        held._exits[threading.get_ident()] = method = MethodType(self._function, held)
+        method = MethodType(self._function, held)
+        held._exits[threading.get_ident()] = weakref.ref(method)
         return method
 
 
@@ -63,7 +67,7 @@ class Held(ABC):
         self._on_lost = on_lost
         self._process = 0
         self._lost: Exception | None = None
-        self._exits: weakref.WeakValueDictionary[int, MethodType] = weakref.WeakValueDictionary()
+        self._exits: dict[int, weakref.ref[MethodType]] = {}
         """The `__exit__` of the `with` statement that each thread is entering."""
 
     @abstractmethod
@@ -90,13 +94,13 @@ class Held(ABC):
             UsageError: This object was used for another block, perhaps by another thread.
         """
         left = asyncio.Event()
-        leave = partial(_leave, os.getpid(), left)
-        if (thread := threading.get_ident()) in self._exits:
-            weakref.finalize(self._exits.pop(thread), leave).atexit = False
+        method = self._exits.pop(threading.get_ident(), None)
+        if method is not None and method() is None:
+            method = None  # it is not from a `with` statement
         try:
-            wait(partial(self._begin, left, messenger()), self._instead, self._timeout)
+            wait(partial(self._begin, left, method, messenger()), self._instead, self._timeout)
         except BaseException:
-            leave()
+            soon(left.set)
             raise
         return self
 
@@ -111,13 +115,17 @@ class Held(ABC):
     if not TYPE_CHECKING:
         __exit__ = _Exit(__exit__)
 
-    async def _begin(self, left: asyncio.Event, tell: Messenger) -> None:
+    async def _begin(
+        self, left: asyncio.Event, method: weakref.ref[MethodType] | None, tell: Messenger
+    ) -> None:
         if self._process:
             raise UsageError(
                 f"this {type(self).__name__} was used before: each `with` block needs another one"
             )
         self._process = os.getpid()
         self._left = left
+        if method is not None:
+            _look(method, left)
         entered = asyncio.get_running_loop().create_future()
         self._task = hold(self._hold(entered, tell))
         try:
@@ -149,9 +157,11 @@ class Held(ABC):
                 tell(partial(_report, self._on_lost))
 
 
-def _leave(process: int, left: asyncio.Event) -> None:
-    if os.getpid() == process and not left.is_set():
-        soon(left.set)
+def _look(method: weakref.ref[MethodType], left: asyncio.Event) -> None:
+    if method() is None:
+        left.set()
+    elif not left.is_set():
+        asyncio.get_running_loop().call_later(_LOOK_SECONDS, _look, method, left)
 
 
 def _report(on_lost: OnLost) -> None:
