@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import pty
 import sys
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from oarlock.cli import run
 from tests.etcd.single import SingleMember
 
 pytestmark = pytest.mark.processes
@@ -57,3 +59,14 @@ async def test_a_terminal_gets_escapes_and_a_pipe_the_exact_keys_and_values(memb
 @pytest.mark.parametrize("words", ["member list", "member list -w table", "user list"])
 async def test_a_name_stays_in_its_row(member: SingleMember, words: str) -> None:
     assert SHOWN in await output(member, words, terminal=False)
+
+
+def test_a_history_cannot_forge_a_line_of_its_verdict(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    read = {"call": 0, "return": 1, "op": "read", "result": "never written"}
+    rows = [{"oarlock_history": 1, "model": "register"}]
+    rows += [{"client": key, "key": key, **read} for key in (ODD, ODD + "2")]
+    (tmp_path / "history").write_text("\n".join(map(json.dumps, rows)))
+    assert run(["check", str(tmp_path / "history")]) == 1
+    assert "\nforged" not in capsys.readouterr().out

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import tracemalloc
 from collections.abc import AsyncIterator
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from oarlock.etcd import Gateway
+from oarlock.etcd.gateway.json_messages import encode
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.grpc import Channel, RpcError, StatusCode
 from oarlock.kv import Store
 from tests.etcd.single import SingleMember
-from tests.polling import eventually
+from tests.polling import PATIENCE, eventually
 
 PAIRS = 60
 VALUE_BYTES = 100_000
@@ -147,3 +152,16 @@ async def test_a_slow_reader_costs_little_memory_and_gets_the_state_that_it_aske
                 _ = [message async for message in stream.messages()]
     finally:
         await channel.close()
+
+
+@pytest.mark.parametrize("limit", [0, 30])
+async def test_a_large_range_is_served_as_json(member: SingleMember, limit: int) -> None:
+    def post() -> bytes:
+        with closing(HTTPConnection("127.0.0.1", member.port, timeout=PATIENCE)) as connection:
+            connection.request(
+                "POST", "/v3/kv/range", json.dumps({"key": "aw==", "range_end": "bA==", "limit": limit})
+            )
+            return connection.getresponse().read()
+
+    member.server.http = Gateway(member.server)
+    assert await asyncio.to_thread(post) == encode(await read(member, limit=limit))

@@ -22,6 +22,7 @@ from oarlock.cli.flags import Group, group
 from oarlock.cli.options import duration_option, json_option
 from oarlock.cli.streams import for_drawing
 from oarlock.errors import UsageError
+from oarlock.host.escapes import one_line
 
 if TYPE_CHECKING:
     from oarlock.linearizability import History, Partition, Result
@@ -150,10 +151,12 @@ def _write_page(path: Path, result: Result, source: Path) -> None:
 
 
 def _show(result: Result, html: Path | None) -> None:
-    click.echo(result.explain())
+    click.echo(one_line(result.explain()))
     broken = [part for part in result.partitions if part.verdict.value == "violation"]
     for partition in broken[1:]:
-        click.echo(f"also broken: {'all keys' if partition.key is None else f'key {partition.key}'}")
+        click.echo(
+            one_line(f"also broken: {'all keys' if partition.key is None else f'key {partition.key}'}")
+        )
     if html is not None:
         click.echo(f"page: {html}")
     elif broken:

@@ -17,6 +17,7 @@ from typing import cast
 
 from oarlock.errors import OarlockError
 from oarlock.etcd.errors import status_of
+from oarlock.etcd.gateway.calls import GatewayCall
 from oarlock.etcd.handlers import parsed
 from oarlock.etcd.header import Headers
 from oarlock.etcd.responses import encode_in_parts, encode_pairs, encode_range
@@ -25,7 +26,7 @@ from oarlock.etcd.service_base import Parts, Service
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.grpc import Call, RpcError, ServerStream
 from oarlock.grpc.server_calls import UnaryCall
-from oarlock.kv import RangeResult, TxnResult
+from oarlock.kv import RangeResult, TooManyKeys, TxnResult
 from oarlock.kv.auth.rights import Access
 from oarlock.kv.budget import Budget
 from oarlock.kv.protobuf import field
@@ -67,8 +68,15 @@ class LargeReads(Service):
 
     async def _answer(self, call: Call, read: Read, check: Callable[[Access], None]) -> None:
         def work() -> list[bytes | Unread]:
-            # The JSON gateway converts whole messages.
-            found = read(Budget(LOADED_BYTES, RESPONSE_BYTES) if isinstance(call, UnaryCall) else None)
+            try:
+                found = read(Budget(LOADED_BYTES, RESPONSE_BYTES) if isinstance(call, UnaryCall) else None)
+            except TooManyKeys:
+                # Only now: the gateway converts parts on the event loop, but whole messages in a thread.
+                if not (
+                    isinstance(call, GatewayCall) and call.takes_parts and call.method.endswith("/Range")
+                ):
+                    raise
+                found = read(Budget(0, RESPONSE_BYTES))
             # `Headers` caches the last header, so the event loop's instance must not be used in this thread.
             parts = encode_in_parts(Headers(self._replica).encode(found.revision), found)
             return list(_joined(parts))
@@ -80,7 +88,7 @@ class LargeReads(Service):
                     return
                 if len(parts) == 1 and isinstance(parts[0], bytes):
                     call.reply(parts[0])
-                elif isinstance(call, UnaryCall):
+                elif isinstance(call, UnaryCall | GatewayCall):
                     held = sum(len(part.entries if isinstance(part, Unread) else part) for part in parts[1:])
                     await call.reply_in_parts(sum(map(len, parts)), self._loaded(parts), held)
         except Exception as error:

@@ -167,3 +167,11 @@ async def test_a_response_that_cannot_be_encoded_becomes_an_error(
     async with opened(member, "kv/txn") as socket:
         answer = await asyncio.wait_for(ask(socket, {"success": [{"request_put": {"key": A}}]}), 10)
     assert "was executed, but its response cannot be encoded" in answer["message"]
+
+
+@pytest.mark.parametrize(("offer", "chosen"), [(("chat", "Bearer", "a.1"), "Bearer"), (("Bearer2",), None)])
+async def test_only_an_offered_subprotocol_is_chosen(
+    member: SingleMember, offer: tuple[str, ...], chosen: str | None
+) -> None:
+    async with opened(member, "watch", *offer) as socket:
+        assert socket.subprotocol == chosen

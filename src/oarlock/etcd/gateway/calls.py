@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
@@ -221,6 +221,40 @@ class GatewayCall(_GatewayCall):
             # If the answer cannot be converted, the client must not think that nothing was done.
             work = partial(self._encode, message)
             self.convert(self._worker, len(message), work, self._respond, refusal=TIMED_OUT)
+
+    @property
+    def takes_parts(self) -> bool:
+        """Whether `reply_in_parts` works. A WebSocket needs the length of its message in advance."""
+        return not isinstance(self.exchange, SocketExchange)
+
+    async def reply_in_parts(self, size: int, parts: Iterator[bytes], held: int) -> None:
+        """Like `UnaryCall.reply_in_parts`, for a `RangeResponse`: its header, its pairs, and the rest."""
+        if not self._answers(StatusCode.OK):
+            return
+        exchange, room = self.exchange, asyncio.Event()
+        exchange.on_writable = exchange.on_gone = room.set
+        exchange.hold(held)
+        try:
+            exchange.begin(200, _JSON)
+            lead = transcode(self.response, next(parts))[:-1] + b',"kvs":['
+            for part in parts:
+                text = transcode(self.response, part)
+                if text.startswith(b'{"kvs":['):
+                    exchange.send(lead + text.removeprefix(b'{"kvs":[').removesuffix(b"]}"))
+                    lead = b","
+                else:
+                    exchange.send(b"]," + text[1:])
+                await asyncio.sleep(0)
+                while not (exchange.writable or exchange.over):
+                    room.clear()
+                    exchange.ask_for_room()
+                    await room.wait()
+                if exchange.over:
+                    return
+            exchange.end()
+        finally:
+            exchange.hold(-held)
+            exchange.crashed()  # cuts off an incomplete answer
 
     def _encode(self, message: bytes) -> bytes | Status:
         try:

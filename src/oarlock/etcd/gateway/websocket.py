@@ -37,7 +37,7 @@ def open_websocket(exchange: Exchange, handler: Handler, max_message: int) -> No
     if not _KEY.fullmatch(key):
         return exchange.respond(400, (), b"this is not a WebSocket handshake\n")
     headers = [("Upgrade", "websocket"), ("Sec-WebSocket-Accept", ws.accept_key(key))]
-    if exchange.header("sec-websocket-protocol").startswith("Bearer"):
+    if "Bearer" in map(str.strip, exchange.header("sec-websocket-protocol").split(",")):
         headers.append(("Sec-WebSocket-Protocol", "Bearer"))
     SocketExchange(exchange, handler, max_message, headers)
 
