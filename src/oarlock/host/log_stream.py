@@ -10,13 +10,15 @@ from typing import TextIO
 WAITING_MAX = 1 << 20
 """Characters that may wait for the reader: some thousand lines. Further lines are dropped, and counted."""
 PROMPT_SECONDS = 0.01
-"""How long `write` waits for a reader that has kept up, so that a crash does not lose the last lines."""
+"""The usual `patience`: enough that a crash does not lose the last lines."""
 
 
 class LogStream(io.TextIOBase):
     """Passes text to another stream in a thread, because a write to a full pipe or a hung disk blocks."""
 
     def __init__(self, target: TextIO) -> None:
+        self.patience = PROMPT_SECONDS
+        """How long `write` waits for a reader that has kept up."""
         self._target = target
         self._changed = threading.Condition()
         self._waiting: list[str] = []
@@ -33,7 +35,7 @@ class LogStream(io.TextIOBase):
             else:
                 self._add(text)
                 if not behind:
-                    self.drain(PROMPT_SECONDS)
+                    self.drain(self.patience)
         return len(text)
 
     def drain(self, seconds: float) -> None:

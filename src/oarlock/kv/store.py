@@ -250,6 +250,8 @@ class Store(ReadableFile):
         """
         while self._in_use_elsewhere:  # noqa: ASYNC110 - copies end in other threads
             await asyncio.sleep(_WAIT_SECONDS)
+        if self._closed:
+            raise StorageError(f"{self.path}: the key-value store is closed")
         try:
             size = max(self._map_bytes, int(self.in_use * ROOM))
             if environment.free_bytes(self.path) < size + 3 * self._headroom():

@@ -181,7 +181,10 @@ def run(settings: Settings, files: Files | None = None) -> int:
     except ImportError:
         factory = None
     with asyncio.Runner(loop_factory=factory) as runner:
-        code = runner.run(serve(settings, files))
+        try:
+            code = runner.run(serve(settings, files))
+        finally:
+            log_stream.patience = EXIT_SECONDS  # for the last message
         if code:
             # The end of the runner would wait for all threads, and one may be stuck in a failing disk.
             log_stream.drain(EXIT_SECONDS)
