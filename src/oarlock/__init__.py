@@ -22,6 +22,7 @@ if TYPE_CHECKING:
         DataLost,
         DiskFailure,
         DiskFull,
+        IncompatibleCode,
         LeadershipLost,
         NoRoom,
         NotLeader,
@@ -33,13 +34,14 @@ if TYPE_CHECKING:
         Stopped,
         StorageError,
         UsageError,
+        WrongVersion,
     )
     from oarlock.library.changes import StateChange
     from oarlock.library.leadership import ReplicaLeadership
     from oarlock.library.members import MemberInfo
     from oarlock.library.replica import Replica
     from oarlock.library.session import Session
-    from oarlock.machine import StateMachine, command, now, query
+    from oarlock.machine import StateMachine, command, machine_version, now, query, upgrade
     from oarlock.monitoring.health import Health
     from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
     from oarlock.storage.survivor import Survivor, recover
@@ -60,6 +62,7 @@ __all__ = [
     "DiskFailure",
     "DiskFull",
     "Health",
+    "IncompatibleCode",
     "LeadershipLost",
     "MemberInfo",
     "NoRoom",
@@ -81,11 +84,14 @@ __all__ = [
     "StorageError",
     "Survivor",
     "UsageError",
+    "WrongVersion",
     "__version__",
     "command",
+    "machine_version",
     "now",
     "query",
     "recover",
+    "upgrade",
 ]
 
 _HOMES = {
@@ -102,9 +108,11 @@ _HOMES = {
     "Status": "oarlock.runtime",
     "Survivor": "oarlock.storage.survivor",
     "command": "oarlock.machine",
+    "machine_version": "oarlock.machine",
     "now": "oarlock.machine",
     "query": "oarlock.machine",
     "recover": "oarlock.storage.survivor",
+    "upgrade": "oarlock.machine",
 }
 """The modules of the names that are not from `oarlock.errors`."""
 

@@ -10,6 +10,7 @@
     ├── StorageError
     │   ├── CorruptLog             the log is damaged, and not just by an interrupted write
     │   ├── CorruptSnapshot
+    │   ├── IncompatibleCode       the state machine's code does not fit the log or the snapshot
     │   ├── DataDirError           this member cannot use the data directory
     │   │   └── DataLost           the data are lost or out of date, so this member returns as a new one
     │   └── DiskFailure            a write or sync failed: the process has to end
@@ -24,6 +25,7 @@
     │   ├── OutcomeUnknown         the command may or may not be applied
     │   ├── CommandFailed          the command raised an exception
     │   ├── SessionExpired
+    │   ├── WrongVersion           the cluster's version of the state machine does not allow it
     │   ├── ChangeRefused          a membership change or leadership transfer is not allowed
     │   └── Stopped                this member is stopping or has stopped
     ├── LeadershipLost             this member no longer leads, or cannot be sure: see `Replica.leadership`
@@ -141,6 +143,13 @@ class DiskFull(DiskFailure):
     """The disk is full. The writes that failed were not acknowledged."""
 
 
+class IncompatibleCode(StorageError):
+    """This code cannot continue with what the cluster has logged or stored. The data are intact.
+
+    The message names the command, field or version. The member continues once it runs suitable code.
+    """
+
+
 class WireError(OarlockError):
     """A peer sent bytes that break the protocol. Only the connection to that peer is closed."""
 
@@ -209,6 +218,18 @@ class SessionExpired(RequestError):
     If the call repeated an earlier attempt, the cluster no longer knows whether that attempt executed the
     command (Raft dissertation, 6.3).
     """
+
+
+class WrongVersion(RequestError):
+    """The cluster's version of the state machine does not allow this request. Nothing was done.
+
+    Attributes:
+        needed: The later version that would allow it, or 0.
+    """
+
+    def __init__(self, message: str, needed: int = 0) -> None:
+        self.needed = needed
+        super().__init__(message)
 
 
 class ChangeReason(enum.IntEnum):

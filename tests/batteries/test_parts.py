@@ -127,13 +127,13 @@ def test_state_outside_the_parts_is_refused() -> None:
         Shop().locks = Locks()
 
 
-def test_a_new_version_can_add_and_remove_parts() -> None:
+def test_a_new_version_can_add_and_retire_parts() -> None:
     class Old(Parts):
         def __init__(self) -> None:
             self.names = List[str]()
             self.gone = List[str]()
 
-    class New(Parts):
+    class New(Parts, retired={"gone": 1}):
         def __init__(self) -> None:
             self.added = List[str]()
             self.names = List[str]()

@@ -8,16 +8,14 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 from tests.polling import eventually
 
 import oarlock
-from oarlock.library import replica_check
-from oarlock.machine import Command, MachineAdapter, encode_call
-from oarlock.raft.types import NO_SNAPSHOT, StoredSnapshot
+from oarlock.library import comparison
+from oarlock.library.source_code import code_of, source_files
+from oarlock.machine import MachineAdapter
 from oarlock.server.processes import HOST, PortReservation
 
 
@@ -53,7 +51,7 @@ class Raffle(oarlock.StateMachine):
 @pytest.fixture(autouse=True)
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("INTERVAL", "STATE_INTERVAL", "_STATE_SHARE"):
-        monkeypatch.setattr(replica_check, name, 0.05)
+        monkeypatch.setattr(comparison, name, 0.05)
 
 
 @asynccontextmanager
@@ -94,15 +92,12 @@ async def test_the_first_command_with_different_results_is_named(caplog: pytest.
         assert "a, b | c" in caplog.text
         # The state is the same, so all members can serve.
         await holds(lambda: all(replica.health() for replica in replicas))
-        await replicas[0].submit(Raffle.swap)
-        await holds(lambda: not replicas[2].health())
-        assert all(replica.health() for replica in replicas[:2])
+        assert replicas[2].status().snapshot.index == 0
 
 
-def test_only_replicas_with_the_same_source_code_are_compared(
+def test_another_release_of_a_program_has_another_checksum(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A new release of a program may return something else."""
     monkeypatch.syspath_prepend(tmp_path)
     codes = []
     for result in ("1", "1", "20"):
@@ -110,7 +105,7 @@ def test_only_replicas_with_the_same_source_code_are_compared(
         (tmp_path / "upgraded.py").write_text(module)
         monkeypatch.delitem(sys.modules, "upgraded", raising=False)
         importlib.invalidate_caches()
-        codes.append(replica_check.code_of(MachineAdapter(importlib.import_module("upgraded").Machine())))
+        codes.append(code_of(source_files(MachineAdapter(importlib.import_module("upgraded").Machine()))))
     monkeypatch.delitem(sys.modules, "upgraded")
     assert codes[0] == codes[1] != codes[2]
 
@@ -128,7 +123,7 @@ def test_source_code_that_the_state_machine_uses_counts_too(
         for module in ("shop", "prices"):
             monkeypatch.delitem(sys.modules, module, raising=False)
         importlib.invalidate_caches()
-        codes.append(replica_check.code_of(MachineAdapter(importlib.import_module("shop").Machine())))
+        codes.append(code_of(source_files(MachineAdapter(importlib.import_module("shop").Machine()))))
     for module in ("shop", "prices"):
         monkeypatch.delitem(sys.modules, module)
     assert codes[0] == codes[1] != codes[2]
@@ -148,8 +143,8 @@ async def test_a_state_that_differs_is_found_although_the_results_are_equal() ->
         await asyncio.sleep(0.5)
         assert not any(replica.status().difference for replica in replicas), "the order of lists may differ"
         await replicas[0].submit(Raffle.swap)
-        await holds(lambda: not replicas[2].health())
-        assert "differs from the majority's" in replicas[2].health().reason
+        await holds(lambda: replicas[2].status().snapshot.index > 0 and bool(replicas[2].health()))
+        assert sorted(replicas[2].machine.drawn) == ["1", "2"]
         for replica in replicas:
             found = replica.status().difference
             assert found is not None
@@ -157,13 +152,10 @@ async def test_a_state_that_differs_is_found_although_the_results_are_equal() ->
         assert all(replica.health() for replica in replicas[:2])
 
 
-@pytest.mark.parametrize(("megabytes", "compared"), [(1, True), (100, False)])
-async def test_a_large_state_is_not_encoded_to_compare_it(megabytes: int, compared: bool) -> None:
-    """That would take longer than an election timeout, and the other members would elect another leader."""
-    newest = StoredSnapshot(NO_SNAPSHOT, size=megabytes << 20, checksum=0)
-    runtime: Any = SimpleNamespace(
-        notes=SimpleNamespace(), raft=SimpleNamespace(snapshots=SimpleNamespace(newest=newest))
-    )
-    machine = MachineAdapter(Raffle("a"))
-    machine.apply([Command(1, 1, encode_call(Raffle.draw, ("7",), {}))], 1)
-    assert replica_check.ReplicaCheck(runtime, machine)._may_compare_state() is compared
+async def test_a_large_state_is_compared_too() -> None:
+    async with raffles("a", "a", "c") as replicas:
+        for number in range(5):
+            await replicas[0].submit(Raffle.draw, f"{number}" * 1_000_000)
+        await replicas[0].submit(Raffle.swap)
+        await holds(lambda: replicas[2].status().snapshot.index > 0 and bool(replicas[2].health()))
+        assert len(replicas[2].machine.drawn) == 5

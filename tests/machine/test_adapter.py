@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.errors import CommandFailed, UsageError
+from oarlock.errors import CommandFailed, IncompatibleCode, UsageError
 from oarlock.machine import Command, MachineAdapter, StateMachine, command, encode_call
 
 
@@ -88,25 +88,25 @@ def test_running_out_of_memory_or_stack_is_not_a_result(function: Any) -> None:
         apply(Account(), call(function))
 
 
-def test_an_unknown_command_fails_and_is_named() -> None:
+def test_an_unknown_command_is_not_skipped_but_named() -> None:
     """This happens on a member with older code, or after a command was renamed."""
-    [failure] = apply(Account(), Command(1, 1, msgspec.msgpack.encode(["renamed", []])))
-    assert isinstance(failure, CommandFailed)
-    assert "Account has no command 'renamed'" in str(failure)
+    with pytest.raises(IncompatibleCode, match="at index 1: Account has no command 'renamed'"):
+        apply(Account(), Command(1, 1, msgspec.msgpack.encode(["renamed", []])))
 
 
 @pytest.mark.parametrize("name", ["balance", "__init__", "__class__", "plain", ""])
 def test_only_marked_methods_can_be_called(name: str) -> None:
-    [failure] = apply(Account(), Command(1, 1, msgspec.msgpack.encode([name, []])))
-    assert isinstance(failure, CommandFailed)
-    assert "has no command" in str(failure)
+    with pytest.raises(IncompatibleCode, match="has no command"):
+        apply(Account(), Command(1, 1, msgspec.msgpack.encode([name, []])))
 
 
 @given(st.binary(max_size=40) | st.builds(lambda tail: msgspec.msgpack.encode("pay_in") + tail, st.binary()))
-def test_arbitrary_bytes_only_fail(data: bytes) -> None:
+def test_arbitrary_bytes_are_neither_logged_nor_applied(data: bytes) -> None:
     account = Account()
-    [failure] = apply(account, Command(1, 1, data))
-    assert isinstance(failure, CommandFailed)
+    with pytest.raises(UsageError):
+        MachineAdapter(account).commands.admit(data, 1)
+    with pytest.raises(IncompatibleCode):
+        apply(account, Command(1, 1, data))
     assert account.balance == 0
 
 
@@ -114,9 +114,8 @@ def test_arbitrary_bytes_only_fail(data: bytes) -> None:
 def test_arguments_are_checked_again_when_a_command_is_applied(raw: bytes) -> None:
     """The log may come from a version of the class with other annotations."""
     data = msgspec.msgpack.encode(["pay_in", [raw]])
-    [failure] = apply(Account(), Command(1, 1, data))
-    assert isinstance(failure, CommandFailed)
-    assert "Expected `int`, got `bytes`" in str(failure)
+    with pytest.raises(IncompatibleCode, match="Expected `int`, got `bytes`"):
+        apply(Account(), Command(1, 1, data))
 
 
 @pytest.mark.parametrize("function", [Account.give_exception, Account.give_object])

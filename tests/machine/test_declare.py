@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.errors import CommandFailed, UsageError
+from oarlock.errors import IncompatibleCode, UsageError
 from oarlock.machine import (
     Command,
     MachineAdapter,
@@ -316,6 +316,5 @@ def test_old_commands_work_after_a_parameter_with_a_default_was_added() -> None:
 
     old = encode_call(Old.act, (1,), {})
     assert MachineAdapter(New()).apply([Command(1, 1, old)], 1) == [21]
-    [failure] = MachineAdapter(Narrowed()).apply([Command(1, 1, old)], 1)
-    assert isinstance(failure, CommandFailed)
-    assert "act takes 0 to 0 arguments, but 1 were given" in str(failure)
+    with pytest.raises(IncompatibleCode, match="act takes 0 to 0 arguments, but 1 were given"):
+        MachineAdapter(Narrowed()).apply([Command(1, 1, old)], 1)

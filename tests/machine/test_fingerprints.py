@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.machine.fingerprints import REMEMBERED, Fingerprints, first_difference, unordered
+from oarlock.machine import unordered as module
+from oarlock.machine.fingerprints import REMEMBERED, Fingerprints, first_conflict
 from oarlock.machine.fingerprints import _encode as encode
+from oarlock.machine.unordered import unordered
 
 
 @given(st.lists(st.integers(1, 5), min_size=1), st.data())
@@ -21,7 +24,7 @@ def test_the_first_different_result_is_found(gaps: list[int], data: st.DataObjec
     last = indexes[-1]
     sums = [found for each in (one, other) if (found := each.between(1, last)) is not None]
     assert len(sums) == 2
-    assert first_difference(1, sums) == indexes[wrong]
+    assert first_conflict(*sums) == indexes[wrong] - 1
     assert one.names(1, last) == ["draw"]
 
 
@@ -53,3 +56,27 @@ def test_the_order_of_lists_does_not_count_in_a_state_but_their_content_does() -
     assert unordered(encode(state)) == unordered(encode({"b": [], "a": [[3, 2], 1]}))
     assert unordered(encode(state)) != unordered(encode({"b": [], "a": [[3, 1], 2]}))
     assert unordered(encode([[], {}])) != unordered(encode([[], []]))
+
+
+PLAIN = st.recursive(
+    st.integers(-5, 5) | st.floats(-2, 2, width=16) | st.text(max_size=3) | st.none(),
+    lambda inner: (
+        st.lists(inner) | st.dictionaries(st.text(max_size=2) | st.tuples(st.integers(0, 3)), inner)
+    ),
+)
+
+
+@given(PLAIN)
+def test_a_large_state_has_the_same_checksum_if_it_is_decoded_in_slices(value: object) -> None:
+    whole = unordered(encode(value))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(module, "_SLICE_BYTES", 6)
+        patch.setattr(module, "_SLICE_ITEMS", 2)
+        assert unordered(encode(value)) == whole
+
+
+def test_results_with_keys_that_are_not_text_are_compared_too() -> None:
+    one, other = Fingerprints(), Fingerprints()
+    one.add(1, "count", {1: 5})
+    other.add(1, "count", {1: 6})
+    assert one.between(1, 1) != other.between(1, 1)

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from oarlock.errors import Busy, CommandFailed, SessionExpired, UsageError
+from oarlock.errors import Busy, CommandFailed, IncompatibleCode, SessionExpired, UsageError
 from oarlock.machine import (
     Command,
     MachineAdapter,
@@ -326,9 +326,10 @@ def test_results_are_not_copied_on_other_members(member: Member) -> None:
 def test_a_repeated_command_that_the_class_no_longer_has_is_an_error(member: Member) -> None:
     session = member.open()
     member.note(session, 1)
-    del member.adapter._commands["note"]
+    del member.adapter.commands.by_name["note"]
     assert isinstance(member.note(session, 1), UsageError)
-    assert isinstance(member.note(session, 2), CommandFailed)
+    with pytest.raises(IncompatibleCode):
+        member.note(session, 2)
 
 
 def test_the_stored_form_of_commands_in_sessions_never_changes() -> None:

@@ -207,7 +207,9 @@ class Fragile(Store):
         return self.items
 
     def restore(self, items: dict[int, Item]) -> None:
-        raise RuntimeError("never")
+        if 13 in items:
+            raise RuntimeError("never")
+        self.items = items
 
 
 def test_an_exception_in_snapshot_only_fails_the_capture() -> None:
@@ -226,7 +228,9 @@ def test_an_exception_in_snapshot_only_fails_the_capture() -> None:
 
 def test_an_exception_in_restore_is_a_storage_error() -> None:
     adapter = MachineAdapter(Fragile())
-    prepared = adapter.prepare(adapter.capture().chunks())
+    source = MachineAdapter(Store())
+    apply(source, put(13, "a"))
+    prepared = adapter.prepare(source.capture().chunks())
     with pytest.raises(StorageError, match=r"Fragile\.restore failed: RuntimeError: never"):
         adapter.install(prepared, 1)
 

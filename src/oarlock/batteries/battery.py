@@ -16,7 +16,7 @@ from oarlock.machine.generics import Typed
 T = TypeVar("T")
 
 MAXSIZE = 100_000
-"""How many items fit at first. The state is kept in memory, and a snapshot encodes all of it at once."""
+"""How many items fit at first. The state is kept in memory."""
 
 
 SECONDS_MAX = 24 * 60 * 60.0

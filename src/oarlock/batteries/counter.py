@@ -7,6 +7,7 @@ from typing import Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
+from oarlock.machine.incremental import Frozen, Incremental
 
 T = TypeVar("T")
 
@@ -14,7 +15,7 @@ _NUMBER_MAX = 2**63 - 1
 """Larger numbers cannot be stored."""
 
 
-class Counter(Battery, Generic[T]):
+class Counter(Battery, Incremental, Generic[T]):
     """Replicated whole numbers, one for each key: ``Counter[str]()``.
 
     Each number begins at 0. A key whose number is 0 takes no memory: `copy` omits it, and `size`
@@ -71,6 +72,9 @@ class Counter(Battery, Generic[T]):
 
     def restore(self, state: Stored[tuple[T, int]]) -> None:
         self._maxsize, self._numbers = state.maxsize, dict(state.items)
+
+    def _freeze(self) -> Frozen:
+        return Frozen((self._maxsize,), len(self), self._numbers.copy().items())
 
     def __getitem__(self, key: T) -> int:
         return self._numbers.get(key, 0)

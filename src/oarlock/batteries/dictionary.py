@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from copy import deepcopy
 from typing import Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
+from oarlock.machine.incremental import Frozen, Incremental
 
 K = TypeVar("K")
 V = TypeVar("V")
 
 
-class Dict(Battery, Generic[K, V]):
+class Dict(Battery, Incremental, Generic[K, V]):
     """A replicated dictionary that keeps the order in which keys were added: ``Dict[str, int]()``.
 
     A state machine can have a `Dict` as a part, and use it like a `dict`: ``self.stock["oar"] = 5``.
@@ -21,6 +23,8 @@ class Dict(Battery, Generic[K, V]):
     def __init__(self) -> None:
         super().__init__()
         self._items: dict[K, V] = {}
+        self._copied: dict[K, None] = {}
+        """The keys whose values no snapshot shares."""
 
     @command
     def set(self, key: K, value: V) -> None:
@@ -35,7 +39,7 @@ class Dict(Battery, Generic[K, V]):
         """Return the value of a key, after setting it if there is none. Raises `Full`."""
         if key not in self._items:
             self.set(key, value)
-        return self._items[key]
+        return self._own(key)
 
     @command
     def replace(self, key: K, expected: V | None, value: V | None) -> bool:
@@ -62,7 +66,11 @@ class Dict(Battery, Generic[K, V]):
     @command
     def pop(self, key: K, default: V | None = None) -> V | None:
         """Delete a key, and return its value, or `default` if there is none."""
-        return self._items.pop(key, default)
+        if key not in self._items:
+            return default
+        value = self._own(key)
+        del self._items[key]
+        return value
 
     @command
     def clear(self) -> None:
@@ -70,7 +78,7 @@ class Dict(Battery, Generic[K, V]):
 
     @query
     def get(self, key: K, default: V | None = None) -> V | None:
-        return self._items.get(key, default)
+        return self._own(key) if key in self._items else default
 
     @query
     def keys(self) -> list[K]:
@@ -79,10 +87,12 @@ class Dict(Battery, Generic[K, V]):
     @query
     def copy(self) -> dict[K, V]:
         """Return all items."""
-        return dict(self._items)
+        return dict(Dict.items(self))
 
     @query
     def items(self) -> list[tuple[K, V]]:
+        if any(self._readers):
+            return [(key, self._own(key)) for key in self._items]
         return list(self._items.items())
 
     def snapshot(self) -> Stored[tuple[K, V]]:
@@ -91,8 +101,20 @@ class Dict(Battery, Generic[K, V]):
     def restore(self, state: Stored[tuple[K, V]]) -> None:
         self._maxsize, self._items = state.maxsize, dict(state.items)
 
+    def _freeze(self) -> Frozen:
+        self._copied = {}
+        return Frozen((self._maxsize,), len(self), self._items.copy().items())
+
+    def _own(self, key: K) -> V:
+        """Return a value that a command may change."""
+        value = self._items[key]
+        if self._is_shared(value) and key not in self._copied:
+            self._items[key] = value = deepcopy(value)
+            self._copied[key] = None
+        return value
+
     def __getitem__(self, key: K) -> V:
-        return self._items[key]
+        return self._own(key)
 
     def __setitem__(self, key: K, value: V) -> None:
         self.set(key, value)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Generic, TypeVar
+from copy import deepcopy
+from typing import Any, Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
+from oarlock.machine.incremental import Frozen, Incremental
 
 T = TypeVar("T")
 
 
-class List(Battery, Generic[T]):
+class List(Battery, Incremental, Generic[T]):
     """A replicated list: ``List[str]()``.
 
     A state machine can have a `List` as a part, and use it like a `list`: ``self.log[0] = "started"``.
@@ -20,6 +22,8 @@ class List(Battery, Generic[T]):
     def __init__(self) -> None:
         super().__init__()
         self._items: list[T] = []
+        self._copied = bytearray()
+        """For each item, whether it was copied since the latest snapshot began."""
 
     @command
     def append(self, item: T) -> None:
@@ -32,6 +36,7 @@ class List(Battery, Generic[T]):
         [items] = self._exact(List.extend, items)
         self._need_room(len(items))
         self._items += items
+        self._copied += bytes(len(items))
 
     @command
     def insert(self, index: int, item: T) -> None:
@@ -39,6 +44,7 @@ class List(Battery, Generic[T]):
         index, item = self._exact(List.insert, index, item)
         self._need_room()
         self._items.insert(index, item)
+        self._copied.insert(index, False)
 
     @command
     def set(self, index: int, item: T) -> None:
@@ -49,25 +55,35 @@ class List(Battery, Generic[T]):
     @command
     def pop(self, index: int = -1) -> T:
         """Remove the item at `index`, and return it. Raises `IndexError`."""
+        if -len(self) <= index < len(self):
+            self._own(index)
+            del self._copied[index]
         return self._items.pop(index)
 
     @command
     def remove(self, item: T) -> None:
         """Remove the first item that is equal to this one. Raises `ValueError` if there is none."""
-        self._items.remove(item)
+        if item not in self._items:
+            raise ValueError("list.remove(x): x not in list")
+        index = self._items.index(item)
+        del self._items[index], self._copied[index]
 
     @command
     def clear(self) -> None:
         self._items.clear()
+        self._copied.clear()
 
     @query
     def get(self, index: int) -> T:
         """Return the item at `index`. Raises `IndexError`."""
-        return self._items[index]
+        item: T = self._own(index)
+        return item
 
     @query
     def copy(self, start: int = 0, stop: int | None = None) -> list[T]:
         """Return all items, or those from `start` up to but not including `stop`."""
+        if any(self._readers):
+            return [self._own(index) for index in range(len(self))[start:stop]]
         return self._items[start:stop]
 
     def snapshot(self) -> Stored[T]:
@@ -75,9 +91,25 @@ class List(Battery, Generic[T]):
 
     def restore(self, state: Stored[T]) -> None:
         self._maxsize, self._items = state.maxsize, state.items
+        self._copied = bytearray(len(self))
+
+    def _freeze(self) -> Frozen:
+        self._copied = bytearray(len(self))
+        return Frozen((self._maxsize,), len(self), self._items.copy())
+
+    def _own(self, index: Any) -> Any:
+        """Return an item, or a slice of items, that a command may change."""
+        if any(self._readers) and isinstance(index, slice):
+            return [self._own(each) for each in range(len(self))[index]]
+        item = self._items[index]
+        if self._is_shared(item) and not self._copied[index]:
+            self._items[index] = item = deepcopy(item)
+            self._copied[index] = True
+        return item
 
     def __getitem__(self, index: int) -> T:
-        return self._items[index]
+        item: T = self._own(index)
+        return item
 
     def __setitem__(self, index: int, item: T) -> None:
         self.set(index, item)
@@ -89,7 +121,10 @@ class List(Battery, Generic[T]):
         return item in self._items
 
     def __iter__(self) -> Iterator[T]:
-        return iter(self._items)
+        index = 0
+        while index < len(self):
+            yield self._own(index)
+            index += 1
 
     def __len__(self) -> int:
         return len(self._items)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import heapq
+from copy import deepcopy
 from typing import Generic, TypeVar
 
 import msgspec
 
 from oarlock.batteries.battery import Battery, deadline
 from oarlock.machine import command, now, query
+from oarlock.machine.incremental import Frozen, Incremental
 
 T = TypeVar("T")
 
@@ -55,7 +57,7 @@ class Stored(msgspec.Struct, Generic[T], array_like=True, frozen=True):
     entries: list[Entry[T]]
 
 
-class Queue(Battery, Generic[T]):
+class Queue(Battery, Incremental, Generic[T]):
     """A replicated queue, whose oldest item is handed out first: ``Queue[str]()``.
 
     A worker calls `get` to receive an item, and `done` when it has processed the item. If it does not call
@@ -75,6 +77,8 @@ class Queue(Battery, Generic[T]):
         """The items that workers have, by token."""
         self._deadlines: list[tuple[float, int]] = []
         """A heap with tokens, and times that are not after the end of their tasks."""
+        self._copied: set[int] = set()
+        """The IDs of the entries that no snapshot shares."""
 
     @command
     def put(self, item: T) -> None:
@@ -92,7 +96,7 @@ class Queue(Battery, Generic[T]):
         self._end_tasks()
         if not self._waiting:
             return None
-        entry = self._entries[heapq.heappop(self._waiting)[1]]
+        entry = self._own(self._entries[heapq.heappop(self._waiting)[1]])
         self._last_token += 1
         entry.attempts += 1
         entry.token, entry.until = self._last_token, until
@@ -118,7 +122,7 @@ class Queue(Battery, Generic[T]):
         until = deadline(seconds)
         entry = self._tasks.get(token)
         if entry is not None:
-            entry.until = max(entry.until, until)
+            self._own(entry).until = max(entry.until, until)
         return entry is not None
 
     @command
@@ -146,6 +150,21 @@ class Queue(Battery, Generic[T]):
         self._maxsize, self._last_id, self._last_token = state.maxsize, state.last_id, state.last_token
         self._load(state.entries)
 
+    def _freeze(self) -> Frozen:
+        self._copied = set()
+        return Frozen(
+            (self._maxsize, self._last_id, self._last_token), len(self), self._entries.copy().values()
+        )
+
+    def _own(self, entry: Entry[T]) -> Entry[T]:
+        """Return an entry that a command may change."""
+        if self._is_shared(entry) and entry.id not in self._copied:
+            self._entries[entry.id] = entry = deepcopy(entry)
+            self._copied.add(entry.id)
+            if entry.token:
+                self._tasks[entry.token] = entry
+        return entry
+
     def __len__(self) -> int:
         return len(self._entries)
 
@@ -169,7 +188,8 @@ class Queue(Battery, Generic[T]):
                 self._wait_again(token)
 
     def _wait_again(self, token: int) -> None:
-        entry = self._tasks.pop(token)
+        entry = self._own(self._tasks[token])
+        del self._tasks[token]
         entry.token, entry.until = 0, 0.0
         heapq.heappush(self._waiting, (entry.priority, entry.id))
 

@@ -7,11 +7,12 @@ from typing import Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
+from oarlock.machine.incremental import Frozen, Incremental
 
 T = TypeVar("T")
 
 
-class Set(Battery, Generic[T]):
+class Set(Battery, Incremental, Generic[T]):
     """A replicated set: ``Set[str]()``.
 
     The items stay in the order in which they were added. This order is the same on every member, so the
@@ -67,6 +68,9 @@ class Set(Battery, Generic[T]):
 
     def restore(self, state: Stored[T]) -> None:
         self._maxsize, self._items = state.maxsize, dict.fromkeys(state.items)
+
+    def _freeze(self) -> Frozen:
+        return Frozen((self._maxsize,), len(self), self._items.copy())
 
     def __contains__(self, item: object) -> bool:
         return item in self._items

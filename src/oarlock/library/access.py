@@ -8,19 +8,23 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from types import MethodType
 from typing import Any, TypeVar, cast
 
 import msgspec
 
-from oarlock.errors import RequestTimeout, Stopped, UsageError
+from oarlock.errors import Busy, DataLost, IncompatibleCode, RequestTimeout, Stopped, UsageError, WrongVersion
 from oarlock.host import OwnLoop
 from oarlock.library.assembly import Assembly
 from oarlock.library.changes import StateChange, change_since
+from oarlock.library.checked_machine import CheckedMachine
 from oarlock.library.members import disconnected_peers
+from oarlock.library.safeguards import Safeguards
+from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, StateMachine, prepare_query, run_query
+from oarlock.machine.commands import Commands
 from oarlock.raft import Configuration, NodeId, Role
 from oarlock.raft.types import Change
 from oarlock.runtime import Runtime, Status
@@ -31,6 +35,9 @@ T = TypeVar("T")
 NOT_STARTED = "the replica was not started: use `async with`"
 CLOSED = "the replica was closed"
 ONE_LOOP = "start, use and close a Replica within one asyncio.run, in one process"
+_DOUBTED = "a majority has contradicted this member, and its state is being compared"
+_SWITCH_SECONDS = 2.0
+"""How long a command that needs a new version waits for announcements and for the switch."""
 
 
 class View(msgspec.Struct, frozen=True):
@@ -59,7 +66,12 @@ class Access(ABC):
     """The interface through which a `Replica` uses its member. Timeouts are in seconds.
 
     Requests raise the same exceptions as the methods of `Replica`.
+
+    Attributes:
+        commands: The commands of the state machine.
     """
+
+    commands: Commands
 
     @abstractmethod
     async def start(self) -> None:
@@ -124,6 +136,10 @@ class Access(ABC):
         """Transfer the member's leadership, and return the new leader."""
 
     @abstractmethod
+    async def upgrade(self, timeout: float) -> int:
+        """Switch the cluster to the version of the member's code, and return the cluster's version."""
+
+    @abstractmethod
     def view(self) -> View | None:
         """Return what the member knows of the cluster, or None before the start. Works in any thread."""
 
@@ -144,10 +160,20 @@ class LocalAccess(Access):
     """A member that runs in this process, on the event loop that has started it.
 
     A forked child has no running member: its requests raise `UsageError`.
+
+    Attributes:
+        sources: The source files of the state machine.
+        code: Their checksum before the start.
     """
 
     def __init__(self, machine: MachineAdapter, assembly: Assembly) -> None:
         self._machine = machine
+        self.commands = machine.commands
+        declared = machine.commands.declared
+        self._versioned = declared.version > 1 or bool(declared.retired)
+        self._safeguards: Safeguards
+        self.sources = source_files(machine)
+        self.code = code_of(self.sources)
         self._assembly = assembly
         self._starting: asyncio.Task[None] | None = None
         self._parts = AsyncExitStack()
@@ -172,10 +198,24 @@ class LocalAccess(Access):
         async with AsyncExitStack() as parts:
             self._machine.guard()
             parts.callback(self._machine.unguard)
-            runtime = await self._assembly.start(self._machine, parts)
+            data_dir = self._assembly.data_dir
+            try:
+                runtime, checked = await self._open(parts)
+            except DataLost:
+                if not (self._machine.applied_index and self._machine.can_snapshot):
+                    raise
+                self._machine.reset()  # it has loaded a snapshot of the data that it now gives up
+                runtime, checked = await self._open(parts)
+            self._safeguards = Safeguards(runtime, checked, data_dir, auto_upgrade=True)
+            await self._safeguards.start(parts)
             self._own_loop = OwnLoop("this Replica", "replica.submit(…)", ONE_LOOP)
             self._runtime = runtime
             self._parts = parts.pop_all()
+
+    async def _open(self, parts: AsyncExitStack) -> tuple[Runtime, CheckedMachine]:
+        checked = CheckedMachine(self._machine, self._assembly.data_dir)
+        parts.callback(checked.close)
+        return await self._assembly.start(checked, parts), checked
 
     def refuse(self) -> None:
         if self._runtime is not None and not self._closed:
@@ -234,30 +274,79 @@ class LocalAccess(Access):
 
     def submit(self, command: bytes, timeout: float) -> Awaitable[Any]:
         runtime = self.running()
+        if self._versioned:
+            try:
+                command = self.commands.admit(command, self._machine.version)
+            except WrongVersion:
+                return self.send(command, timeout)
         # `Runtime.submit` would add a coroutine and a `partial`: four objects for the garbage collector.
         future = self._own_loop.create_future()
         runtime.propose(command, MethodType(settle, future), True, timeout)
         return future
 
     async def send(self, command: bytes, timeout: float) -> Any:
-        return await self.running().submit(command, True, timeout)
+        runtime = self.running()
+        try:
+            command = self.commands.admit(command, self._machine.version)
+        except WrongVersion as refusal:
+            if not refusal.needed:
+                raise
+            deadline = asyncio.get_running_loop().time() + timeout
+            await self._await_version(refusal, timeout)
+            return await self.send(command, max(deadline - asyncio.get_running_loop().time(), 0.001))
+        return await runtime.submit(command, True, timeout)
+
+    async def _await_version(self, refusal: WrongVersion, timeout: float) -> None:
+        """Wait for a switch that this member has yet to apply, or that is imminent. Raises `WrongVersion`."""
+        runtime, rollout, needed = self.running(), self._safeguards.rollout, refusal.needed
+        await runtime.barrier(timeout)
+
+        def decided() -> bool:
+            older = any(0 < version < needed for version in rollout.versions().values())
+            return self._machine.version >= needed or older or rollout.manual
+
+        with suppress(TimeoutError):
+            await asyncio.wait_for(runtime.until(decided), min(timeout, _SWITCH_SECONDS))
+        if self._machine.version < needed:
+            raise WrongVersion(f"{refusal}: {rollout.obstacle(needed) or 'the switch is under way'}", needed)
 
     async def query(self, question: Question, timeout: float, max_staleness: float) -> Any:
         ask = prepare_query(question.machine, question.method, question.args, question.kwargs)
+        await self.barrier(timeout, max_staleness)
+        return self.read(ask)
+
+    async def barrier(self, timeout: float, max_staleness: float) -> None:
+        """Wait until the state is recent enough, and no majority doubts it."""
         await self.running().barrier(timeout, max_staleness)
-        return ask()
+        if not (trusted := self._safeguards.check.trusted).is_set():
+            with suppress(TimeoutError):
+                await asyncio.wait_for(trusted.wait(), timeout)
+
+    def read(self, ask: Callable[[], T]) -> T:
+        """Run a query on the event loop, unless the state must not be read."""
+        self.started().check_state()
+        if not self._safeguards.check.trusted.is_set():
+            raise Busy(_DOUBTED)
+        return self._machine.ask(ask)
 
     def peek(self, question: Question, timeout: float) -> Any:
         self.working()
         ask = partial(run_query, question.machine, question.method, question.args, question.kwargs)
-        return self._own_loop.call(ask, timeout)
+        return self._own_loop.call(partial(self.read, ask), timeout)
 
     def applied_index(self) -> int:
         self.running()
         return self._machine.applied_index
 
     async def next_change(self, after: int) -> StateChange:
-        await self.running().until(lambda: self._machine.changed_at > after)
+        runtime = self.running()
+        await runtime.until(
+            lambda: (
+                isinstance(runtime.halted, IncompatibleCode)
+                or (runtime.halted is None and self._machine.changed_at > after)
+            )
+        )
+        runtime.check_state()
         return change_since(self._machine, after)
 
     async def wait_for_leader(self, timeout: float) -> None:
@@ -275,6 +364,10 @@ class LocalAccess(Access):
 
     async def transfer_leadership(self, target: NodeId, timeout: float) -> NodeId:
         return await self.running().transfer_leadership(target, timeout)
+
+    async def upgrade(self, timeout: float) -> int:
+        self.running()
+        return await self._safeguards.rollout.switch(timeout)
 
     # ---- State
 

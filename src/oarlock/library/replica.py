@@ -193,6 +193,8 @@ class Replica(Requests[M]):
             UsageError: The member cannot listen on its address, a certificate cannot be used, the cluster to
                 join does not know this member, or this object was started before.
             DataDirError: The data directory is in use, not writable, or belongs to another member or cluster.
+            IncompatibleCode: The state machine cannot read the snapshot, lacks a logged command, or does not
+                reproduce its result. The message says how to continue.
             StorageError: The stored data is damaged.
             Stopped: `close` was called meanwhile.
         """
@@ -201,7 +203,8 @@ class Replica(Requests[M]):
     async def close(self) -> None:
         """Shut down. Pending requests fail with `Stopped`. The stored data is kept. Idempotent.
 
-        A leader hands over its leadership first, so that the others can continue immediately.
+        A leader hands over its leadership first, so that the others can continue immediately. Then the
+        member writes a snapshot, so that changed code need not run old commands again.
         """
         self._access.refuse()
         for session in list(self._sessions):

@@ -27,7 +27,8 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.machine import CaptureFailed, MachineAdapter
-from oarlock.machine.fingerprints import first_difference, unordered
+from oarlock.machine.fingerprints import first_conflict
+from oarlock.machine.unordered import unordered
 from oarlock.raft import NodeId
 from oarlock.raft.verdict import Verdict, judge
 from oarlock.runtime import Runtime
@@ -187,7 +188,7 @@ class ReplicaCheck:
         with suppress(CaptureFailed):
             state = self._machine.state_at(part.index)
             if state is not None:
-                return await asyncio.to_thread(unordered, state) if part.unordered else _checksum(state)
+                return unordered(state).to_bytes(4) if part.unordered else _checksum(state)
         return None
 
     def _found(self, question: bytes, values: Mapping[NodeId, bytes]) -> None:
@@ -201,7 +202,9 @@ class ReplicaCheck:
         elif not part.single:
             self._checks.ask(_encode(msgspec.structs.replace(part, single=True)))
         else:
-            index = first_difference(part.first, [*values.values()])
+            own = values[self._runtime.node_id]
+            places = [first_conflict(own, each) for each in values.values()]
+            index = part.first + min((each for each in places if each is not None), default=0)
             place = 4 * (index - part.first)
             sums = {member: value[place : place + 4] for member, value in values.items()}
             verdict = judge(configuration, self._runtime.node_id, sums)

@@ -80,6 +80,7 @@ class Requests(Generic[M]):
             RequestTimeout: There was no answer in time. `outcome_unknown` says whether the command may still
                 be applied.
             Busy: Too many requests are waiting. The command will not be applied.
+            WrongVersion: The command needs a version that the cluster does not have yet, or is retired.
             Stopped: This member has stopped; `outcome_unknown` as above.
             UsageError: This is not a command of the state machine, or an argument or the result does not
                 match its annotation.
@@ -87,7 +88,10 @@ class Requests(Generic[M]):
         checked = self._checked
         if checked is None or checked[0] is not command:
             check_method(self.machine, command)
-            checked = self._checked = command, spec_of_command(command, self.machine)
+            spec_of_command(command, self.machine)
+            # That of the method that will run, which may override this one.
+            spec = self._access.commands.find(self._prefix + command.__name__).spec
+            checked = self._checked = command, spec
         data = checked[1].encode(self._prefix, args, kwargs)
         result: R = await self._access.submit(data, self._timeout)
         return result

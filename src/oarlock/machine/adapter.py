@@ -4,25 +4,37 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from types import MethodType
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
-from oarlock.errors import CommandFailed, RequestError, UsageError, invariant
-from oarlock.machine.calls import Call, Spec, decode_call, spec_of
+from oarlock.errors import (
+    DECODE_ERRORS,
+    CommandFailed,
+    IncompatibleCode,
+    RequestError,
+    UsageError,
+    WrongVersion,
+    invariant,
+)
+from oarlock.machine.calls import Call, Spec, decode_call
 from oarlock.machine.clock import CommandClock
-from oarlock.machine.declare import StateMachine, commands_of, queries_of
+from oarlock.machine.commands import Commands
+from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.parts import parts_of
-from oarlock.machine.ports import CaptureFailed, Command
+from oarlock.machine.ports import Capture, CaptureFailed, Command
 from oarlock.machine.sessions import CLOSE, FAILED, MANAGEMENT, OPEN, VALUE, WRONG_RESULT, Outcome, Sessions
 from oarlock.machine.snapshot import Restored, SnapshotMethods, StateCapture
+from oarlock.machine.versions import SWITCH, ClusterVersion, current_version, mark_of
 
-_Target = tuple[str, Callable[..., Any], Spec]
-"""A command's name, method and signature. Fingerprints keep this name, and not each log entry's copy."""
-_timeout = msgspec.msgpack.Decoder(int)
+T = TypeVar("T")
+_number = msgspec.msgpack.Decoder(int)
+
+
+class Skipped(Exception):
+    """The cause of the failure of a command that its class names in `skip`."""
 
 
 class MachineAdapter:
@@ -35,7 +47,12 @@ class MachineAdapter:
     its outcome: the encoded result, or the text of an exception. If the command is repeated, this outcome is
     the answer.
 
+    An entry that this code cannot execute is never skipped: `apply` raises `IncompatibleCode`. The state is
+    then undefined, until a snapshot replaces it.
+
     Attributes:
+        commands: The commands of the machine and its parts.
+        running: The command that is being applied.
         parts: The state machines that are attributes of `machine`.
         inside: Whether a method of the state machine is running. Such a method may call commands directly.
         last_run: The index of the latest run of each command.
@@ -60,9 +77,11 @@ class MachineAdapter:
         self.last_run: dict[str, int] = {}
         self.replaced_at = self.changed_at = 0
         self._clock = CommandClock()
-        self._commands = _commands_in(machine)
-        for name, part in parts.items():
-            self._commands.update(_commands_in(part, f"{name}."))
+        self.commands = Commands(machine, parts)
+        self.running: Command | None = None
+        self._declared = declared = self.commands.declared
+        self._excludes = bool(declared.retired or declared.skip)
+        self._version = ClusterVersion()
         self._methods = SnapshotMethods.of(machine)
         self._sessions = Sessions()
         self._applied_index = 0
@@ -75,8 +94,19 @@ class MachineAdapter:
     def applied_index(self) -> int:
         return self._applied_index
 
+    @property
+    def version(self) -> int:
+        """The cluster's version of the state machine, at `applied_index`."""
+        return self._version.number
+
+    @property
+    def code_version(self) -> int:
+        """The version that the class declares."""
+        return self._declared.version
+
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         self.inside = True
+        before = current_version.set(self._version)
         try:
             with self._clock.running():
                 self._clock.milliseconds = self._sessions.now
@@ -86,11 +116,29 @@ class MachineAdapter:
                     results = [self._apply_one(command) for command in commands]
         finally:
             self.inside = False
+            self.running = None
+            current_version.reset(before)
         self._applied_index = applied_index
         self.fingerprints.reach(applied_index)
         if 0 < self._wanted <= applied_index:
             self._capture_wanted()
         return results
+
+    def ask(self, query: Callable[[], T]) -> T:
+        """Run a query, which may call `machine_version`."""
+        before = current_version.set(self._version)
+        try:
+            return query()
+        finally:
+            current_version.reset(before)
+
+    def _as_machine(self, method: Callable[[], T]) -> T:
+        """Run `snapshot` or `restore`, which may call commands directly."""
+        inside, self.inside = self.inside, True
+        try:
+            return self.ask(method)
+        finally:
+            self.inside = inside
 
     def close(self) -> None:
         pass
@@ -110,13 +158,20 @@ class MachineAdapter:
         """Whether the machine's class has `snapshot` and `restore`."""
         return self._methods is not None
 
-    def capture(self) -> StateCapture:
-        """Encode the current state. Raises `CaptureFailed`."""
-        self.inside = True
-        try:
-            return self._need_methods().capture(self._sessions)
-        finally:
-            self.inside = False
+    @property
+    def has_sums(self) -> bool:
+        """Whether `capture_state` returns the state."""
+        return self._methods is not None
+
+    def capture(self, *, whole: bool = False) -> Capture:
+        """Capture the current state: see `SnapshotMethods.capture`. Raises `CaptureFailed`."""
+        return self._as_machine(
+            lambda: self._need_methods().capture(self._sessions, self.version, whole=whole)
+        )
+
+    def capture_state(self) -> StateCapture | None:
+        """Capture the state for its checksums, or return None if it has none. Raises `CaptureFailed`."""
+        return None if self._methods is None else self._as_machine(self._methods.capture_state)
 
     def state_at(self, index: int) -> bytes | None:
         """Return the encoded state as of an index, without sessions. Raises `CaptureFailed`.
@@ -134,17 +189,12 @@ class MachineAdapter:
         return None
 
     def _encoded_state(self) -> bytes:
-        self.inside = True
-        try:
-            return self._need_methods().encoded_state()
-        finally:
-            self.inside = False
+        return self._as_machine(self._need_methods().encoded_state)
 
     def _apply_after_capture(self, command: Command) -> Any:
         """Apply a command, after the state before it was captured if `state_at` needs that one."""
         if 0 < self._wanted < command.index:
             self._capture_wanted()
-            self.inside = True
         return self._apply_one(command)
 
     def _capture_wanted(self) -> None:
@@ -158,15 +208,20 @@ class MachineAdapter:
 
     def install(self, prepared: Restored, applied_index: int) -> None:
         """Replace the state. Raises `StorageError` if `restore` fails: this member cannot continue."""
-        self.inside = True
-        try:
-            self._need_methods().restore(prepared.state)
-        finally:
-            self.inside = False
+        self._version.number = prepared.version
+        self._restore(prepared, applied_index)
         self._sessions = prepared.sessions
         self._wanted = 0  # the snapshot may have skipped that index
         self.fingerprints.restart(applied_index)
         self._applied_index = self.replaced_at = self.changed_at = applied_index
+
+    def reset(self) -> None:
+        """Return to the initial state, for a member that begins again with an empty log."""
+        self.install(self._need_methods().blank(), 0)
+        self.last_run.clear()
+
+    def _restore(self, prepared: Restored, applied_index: int) -> None:
+        self._as_machine(lambda: self._need_methods().restore(prepared))
 
     def _need_methods(self) -> SnapshotMethods:
         invariant(self._methods is not None, "a state machine without snapshots was asked for one")
@@ -176,37 +231,101 @@ class MachineAdapter:
 
     def _apply_one(self, command: Command) -> Any:
         """Apply a command. Return its result, or an exception as the result."""
+        self.running = command
         if command.time > self._sessions.now:
             self._sessions.advance(command.time)
             self._clock.milliseconds = command.time
         try:
             call = decode_call(command.data)
-        except (msgspec.DecodeError, ValueError) as error:  # a ValueError for text that is not UTF-8
-            return _failure(error)
+        except DECODE_ERRORS as error:
+            raise self._incompatible(command, f"it is not the call of a command: {error}") from None
         try:
             if call.session or call.name in MANAGEMENT:
                 return self._apply_in_session(call, command)
-            spec, result = self._execute(call, command.index)
+            if call.name == SWITCH:
+                return self._switch(call, command)
+            spec, result = self._execute(call, command)
             # Without a request, no caller on this member could change the result.
             return result if command.request is None else spec.copy_result(result)
         except (RequestError, UsageError) as error:
             return error
 
-    def _execute(self, call: Call, index: int) -> tuple[Spec, Any]:
-        """Call the method of a command. Raises `CommandFailed`."""
-        name = ""
+    def _execute(self, call: Call, command: Command) -> tuple[Spec, Any]:
+        """Call the method of a command. Raises `CommandFailed`, or `IncompatibleCode`."""
+        index = command.index
+        if self._excludes:
+            self._exclude(call, command)
         try:
-            name, method, spec = self._commands.get(call.name) or self._find(call.name)  # which raises
-            self.last_run[name] = self.changed_at = index
-            result = method(*spec.check(call.arguments))
-        except (MemoryError, RecursionError):
-            raise  # a problem of this member, not a result of the command: the member must not continue
+            name, method, spec = self.commands.by_name.get(call.name) or self.commands.find(call.name)
+            arguments = spec.check(call.arguments)
+            if call.defaults is not None:
+                self.commands.check_fields(call, spec, self._version.number)
+        except MemoryError:
+            raise
+        except Exception as error:  # the validators of a model can raise anything
+            raise self._incompatible(command, str(error)) from error
+        self.last_run[name] = self.changed_at = index
+        try:
+            result = method(*arguments)
+        except (MemoryError, RecursionError, SystemExit) as error:
+            # A problem of this member, not a result of the command: the member must not continue.
+            error.add_note(
+                f"The command {name} at index {index} has stopped this member. {way_past(command)}"
+            )
+            raise
         except Exception as error:
             # The same on every member, because it depends only on the command and the state.
             self.fingerprints.add(index, name, type(error).__qualname__)
             raise _failure(error) from error
-        self.fingerprints.add(index, name, result)
+        shown = spec.comparable(result) if spec.converts_result else result
+        self.fingerprints.add(index, name, shown, spec.result_shape)
         return spec, result
+
+    def _exclude(self, call: Call, command: Command) -> None:
+        """Raise `CommandFailed` if the class declares that this entry does not run."""
+        found = self.commands.by_name.get(call.name)
+        try:
+            self.commands.check_retired(call.name, self.version)
+            # An entry of newer code must not be skipped, because members with that code execute it.
+            known = found is not None and len(call.arguments) < len(found.spec.since)
+            if known and self._declared.skip and mark_of(command.index, command.data) in self._declared.skip:
+                raise Skipped(f"the class skips the entry at index {command.index}")
+        except (WrongVersion, Skipped) as error:
+            self.fingerprints.add(command.index, call.name, type(error).__qualname__)
+            raise _failure(error) from error
+
+    def _switch(self, call: Call, command: Command) -> int:
+        """Switch to a version, and run the upgrades up to it. Raises `IncompatibleCode`."""
+        try:
+            [wanted] = map(_number.decode, call.arguments)
+        except DECODE_ERRORS as error:
+            raise self._incompatible(command, f"it is not a valid switch of the version: {error}") from None
+        label = self.commands.label
+        if wanted > self.code_version:
+            raise IncompatibleCode(
+                f"the cluster has switched to version {wanted} of {label} at index {command.index}, but this "
+                f"code has version {self.code_version}. It cannot go back: run the newer code"
+            )
+        due = [each for each in self.commands.upgrades if self.version < each[0] <= wanted]
+        for self._version.number, method in sorted(due, key=lambda each: each[0]):
+            try:
+                method()
+            except Exception as error:
+                raise IncompatibleCode(
+                    f"the upgrade {method.__qualname__} has failed at index {command.index}: "
+                    f"{type(error).__name__}: {error}. Correct it: the member then runs it again"
+                ) from error
+        if due:
+            self.last_run[SWITCH] = self.changed_at = command.index
+        self._version.number = max(self.version, wanted)
+        self.fingerprints.add(command.index, SWITCH, self.version)
+        return self.version
+
+    def _incompatible(self, command: Command, why: str) -> IncompatibleCode:
+        return IncompatibleCode(
+            f"this code cannot apply the log entry at index {command.index}: {why}. Run code that has this "
+            "command with these arguments: the member then continues"
+        )
 
     # ---- Sessions
 
@@ -215,7 +334,7 @@ class MachineAdapter:
         if call.name == OPEN:
             try:
                 [timeout] = call.arguments
-                return self._sessions.open(index, _timeout.decode(timeout))
+                return self._sessions.open(index, _number.decode(timeout))
             except (ValueError, msgspec.DecodeError) as error:
                 raise UsageError(f"cannot open a session: {error}") from None
         if call.name == CLOSE:
@@ -236,7 +355,7 @@ class MachineAdapter:
         if known is not None:
             return None if command.request is None else self._known_result(call, known)
         try:
-            spec, result = self._execute(call, command.index)
+            spec, result = self._execute(call, command)
             encoded = spec.encode_result(result)
         except CommandFailed as failure:
             self._sessions.leave(id_, serial, Outcome.of_error(FAILED, failure))
@@ -252,23 +371,15 @@ class MachineAdapter:
         """Return or raise the outcome of a command that was executed before."""
         if error := outcome.error():
             raise error
-        return self._find(call.name)[2].decode_result(outcome.exact or outcome.data)
-
-    def _find(self, name: str) -> _Target:
-        found = self._commands.get(name)
-        if found is None:
-            raise UsageError(f"{type(self.machine).__name__} has no command {name!r}")
-        return found
+        return self.commands.find(call.name).spec.decode_result(outcome.exact or outcome.data)
 
 
-def _commands_in(machine: StateMachine, prefix: str = "") -> dict[str, _Target]:
-    """Return the commands of a state machine by the names that the log has. Raises `UsageError`."""
-    for function in queries_of(type(machine)):
-        spec_of(function, machine)
-    return {
-        prefix + name: (prefix + name, MethodType(function, machine), spec_of(function, machine))
-        for name, function in commands_of(type(machine)).items()
-    }
+def way_past(command: Command) -> str:
+    """Return how to get past an entry that stops every member."""
+    return (
+        "If it does so on every member, correct the command, or add "
+        f'skip=["{mark_of(command.index, command.data)}"] to the class statement on all members.'
+    )
 
 
 def _failure(error: Exception) -> CommandFailed:

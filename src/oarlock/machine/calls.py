@@ -10,19 +10,28 @@ from __future__ import annotations
 import inspect
 import types
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import accumulate
 from operator import contains
 from typing import Any
 
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.errors import UsageError
-from oarlock.machine.declare import StateMachine, kind_of
+from oarlock.errors import DECODE_ERRORS, UsageError
+from oarlock.machine.declare import StateMachine, kind_of, options_of
+from oarlock.machine.fingerprints import shape_bits
 from oarlock.machine.generics import Typed, hints_of
 from oarlock.machine.models import fields_of, from_fields
 from oarlock.machine.round_trip import ATOMS, comparison_for, may_lose_zones, with_zones
+from oarlock.machine.schema import Defaults, Schema
+from oarlock.machine.unordered import unordered
 
+DEPTH_MAX = 200
+"""How deeply the containers in an argument may be nested. Python's stack has to suffice for copying and
+comparing the value on every member."""
+_NO_CONTAINERS = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F or 0xDC <= byte <= 0xDF))
+"""The bytes with which no array or map begins in MessagePack."""
 _SPECS = "__oarlock_specs__"
 _ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
@@ -46,11 +55,20 @@ class Spec:
         function: The method that is marked as a command or query.
         machine: The state machine. If it is generic, its type arguments determine the types of values: in
             ``Dict[str, int]()``, values are integers.
+
+    Attributes:
+        former_names: The names that the command had earlier.
+        since: For each number of arguments, the version of the state machine that a call needs.
+        result_shape: The `shape_bits` of the result.
+        converts_result: Whether a result has to be made `comparable`.
+        defaults: The default values of the fields in the arguments.
     """
 
     def __init__(self, function: Callable[..., Any], machine: object = None) -> None:
         self.name = function.__name__
         self._qualname = function.__qualname__
+        since, self.former_names = options_of(function)
+        self._logged_name = (*self.former_names, self.name)[0]
         self.signature = inspect.signature(function)
         try:
             hints = hints_of(function, machine)
@@ -76,6 +94,16 @@ class Spec:
             raise UsageError(
                 f"{function.__qualname__}: a type in its annotations cannot be stored: {error}"
             ) from None
+        self.since = self._versions(since)
+        schema = Schema(result)
+        self._optional = schema.optional
+        self.result_shape, self.converts_result = shape_bits(schema.shape), schema.converts
+        self._schemas = [Schema(hints.get(name, Any)) for name in self._names]
+        self._has_fields = any(schema.has_fields for schema in self._schemas)
+        self.defaults: Defaults = {}
+        for schema in self._schemas:
+            for name, values in schema.defaults.items():
+                self.defaults.setdefault(name, []).extend(values)
         objects = isinstance(machine, Typed)
         comparisons = [comparison_for(hints.get(name, Any), objects=objects) for name in self._names]
         self._comparisons = [(place, compare) for place, compare in enumerate(comparisons) if compare]
@@ -86,14 +114,39 @@ class Spec:
         self._exact = [_atoms_in(hints.get(name, Any)) & _EXACT for name in self._names]
         """For each parameter, the types whose values certainly match it, and arrive unchanged."""
 
+    def _versions(self, since: int | Mapping[str, int]) -> list[int]:
+        if not isinstance(since, Mapping):
+            return [since] * (len(self._names) + 1)
+        for name in since:
+            if name not in self._names:
+                raise UsageError(
+                    f"{self._qualname}: since names {name!r}, which is not one of its parameters"
+                )
+        return list(accumulate((since.get(name, 1) for name in self._names), max, initial=1))
+
     def encode(self, prefix: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
-        """Encode a call without a session. Raises `UsageError` as `pack` does."""
+        """Encode a call without a session. Raises `UsageError` as `pack` does, or if a value is too deep."""
+        name = prefix + self._logged_name
         if not kwargs and len(args) == len(self._exact) and all(map(contains, self._exact, map(type, args))):
             try:
-                return _encoder.encode((prefix + self.name, args))
+                return _encoder.encode((name, args))
             except _ENCODE_ERRORS:
                 pass  # `pack` explains it
-        return _encoder.encode((prefix + self.name, self.pack(args, kwargs)[0]))
+        try:
+            raw, _ = self.pack(args, kwargs)
+        except RecursionError:
+            raw = None
+        if raw is None or any(map(_is_too_deep, raw)):
+            raise UsageError(f"{self._qualname}: an argument is nested more than {DEPTH_MAX} levels deep")
+        # A caller may pass a dictionary with surplus keys for a dataclass. Every member ignores them.
+        if self._has_fields and next(self.unknown_fields(raw), None) is None:
+            return encode_decoded(Call(name, raw, defaults={}))
+        return _encoder.encode((name, raw))
+
+    def unknown_fields(self, raw: Sequence[msgspec.Raw]) -> Iterator[tuple[str, Any]]:
+        """Yield the name and value of each field in encoded arguments that the method would not get."""
+        for schema, value in zip(self._schemas, raw, strict=False):
+            yield from schema.unknown_fields(value)
 
     def pack(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[list[msgspec.Raw], list[Any]]:
         """Encode arguments. Return the encoded arguments, and the values that the method will receive.
@@ -145,6 +198,14 @@ class Spec:
         encoded = self.encode_result(result)
         return self.decode_result(self.exact_result(result, encoded) or encoded)
 
+    def comparable(self, result: Any) -> Any:
+        """Return what is compared of a result. A restored member may have 0.0 where others have 0."""
+        try:
+            received = self.decode_result(self.encode_result(result))
+            return unordered(self.encode_result(received), self._optional) if self._optional else received
+        except UsageError:
+            return result
+
     def exact_result(self, result: Any, encoded: bytes) -> bytes:
         """Encode a result with its time zones if `encoded` has lost them. Otherwise, return nothing."""
         if self._compare_result is None or not may_lose_zones(encoded):
@@ -180,6 +241,24 @@ class Spec:
         return UsageError(f"{self._qualname} ran, but its result cannot be returned: {_reason(error)}")
 
 
+def _is_too_deep(raw: msgspec.Raw) -> bool:
+    """Whether an encoded value has more than `DEPTH_MAX` levels of containers."""
+    if len(raw) <= DEPTH_MAX or len(bytes(raw).translate(None, _NO_CONTAINERS)) <= DEPTH_MAX:
+        return False
+    try:
+        level = [msgspec.msgpack.decode(raw)]
+    except RecursionError:
+        return True
+    except (TypeError, *DECODE_ERRORS):  # objects as the keys of a dictionary have no plain form
+        return False
+    for _ in range(DEPTH_MAX + 1):
+        containers = [each for each in level if type(each) in (list, dict)]
+        if not containers:
+            return False
+        level = [item for each in containers for item in (each.values() if type(each) is dict else each)]
+    return True
+
+
 def _reason(error: Exception) -> str:
     """Return the text of an exception that msgspec has raised, in terms of Python's types."""
     if isinstance(error, OverflowError):
@@ -213,9 +292,18 @@ class Call(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The number of the command in its session, from 1."""
     lowest: int = 0
     """The lowest serial number without an answer when the client sent this command."""
+    defaults: Defaults | None = None
+    """If set, the caller's code has all fields in the arguments. A member may then only lack a field whose
+    value is among these defaults. Older releases ignore it."""
 
 
 decode_call = msgspec.msgpack.Decoder(Call).decode
+
+
+def encode_decoded(call: Call) -> bytes:
+    """Encode a `Call` for the log."""
+    fields = msgspec.structs.astuple(call)
+    return _encoder.encode(fields[:-1] if call.defaults is None else fields)
 
 
 def encode_call(
@@ -239,11 +327,8 @@ def encode_call(
     Raises:
         UsageError: The function is not a command, or the arguments do not match its annotations.
     """
-    spec = spec_of_command(function, machine)
-    if session == 0:
-        return spec.encode(prefix, args, kwargs)
-    raw, _ = spec.pack(args, kwargs)
-    return _encoder.encode(Call(prefix + spec.name, raw, session, serial, lowest))
+    call = spec_of_command(function, machine).encode(prefix, args, kwargs)
+    return encode_in_session(call, session, serial, lowest) if session else call
 
 
 def encode_query(
@@ -261,8 +346,9 @@ def encode_query(
 
 def encode_in_session(call: bytes, session: int, serial: int, lowest: int) -> bytes:
     """Encode a call in a client session, given the result of `encode_call` without one. See `Call`."""
-    place = {"session": session, "serial": serial, "lowest": lowest}
-    return _encoder.encode(msgspec.structs.replace(decode_call(call), **place))
+    return encode_decoded(
+        msgspec.structs.replace(decode_call(call), session=session, serial=serial, lowest=lowest)
+    )
 
 
 def prepare_query(

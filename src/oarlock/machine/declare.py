@@ -8,15 +8,24 @@ set, or any clock but `oarlock.now`. A query must not change the state. It runs 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
-from typing import Any, TypeVar
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeVar, overload
 
 from oarlock.errors import UsageError
 from oarlock.machine.direct_calls import original_function, wrap_commands
+from oarlock.machine.versions import check_version, declare
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 _KIND = "__oarlock_kind__"
+_OPTIONS = "__oarlock_options__"
+
+
+class Options(NamedTuple):
+    """The arguments of the mark `command` or `upgrade`."""
+
+    since: int | Mapping[str, int] = 1
+    was: tuple[str, ...] = ()
 
 
 class StateMachine:
@@ -37,23 +46,83 @@ class StateMachine:
     object, which matches the annotation of its parameter.
 
     While a replica uses the state machine, calling a command directly raises `UsageError`.
+
+    The class statement takes three keywords, which subclasses inherit::
+
+        class Bank(oarlock.StateMachine, version=2, retired={"bonus": 2}): ...
+
+    Args:
+        version: The version of this code, by default 1. The cluster switches to it once all members have it:
+            see `machine_version`, `command` and `upgrade`.
+        retired: Names of commands, fields and parts, each with the version from which on it is out of use.
+            Such a command is refused from then on, and later code need not have any of them.
+        skip: Log entries that stop every member, as `oarlock inspect` names them. They fail without running.
     """
 
-    def __init_subclass__(cls, **options: Any) -> None:
+    def __init_subclass__(
+        cls,
+        *,
+        version: int | None = None,
+        retired: Mapping[str, int] | None = None,
+        skip: Iterable[str] | None = None,
+        **options: Any,
+    ) -> None:
         super().__init_subclass__(**options)
-        wrap_commands(cls, lambda function: kind_of(function) == "command")
+        declare(cls, version, retired, skip)
+        wrap_commands(cls, lambda function: kind_of(function) in ("command", "upgrade"))
 
 
-def command(function: Function) -> Function:
+@overload
+def command(function: Function) -> Function: ...
+@overload
+def command(
+    *, since: int | Mapping[str, int] = 1, was: str | Sequence[str] = ()
+) -> Callable[[Function], Function]: ...
+def command(
+    function: Function | None = None, *, since: int | Mapping[str, int] = 1, was: str | Sequence[str] = ()
+) -> Function | Callable[[Function], Function]:
     """Mark a method as a command, which may change the state and is replicated.
 
     If the method raises an exception, the caller gets `CommandFailed`. Changes that it made before remain, on
     every member, so check everything before you change the state.
 
-    The log contains the names of commands and their arguments by position. So do not rename a command, and
-    add new parameters only at the end, with a default.
+    The log contains the names of commands and their arguments by position. So add new parameters only at the
+    end, with a default.
+
+    Args:
+        since: The version that has added the command, or the versions that have added parameters, by name.
+            Until the cluster is at that version, a call that needs it raises `WrongVersion`.
+        was: The former name of a renamed command, or several, the oldest first. The log keeps the oldest.
     """
-    return _mark(function, "command")
+    former = (was,) if isinstance(was, str) else tuple(was)
+    if not all(isinstance(name, str) and name.isidentifier() for name in former):
+        raise UsageError(f"was={was!r}: give the former name of the method")
+    for each in since.values() if isinstance(since, Mapping) else [since]:
+        check_version(each, "since")
+
+    def mark(function: Function) -> Function:
+        setattr(_mark(function, "command"), _OPTIONS, Options(since, former))
+        return function
+
+    return mark if function is None else mark(function)
+
+
+def upgrade(to: int) -> Callable[[Function], Function]:
+    """Mark a method that migrates the state when the cluster switches to the version `to`.
+
+    It takes no arguments, and runs once on every member, at the same index of the log. A new cluster begins
+    at version 1, so it runs there, too. If it raises, the members apply nothing more until it is corrected.
+    """
+    if check_version(to, "@oarlock.upgrade(to=…)") == 1:
+        raise UsageError("@oarlock.upgrade(to=1) would never run, because every cluster begins at version 1")
+
+    def mark(function: Function) -> Function:
+        setattr(_mark(function, "upgrade"), _OPTIONS, Options(to))
+        if len(inspect.signature(function).parameters) != 1:
+            raise UsageError(f"{function.__qualname__}: an upgrade takes no argument in addition to self")
+        return function
+
+    return mark
 
 
 def query(function: Function) -> Function:
@@ -81,8 +150,13 @@ def _mark(function: Function, kind: str) -> Function:
 
 
 def kind_of(function: object) -> str | None:
-    """Return "command", "query", or None for anything else."""
+    """Return "command", "query", "upgrade", or None for anything else."""
     return getattr(function, _KIND, None)
+
+
+def options_of(function: object) -> Options:
+    """Return the arguments of a method's mark."""
+    return getattr(function, _OPTIONS, Options())
 
 
 def check_method(machine: StateMachine, function: Callable[..., Any]) -> None:
@@ -127,3 +201,9 @@ def commands_of(machine: type) -> dict[str, Callable[..., Any]]:
 def queries_of(machine: type) -> list[Callable[..., Any]]:
     """Return the queries of a class, including inherited ones, sorted by name."""
     return [method for name in dir(machine) if kind_of(method := getattr(machine, name)) == "query"]
+
+
+def upgrades_of(machine: type) -> list[tuple[int, Callable[..., Any]]]:
+    """Return the upgrades of a class with their versions, including inherited ones, sorted by name."""
+    found = [method for name in dir(machine) if kind_of(method := getattr(machine, name)) == "upgrade"]
+    return [(check_version(options_of(each).since, "to"), each) for each in found]

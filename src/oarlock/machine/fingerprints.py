@@ -1,23 +1,35 @@
 """Keeps a checksum of each recent command's result, so that replicas can find out where they began to differ.
 
 Equal commands must have equal results on every replica. If a command is not deterministic, for example
-because it uses the clock or a random number, the results differ, or later ones do.
+because it uses the clock or a random number, the results differ, or later ones do. The same holds
+if the code of a command has changed.
+
+The highest byte of a checksum is the shape of the result's annotation, or 0 if the command has failed. So a
+result with a new field does not count as a different result.
 """
 
 from __future__ import annotations
 
 from array import array
-from collections.abc import Sequence
-from hashlib import sha256
 from zlib import crc32
 
 import msgspec
 
 from oarlock.machine.models import fields_of
+from oarlock.machine.unordered import unordered
 
-REMEMBERED = 1 << 15
+REMEMBERED = 1 << 16
 """Number of log entries whose checksums are kept."""
-_encode = msgspec.msgpack.Encoder(enc_hook=fields_of, order="deterministic").encode
+SUM_BYTES = 4
+_VALUE_BITS = 24
+_VALUE = (1 << _VALUE_BITS) - 1
+_encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
+_encode_sorted = msgspec.msgpack.Encoder(order="deterministic").encode
+
+
+def shape_bits(shape: int) -> int:
+    """Return the part of a checksum that stands for a `Schema.shape`."""
+    return (shape % 255 + 1) << _VALUE_BITS
 
 
 class Fingerprints:
@@ -38,18 +50,18 @@ class Fingerprints:
         """The first index that is included."""
         return max(self._first, self.last - REMEMBERED + 1)
 
-    def add(self, index: int, name: str, result: object) -> None:
-        """Add the result of a command. For a command that failed, this is the class of its exception."""
+    def add(self, index: int, name: str, result: object, shape: int = 0) -> None:
+        """Add the result of a command with its `shape_bits`, or the class of its exception without them."""
         if index != self.last + 1:
             self.reach(index - 1)
         try:
-            encoded = b"" if result is None else _encode(result)
+            value = crc32(_encode_sorted(result))
         except MemoryError:
             raise
         except Exception:
-            encoded = type(result).__qualname__.encode()  # it cannot be returned to the caller, either
+            value = _unsortable(result)
         place = index % REMEMBERED
-        self._sums[place] = crc32(encoded)
+        self._sums[place] = value & _VALUE | shape
         self._names[place] = name
         self.last = index
 
@@ -79,27 +91,25 @@ class Fingerprints:
         return [name for name in dict.fromkeys(self._names[each % REMEMBERED] for each in indexes) if name]
 
 
-def unordered(encoded: bytes) -> bytes:
-    """Return a checksum of an encoded state that does not depend on the order of its lists."""
-    return _digest(msgspec.msgpack.decode(encoded))
+def _unsortable(result: object) -> int:
+    """Return the checksum of a result with models, or with keys that are not text."""
+    try:
+        return unordered(_encode(result))
+    except MemoryError:
+        raise
+    except Exception:
+        return crc32(type(result).__qualname__.encode())  # it cannot be returned to the caller, either
 
 
-def _digest(value: object) -> bytes:
-    if isinstance(value, dict):
-        parts = sorted(_digest(key) + _digest(item) for key, item in value.items())
-    elif isinstance(value, list | tuple):
-        parts = sorted(map(_digest, value))
-    else:
-        parts = [_encode(value)]
-    return sha256(b"".join([type(value).__name__.encode(), *parts])).digest()
+def first_conflict(ours: bytes, theirs: bytes) -> int | None:
+    """Return the first position at which two results of `Fingerprints.between` contradict each other."""
+    if ours == theirs:
+        return None
+    pairs = zip(array("I", ours), array("I", theirs), strict=False)
+    return next((place for place, pair in enumerate(pairs) if conflict(*pair)), None)
 
 
-def first_difference(start: int, sums: Sequence[bytes]) -> int:
-    """Return the first index at which several replicas have different checksums.
-
-    Args:
-        start: the index of the first checksum.
-        sums: the results of `Fingerprints.between`, which are not all equal.
-    """
-    rows = [array("I", each) for each in sums]
-    return start + next(place for place, column in enumerate(zip(*rows, strict=False)) if len({*column}) > 1)
+def conflict(one: int, other: int) -> bool:
+    """Whether two checksums show that a command had different outcomes."""
+    shapes = one >> _VALUE_BITS, other >> _VALUE_BITS
+    return one != other and (shapes[0] == shapes[1] or 0 in shapes)

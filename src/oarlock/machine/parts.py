@@ -23,8 +23,8 @@ class Parts(StateMachine):
             def order(self, item: str) -> None:
                 if not self.stock.get(item):
                     raise LookupError(f"no {item} left")
+                self.orders.put(item)  # first, because it may raise `Full`, which undoes nothing
                 self.stock[item] -= 1
-                self.orders.put(item)
 
     All state has to be in the parts. Snapshots contain the parts by name, so a new version of the program can
     add parts, but not rename them. Any state machine with the methods `snapshot` and `restore` can be a part.

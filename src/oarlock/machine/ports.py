@@ -91,6 +91,7 @@ class Machine(Protocol):
 
         Raises:
             TakesLong: The commands should be applied in a worker thread.
+            IncompatibleCode: The member must apply nothing more, but can still vote and store entries.
         """
 
     @property

@@ -97,13 +97,16 @@ def _compare_objects(given: Any, decoded: Any) -> str:
 
 def _is_plain(value: Any) -> bool:
     """Whether a value has only types that MessagePack can represent. This is fast, and usually enough."""
-    if type(value) is list:
-        return all(type(each) in ATOMS or _is_plain(each) for each in value)
-    if type(value) is dict:
-        return all(
-            type(key) in ATOMS and (type(each) in ATOMS or _is_plain(each)) for key, each in value.items()
-        )
-    return type(value) in ATOMS
+    left = [value]
+    while left:  # without recursion, because how deep it may go depends on the caller
+        each = left.pop()
+        if type(each) is list:
+            left += each
+        elif type(each) is dict and ATOMS.issuperset(map(type, each)):
+            left += each.values()
+        elif type(each) not in ATOMS:
+            return False
+    return True
 
 
 def changed_type(given: Any, decoded: Any) -> str:

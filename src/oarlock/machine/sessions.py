@@ -43,7 +43,7 @@ from collections.abc import Iterable
 import msgspec
 
 from oarlock.errors import Busy, CommandFailed, OarlockError, SessionExpired, UsageError, invariant
-from oarlock.machine.calls import Call
+from oarlock.machine.calls import Call, encode_decoded
 
 SESSIONS_MAX = 10_000
 """Maximum number of open sessions."""
@@ -88,17 +88,17 @@ def encode_open(timeout_ms: int) -> bytes:
         UsageError: The timeout is invalid.
     """
     check_timeout(timeout_ms)
-    return _encode(Call(OPEN, [msgspec.Raw(_encode(timeout_ms))]))
+    return encode_decoded(Call(OPEN, [msgspec.Raw(_encode(timeout_ms))]))
 
 
 def encode_keep_alive(session: int) -> bytes:
     """Encode a command that keeps a session alive. Its result is None or `SessionExpired`."""
-    return _encode(Call(KEEP_ALIVE, session=session))
+    return encode_decoded(Call(KEEP_ALIVE, session=session))
 
 
 def encode_close(session: int) -> bytes:
     """Encode a command that closes a session. Its result is None, even if the session does not exist."""
-    return _encode(Call(CLOSE, session=session))
+    return encode_decoded(Call(CLOSE, session=session))
 
 
 def check_timeout(timeout_ms: int) -> None:

@@ -1,22 +1,27 @@
 """Encodes and decodes the state of a `StateMachine`, with its methods `snapshot` and `restore`.
 
-The state is encoded on the event loop. A worker thread would block the event loop just as long, because the
-encoder does not release Python's global lock.
+The result of `snapshot` is encoded and read back on the event loop. A worker thread would block the event
+loop just as long, because the encoder does not release Python's global lock. Batteries are the exception: a
+worker thread encodes them in slices (`oarlock.machine.incremental`), which gives the same bytes.
 """
 
 from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
 from typing import Any
+from zlib import crc32
 
 import msgspec
 
 from oarlock.decoders import msgpack_decoder
-from oarlock.errors import DECODE_ERRORS, StorageError, UsageError
+from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
+from oarlock.machine import read_back
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.generics import hints_of
+from oarlock.machine.incremental import Frozen, freeze, is_incremental
 from oarlock.machine.models import fields_of, from_fields
 from oarlock.machine.parts import Parts, parts_of
 from oarlock.machine.ports import CaptureFailed
@@ -27,11 +32,23 @@ from oarlock.machine.round_trip import (
     may_lose_zones,
     with_zones,
 )
+from oarlock.machine.schema import Defaults, Schema, checksum
 from oarlock.machine.sessions import SessionRecord, Sessions
+from oarlock.machine.unordered import in_order, unordered
+from oarlock.machine.versions import Declared, declared_by
 
 FORMAT = 1
-"""The version of `Stored`. Snapshots with another version are refused."""
+"""The format of `Stored` while the cluster is at version 1 of its state machine."""
+VERSIONED_FORMAT = 2
+"""The format from version 2 on. Releases of Oarlock that know no versions refuse it."""
 CHUNK_BYTES = 1 << 20
+_SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
+"""Size of a slice of a battery, so that encoding it holds the global lock for about a millisecond."""
+
+StateSums = dict[str, int]
+"""A checksum of each part of a state. The key is the part's name and shape: see `Schema.shape`."""
+
+_encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
 class Stored(msgspec.Struct, array_like=True, frozen=True):
@@ -42,6 +59,10 @@ class Stored(msgspec.Struct, array_like=True, frozen=True):
     """The cluster's clock in milliseconds."""
     sessions: list[SessionRecord]
     state: msgspec.Raw
+    version: int = 1
+    """The cluster's version of the state machine."""
+    defaults: Defaults = {}
+    """Lets older code drop new fields and parts that are not used yet. Empty after the switch."""
 
 
 class Restored(msgspec.Struct, frozen=True):
@@ -49,35 +70,68 @@ class Restored(msgspec.Struct, frozen=True):
 
     sessions: Sessions
     state: Any
+    version: int = 1
+    defaults: Defaults = {}
+
+
+class _Piece(typing.NamedTuple):
+    """The state of a machine without parts: encoded already, or frozen."""
+
+    methods: SnapshotMethods
+    state: bytes | Frozen
+    reading: list[bool]
 
 
 class StateCapture:
-    """The encoded state of a `StateMachine`, from which a snapshot is written."""
+    """The state of a `StateMachine` at one index, from which a snapshot or checksums are made."""
 
-    def __init__(self, encoded: bytes) -> None:
-        self._encoded: bytes | None = encoded
+    def __init__(self, pieces: Sequence[bytes | _Piece]) -> None:
+        self._pieces: Sequence[bytes | _Piece] | None = pieces
 
     def chunks(self) -> Iterator[bytes]:
-        whole = self._encoded
-        if whole is None:
-            raise CaptureFailed("the captured state was released before it was read")
-        for start in range(0, len(whole), CHUNK_BYTES):
-            yield whole[start : start + CHUNK_BYTES]
+        for piece in self._open():
+            for data in [piece] if isinstance(piece, bytes) else piece.methods.encoded(piece.state):
+                for start in range(0, len(data), CHUNK_BYTES):
+                    yield data[start : start + CHUNK_BYTES]
+
+    def add_checksums(self, sums: StateSums) -> Iterator[None]:
+        """Compute the checksums in steps, between which the caller may pause. Raises `CaptureFailed`."""
+        for piece in self._open():
+            if isinstance(piece, _Piece):
+                for total in piece.methods.checksums(piece.state):
+                    sums[piece.methods.key] = total
+                    yield
 
     def close(self) -> None:
-        self._encoded = None
+        pieces, self._pieces = self._pieces, None
+        for piece in pieces or ():
+            if isinstance(piece, _Piece):
+                piece.reading.clear()
+
+    def _open(self) -> Iterator[bytes | _Piece]:
+        if self._pieces is None:
+            raise CaptureFailed("the captured state was released before it was read")
+        return iter(self._pieces)
 
 
 class SnapshotMethods:
     """Calls the methods `snapshot` and `restore` of a state machine, and encodes and decodes the state.
 
+    Args:
+        path: The name of the machine as a part of another one; "" if it is the whole.
+        declared: What the whole declares.
+
+    Attributes:
+        key: Identifies the checksum of this state: see `StateSums`.
+
     Raises:
         UsageError: The methods have wrong parameters or annotations, or the initial state cannot be stored.
     """
 
-    def __init__(self, machine: StateMachine) -> None:
+    def __init__(self, machine: StateMachine, path: str = "", declared: Declared | None = None) -> None:
         self._machine = machine
         self._name = type(machine).__qualname__
+        self._declared = declared or declared_by(type(machine))
         snapshot, restore = _method(machine, "snapshot", 0), _method(machine, "restore", 1)
         self._snapshot: Callable[[], Any] = snapshot
         self._restore: Callable[[Any], None] = restore
@@ -86,20 +140,34 @@ class SnapshotMethods:
             self._decoder = msgpack_decoder(type_, from_fields)
         except TypeError as error:
             raise UsageError(f"{self._name}.restore: the annotated type cannot be stored: {error}") from None
+        self._schema = Schema(type_)
         self._compare = comparison_for(type_) if has_annotated_dates(type_) else None
-        self._encoder = msgspec.msgpack.Encoder(enc_hook=self._fields_of)
         self._checked: set[type] = set()
         """The classes of models that the current snapshot has checked."""
+        self._encode = msgspec.msgpack.Encoder(enc_hook=self._fields_of).encode
         self._stored = msgpack_decoder(Stored)
+        self._label = f"{self._name}.snapshot" + (f" of the part {path}" if path else "")
         parts = parts_of(machine) if isinstance(machine, Parts) else {}
-        self._parts = {name: SnapshotMethods(part) for name, part in parts.items()}
+        self._parts = {
+            name: SnapshotMethods(part, f"{path}.{name}".lstrip("."), self._declared)
+            for name, part in parts.items()
+        }
+        self._incremental = is_incremental(machine)
+        self._initial = None if parts or self._incremental else read_back.spare_copy(machine)
         try:
-            self._decode_state(self._encoder.encode(self._state()))
+            initial = self._snapshot()
+            self._blank: bytes = self._blank_state()
+            self.blank()
         except Exception as error:
             raise UsageError(
                 f"{self._name}.snapshot: the result for the initial state cannot be stored and restored: "
                 f"{type(error).__name__}: {error}"
             ) from error
+        # The keys that a dictionary has from the start serve as fields.
+        named = initial if isinstance(initial, dict) else {}
+        self._fields = {name: checksum(each) for name, each in named.items() if isinstance(name, str)}
+        length = len(initial) if isinstance(initial, tuple) else 0
+        self.key = f"{path}:{checksum((self._schema.shape, sorted(self._fields), length)):08x}"
 
     @staticmethod
     def of(machine: StateMachine) -> SnapshotMethods | None:
@@ -111,51 +179,110 @@ class SnapshotMethods:
             )
         return SnapshotMethods(machine) if there else None
 
-    def capture(self, sessions: Sessions) -> StateCapture:
-        """Encode the state. Raises `CaptureFailed` if `snapshot` fails, or if its result cannot be stored."""
-        self._checked.clear()
-        try:
-            stored = (FORMAT, sessions.now, sessions.records(), self._state())
-            return StateCapture(self._encoder.encode(stored))
-        except Exception as error:
-            raise CaptureFailed(f"{self._name}.snapshot failed: {type(error).__name__}: {error}") from error
+    # ---- Encoding
+
+    def capture(self, sessions: Sessions, version: int = 1, *, whole: bool = False) -> StateCapture:
+        """Capture the state for a snapshot, and read it back.
+
+        Args:
+            whole: Whether all attributes of the machine have to come back, and not only what it stores.
+
+        Raises:
+            CaptureFailed: `snapshot` fails, or its result cannot be stored and restored.
+        """
+        head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.records()]
+        tail: list[Any] = []
+        if self._declared.version > 1:
+            tail = [version, self._defaults() if version < self._declared.version else {}]
+        first = _array_header(len(head) + 1 + len(tail)) + b"".join(map(_encode, head))
+        pieces = self._pieces(lambda methods, encoded: methods._read_back(encoded, whole))
+        return StateCapture(_joined([first, *pieces, *map(_encode, tail)]))
+
+    def capture_state(self) -> StateCapture:
+        """Capture only the state, without reading it back. Raises `CaptureFailed`."""
+        return StateCapture(self._pieces(lambda methods, encoded: None))
 
     def encoded_state(self) -> bytes:
         """Encode only the state. Raises `CaptureFailed`."""
+        capture = self.capture_state()
+        try:
+            return b"".join(capture.chunks())
+        finally:
+            capture.close()
+
+    def _pieces(self, check: Callable[[SnapshotMethods, bytes], None]) -> list[bytes | _Piece]:
         self._checked.clear()
+        if self._incremental:
+            return [_Piece(self, *freeze(self._machine))]
+        if not self._parts:
+            try:
+                encoded = self._with_zones(self._snapshot())
+            except Exception as error:
+                raise self._failed(error) from error
+            check(self, encoded)
+            return [_Piece(self, encoded, [])]
+        pieces: list[bytes | _Piece] = [_map_header(len(self._parts))]
         try:
-            return self._encoder.encode(self._state())
+            for name, part in self._parts.items():
+                pieces += [_encode(name), *part._pieces(check)]
+        except CaptureFailed:
+            StateCapture(pieces).close()
+            raise
+        return pieces
+
+    def encoded(self, state: bytes | Frozen) -> Iterator[bytes]:
+        """Yield a captured state as bytes. A frozen one is read back meanwhile. Raises `CaptureFailed`."""
+        if isinstance(state, bytes):
+            yield state
+            return
+        yield _frozen_header(state, state.size)
+        for items, encoded, decoded in self._slices(state):
+            if lost := read_back.difference(items, decoded):
+                raise self._unreadable(lost) from ValueError(lost)
+            yield encoded
+
+    def checksums(self, state: bytes | Frozen) -> Iterator[int]:
+        """Yield ever more complete checksums of a captured state, as `restore` would get it."""
+        try:
+            if isinstance(state, bytes):
+                typed = _encode(self._decoder.decode(state)) if self._schema.has_decimals else state
+                yield unordered(typed, self._schema.optional)
+                return
+            yield (total := checksum(state.head))
+            for _, _, decoded in self._slices(state):
+                if self._schema.ordered:
+                    total = crc32(_encode(decoded)[len(_array_header(len(decoded))) :], total)
+                else:
+                    sums = in_order(_encode(decoded), self._schema.optional)
+                    total = crc32(b"".join(each.to_bytes(4) for each in sums), total)
+                yield total
+        except CaptureFailed:
+            raise
         except Exception as error:
-            raise CaptureFailed(f"{self._name}.snapshot failed: {type(error).__name__}: {error}") from error
+            raise self._failed(error) from error
 
-    def decode(self, chunks: Iterable[bytes]) -> Restored:
-        """Decode a snapshot. Raises `StorageError` if it does not match this class."""
-        try:
-            stored = self._stored.decode(b"".join(chunks))
-            if stored.format != FORMAT:
-                raise StorageError(
-                    f"the snapshot has format {stored.format}, but this version can only read format {FORMAT}"
-                )
-            state = self._decode_state(stored.state)
-        except DECODE_ERRORS as error:
-            raise StorageError(f"the snapshot does not match {self._name}.restore: {error}") from error
-        return Restored(Sessions.from_records(stored.now, stored.sessions), state)
+    def _slices(self, state: Frozen) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
+        """Yield the items of a frozen state in slices: as they are, encoded, and decoded again."""
+        left, count = iter(state.items), 1
+        while items := list(islice(left, count)):
+            header = _frozen_header(state, len(items))
+            try:
+                whole = self._with_zones((*state.head, items))
+            except Exception as error:
+                raise self._failed(error) from error
+            try:
+                decoded = msgspec.structs.astuple(self._decoder.decode(whole))[-1]
+            except Exception as error:
+                raise self._unreadable(f"{type(error).__name__}: {error}") from error
+            yield items, whole[len(header) :], decoded
+            count = min(4 * count, _SLICE_ITEMS_MAX, count * _SLICE_BYTES // len(whole) + 1)
 
-    def restore(self, state: Any) -> None:
-        """Set the state. Raises `StorageError` if `restore` fails: then the state is undefined."""
-        try:
-            self._restore(state)
-        except Exception as error:
-            raise StorageError(f"{self._name}.restore failed: {type(error).__name__}: {error}") from error
-
-    def _state(self) -> Any:
-        """Return the state in a form that keeps time zones when it is encoded."""
-        if self._parts:
-            return {name: part._state() for name, part in self._parts.items()}
-        state = self._snapshot()
-        if self._compare is None or not may_lose_zones(encoded := self._encoder.encode(state)):
-            return state
-        return msgspec.Raw(with_zones(state, encoded, self._decoder.decode, self._compare) or encoded)
+    def _with_zones(self, state: Any) -> bytes:
+        """Encode a state in a form that keeps its time zones."""
+        encoded = self._encode(state)
+        if self._compare is None or not may_lose_zones(encoded):
+            return encoded
+        return with_zones(state, encoded, self._decoder.decode, self._compare) or encoded
 
     def _fields_of(self, value: Any) -> Any:
         """Return the fields of a model. Raises `ValueError` if restoring them would lose something."""
@@ -167,13 +294,163 @@ class SnapshotMethods:
             self._checked.add(kind)
         return fields
 
-    def _decode_state(self, encoded: bytes | msgspec.Raw) -> Any:
+    def _read_back(self, encoded: bytes, whole: bool) -> None:
+        """Raise `CaptureFailed` unless the encoded state, which is the current one, can be restored."""
+        try:
+            state = self._decoder.decode(encoded)
+            twin: Any = None if self._initial is None else read_back.spare_copy(self._initial)
+            if twin is None:
+                return
+            twin.restore(state)
+            lost = read_back.difference(self._snapshot(), twin.snapshot())
+            lost = lost or read_back.changed_attribute(self._machine, twin)
+            if not lost and whole and (name := read_back.omitted_attribute(self._machine, twin)):
+                lost = f"the attribute {name} would have another value"
+        except Exception as error:
+            raise self._unreadable(f"{type(error).__name__}: {error}") from error
+        if lost:
+            raise self._unreadable(lost) from ValueError(lost)
+
+    def _defaults(self) -> Defaults:
+        found = {name: [each] for name, each in self._fields.items()}
+        for more in (self._schema.defaults, *(part._defaults() for part in self._parts.values())):
+            for name, values in more.items():
+                found[name] = [*found.get(name, ()), *values]
+        return found
+
+    def _failed(self, error: Exception) -> CaptureFailed:
+        return CaptureFailed(f"{self._name}.snapshot failed: {type(error).__name__}: {error}")
+
+    def _unreadable(self, why: str) -> CaptureFailed:
+        """Describe a failed read-back. Raise it with a cause, so that the member does not retry at once."""
+        return CaptureFailed(
+            f"the result of {self._label} cannot be restored as it is: {why}. Correct the value, `restore` "
+            "or its annotation"
+        )
+
+    def _blank_state(self) -> bytes:
+        """Encode the state while the machine is new."""
         if not self._parts:
-            return self._decoder.decode(encoded)
+            return self._with_zones(self._snapshot())
+        return _encode({name: msgspec.Raw(part._blank) for name, part in self._parts.items()})
+
+    # ---- Decoding
+
+    def blank(self) -> Restored:
+        """Return the initial state."""
+        return Restored(Sessions(), self._decode_state(self._blank, lambda name, value: None))
+
+    def decode(self, chunks: Iterable[bytes]) -> Restored:
+        """Decode a snapshot. Raises `IncompatibleCode` if it does not match this class."""
+        data = bytearray()
+        for chunk in chunks:
+            data += chunk
+        try:
+            stored = self._stored.decode(data)
+            check_header(stored, self._name, self._declared)
+            state = self._decode_state(stored.state, self._dropping(stored.version, stored.defaults))
+        except DECODE_ERRORS as error:
+            raise IncompatibleCode(
+                f"the snapshot does not match {self._name}.restore: {error}. Run the code that wrote it, or "
+                "let the annotation of `restore` accept it"
+            ) from error
+        return Restored(
+            Sessions.from_records(stored.now, stored.sessions), state, stored.version, stored.defaults
+        )
+
+    def restore(self, restored: Restored) -> None:
+        """Set the state. Raises `StorageError` if `restore` fails or drops a field."""
+        state = restored.state
+        given = dict(state) if self._fields and not self._parts and isinstance(state, dict) else {}
+        try:
+            self._restore(state)
+            kept = self._snapshot() if given else None
+        except Exception as error:
+            raise StorageError(f"{self._name}.restore failed: {type(error).__name__}: {error}") from error
+        # If there are new keys, too, `restore` has converted an old state on purpose.
+        if isinstance(kept, dict) and kept.keys() < given.keys():
+            drop = self._dropping(restored.version, restored.defaults)
+            for name in [name for name in given if name not in kept]:
+                drop(str(name), given[name])
+
+    def _dropping(self, version: int, defaults: Defaults) -> Callable[[str, Any], None]:
+        """Return a function that raises `IncompatibleCode` unless a field or part may be dropped."""
+
+        def drop(name: str, value: Any) -> None:
+            if checksum(value) not in defaults.get(name, ()) and not self._declared.is_retired(name, version):
+                raise IncompatibleCode(
+                    f"the snapshot has the field or part {name!r:.100}, which {self._name} does not have. "
+                    "Run code that has it. To delete it for good, declare it as retired"
+                )
+
+        return drop
+
+    def _decode_state(self, encoded: bytes | msgspec.Raw, drop: Callable[[str, Any], None]) -> Any:
+        if not self._parts:
+            state = self._decoder.decode(encoded)
+            if self._schema.has_fields and not self._is_complete(state, encoded):
+                for name, value in self._schema.unknown_fields(encoded):
+                    drop(name, value)
+            return state
         stored = msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw])
+        for name in [name for name in stored if name not in self._parts]:
+            drop(name, stored[name])
         return {
-            name: part._decode_state(stored[name]) for name, part in self._parts.items() if name in stored
+            name: part._decode_state(stored[name], drop)
+            for name, part in self._parts.items()
+            if name in stored
         }
+
+    def _is_complete(self, state: Any, encoded: bytes | msgspec.Raw) -> bool:
+        """Whether a decoded state certainly has all that was encoded. This is faster than a search."""
+        if not self._incremental:
+            return memoryview(encoded) == _encode(state)
+        *head, items = msgspec.structs.astuple(state)
+        total = crc32(_frozen_header(Frozen(tuple(head), 0, ()), len(items)))
+        for start in range(0, len(items), _SLICE_ITEMS_MAX):  # in slices, to save memory
+            some = items[start : start + _SLICE_ITEMS_MAX]
+            total = crc32(_encode(some)[len(_array_header(len(some))) :], total)
+        return total == crc32(encoded)
+
+
+def check_header(stored: Stored, name: str, declared: Declared) -> None:
+    """Raise `IncompatibleCode` if a snapshot is too new for this code or for this release of Oarlock."""
+    if stored.format != (FORMAT if stored.version == 1 else VERSIONED_FORMAT):
+        raise IncompatibleCode(f"the snapshot has format {stored.format}, which needs a newer Oarlock")
+    if stored.version > declared.version:
+        raise IncompatibleCode(
+            f"the snapshot is of version {stored.version} of {name}, but this code has version "
+            f"{declared.version}. The cluster has switched, and cannot go back: run the newer code"
+        )
+
+
+def _joined(pieces: Iterable[bytes | _Piece]) -> list[bytes | _Piece]:
+    """Join everything up to the first frozen state, so that a plain state becomes whole chunks."""
+    left = [
+        each.state if isinstance(each, _Piece) and isinstance(each.state, bytes) else each for each in pieces
+    ]
+    count = next((place for place, each in enumerate(left) if isinstance(each, _Piece)), len(left))
+    return [b"".join(typing.cast("list[bytes]", left[:count])), *left[count:]]
+
+
+def _frozen_header(state: Frozen, size: int) -> bytes:
+    """Encode what precedes the items of a frozen state."""
+    return _array_header(len(state.head) + 1) + b"".join(map(_encode, state.head)) + _array_header(size)
+
+
+def _array_header(size: int) -> bytes:
+    return _header(size, 0x90, 0xDC)
+
+
+def _map_header(size: int) -> bytes:
+    return _header(size, 0x80, 0xDE)
+
+
+def _header(size: int, short: int, long: int) -> bytes:
+    """Encode the beginning of a container in MessagePack."""
+    if size < 16:
+        return bytes([short + size])
+    return bytes([long]) + size.to_bytes(2) if size < 1 << 16 else bytes([long + 1]) + size.to_bytes(4)
 
 
 def _has(machine: StateMachine, name: str) -> bool:

@@ -45,6 +45,8 @@ def problem_of(status: Status) -> str:
         return stopped(status)
     if status.removed:
         return "this member was removed from the cluster"
+    if status.machine is not None and status.machine.halted:
+        return f"this member applies nothing: {status.machine.halted}"
     if not status.leader:
         return "this member knows no leader"
     if status.difference is not None and status.difference.wrong:

@@ -65,6 +65,7 @@ def member_metrics(status: Status) -> Iterator[Metric]:
     measured = status.measured
     yield from _consensus(status)
     yield from _peers(status)
+    yield from _machine(status)
     yield histogram_family(
         "etcd_network_peer_round_trip_time_seconds",
         "Round-trip time to a peer, on the connection that carries the messages.",
@@ -90,6 +91,24 @@ def member_metrics(status: Status) -> Iterator[Metric]:
         ("etcd_debugging_snap_save_total_duration_seconds", "Time to write a snapshot.", measured.snapshots),
     ):
         yield histogram_family(name, text, [], {(): histogram})
+
+
+def _machine(status: Status) -> Iterator[Metric]:
+    """The metrics of a program's own state machine."""
+    if (machine := status.machine) is None:
+        return
+    yield gauge("oarlock_machine_version", "The cluster's version of the state machine.", machine.version)
+    yield gauge("oarlock_machine_code_version", "The version of this member's class.", machine.code_version)
+    yield gauge(
+        "oarlock_machine_holds_back_switch",
+        "Whether this member lacks a version to which others could switch.",
+        status.name in machine.held_back_by,
+    )
+    yield gauge("oarlock_machine_halted", "Whether this member applies nothing.", bool(machine.halted))
+    yield gauge("oarlock_machine_quarantined_states", "Contradicted states kept.", len(machine.quarantined))
+    yield gauge(
+        "oarlock_snapshot_failing", "Whether the last snapshot failed.", bool(machine.snapshot_problem)
+    )
 
 
 def _consensus(status: Status) -> Iterator[Metric]:

@@ -4,6 +4,10 @@ Batches that take long are applied in a worker thread. Meanwhile, later batches 
 to lead, follow and vote.
 
 If the disk is full, the member takes no part in the cluster until there is space again.
+
+A member is *halted* if its state machine cannot apply an entry, or has a wrong state. It then applies nothing
+and answers no request, until a snapshot replaces the state. It still votes and stores entries, so that the
+members with other code keep their majority.
 """
 
 from __future__ import annotations
@@ -14,10 +18,22 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from oarlock.errors import DiskFull, invariant
+import msgspec
+
+from oarlock.errors import (
+    Busy,
+    DiskFull,
+    IncompatibleCode,
+    OarlockError,
+    OutcomeUnknown,
+    RequestError,
+    Stopped,
+    invariant,
+)
 from oarlock.machine import Command, Machine, TakesLong
 from oarlock.raft import EntryKind, Raft, Ready
-from oarlock.raft.types import Index, Snapshot
+from oarlock.raft.messages import InstallSnapshot
+from oarlock.raft.types import Index, NodeId, Snapshot, StoredSnapshot
 from oarlock.runtime.changes import Changes
 from oarlock.runtime.observations import Observations
 from oarlock.runtime.proposals import Ours, Proposals
@@ -31,6 +47,10 @@ _log = logging.getLogger("oarlock.runtime")
 
 _SPACE_SECONDS = 1.0
 """How often to retry when the disk is out of space."""
+_HELD_BYTES_MAX = 256 << 20
+"""Memory for the entries that a halted member has not applied. Beyond it, the member stops."""
+_ENTRY_BYTES = 200
+"""About the memory that an entry needs in addition to its data."""
 
 
 class Applier:
@@ -38,6 +58,9 @@ class Applier:
 
     Args:
         on_configuration: called when a configuration was committed.
+
+    Attributes:
+        halted: why nothing is applied, or None.
     """
 
     def __init__(
@@ -72,6 +95,10 @@ class Applier:
         self._waiting: deque[Ready] = deque()
         """Readys that wait for that batch."""
         self._stopped = False
+        self.halted: OarlockError | None = None
+        self._held: list[Ready] = []
+        """Readys with the entries that were committed while this member was halted."""
+        self._held_bytes = 0
 
     def add(self, ready: Ready) -> None:
         """Do what a `Ready` asks for, at once or after the earlier ones."""
@@ -79,6 +106,53 @@ class Applier:
             self._fulfil(ready)
         elif ready.install is not None or ready.committed or ready.fetch is not None or ready.take_snapshot:
             self._waiting.append(ready)
+
+    def halt(self, error: OarlockError) -> None:
+        """Apply nothing more, and refuse the requests that wait."""
+        if str(error) != str(self.halted):
+            _log.error("this member applies nothing more: %s", error)
+        self.halted = error
+        self._proposals.fail_all(self.refusal)
+        self._reads.fail_all(self.refusal)
+
+    def refusal(self, sent: bool = False) -> RequestError:
+        """Return the exception for a request to a halted member. Only other code ends `Stopped`."""
+        why = f"this member applies nothing: {self.halted}"
+        if isinstance(self.halted, IncompatibleCode):
+            return Stopped(why, outcome_unknown=sent)
+        return OutcomeUnknown(why) if sent else Busy(why)
+
+    def replace_state(self, source: NodeId, stored: StoredSnapshot) -> bool:
+        """Begin to fetch another member's snapshot for a halted one. Return False if it is of no use."""
+        raft = self._raft
+        busy = raft.snapshots.fetching is not None or raft.snapshots.installing or self._fetching.offer
+        if (
+            busy
+            or self.halted is None
+            or not raft.applied_index < stored.snapshot.index < raft.log.next_to_apply
+        ):
+            return False
+        offer = InstallSnapshot(raft.term, source, raft.id, stored.snapshot, stored.size, stored.checksum)
+        self._fetching.fetch(offer, then=self._resume)
+        return True
+
+    def _resume(self, snapshot: Snapshot) -> None:
+        """Install a snapshot whose entries the log has, and apply those after it."""
+        if self.halted is None or self._stopped or self._raft.snapshots.installing:
+            return
+        held = self._held
+        self._install(snapshot)
+        for ready in held:
+            rest = tuple(entry for entry in ready.committed if entry.index > snapshot.index)
+            self.add(
+                msgspec.structs.replace(ready, committed=rest, install=None, fetch=None, take_snapshot=False)
+            )
+
+    def _hold(self, ready: Ready) -> None:
+        self._held.append(ready)
+        self._held_bytes += ready.committed_bytes + _ENTRY_BYTES * len(ready.committed)
+        if self.halted is not None and self._held_bytes > _HELD_BYTES_MAX:
+            raise self.halted
 
     def stop(self) -> None:
         """Begin nothing more. Idempotent."""
@@ -93,7 +167,7 @@ class Applier:
         if ready.install is not None:
             self._install(ready.install)
         if ready.committed:
-            self._apply(ready)
+            (self._apply if self.halted is None else self._hold)(ready)
         if ready.fetch is not None:
             self._fetching.fetch(ready.fetch)
         if ready.take_snapshot:
@@ -107,6 +181,9 @@ class Applier:
         except (TakesLong, DiskFull) as obstacle:
             task = self._apply_later(ready, commands, ours, began, obstacle)
             self._task = asyncio.get_running_loop().create_task(task)
+        except IncompatibleCode as error:
+            self.halt(error)
+            self._hold(ready)
         else:
             self._applied(ready, commands, ours, began, results)
 
@@ -182,6 +259,9 @@ class Applier:
     def _install(self, snapshot: Snapshot) -> None:
         """Replace the state by a snapshot. The results of the commands that it includes are not known."""
         self._fetching.install(snapshot)
+        if self.halted is not None:
+            _log.warning("a snapshot has replaced this member's state: it applies entries again")
+        self.halted, self._held, self._held_bytes = None, [], 0
         self._raft.applied(snapshot.index)
         self._proposals.skipped(snapshot.term)
         self._reads.applied(snapshot.index)

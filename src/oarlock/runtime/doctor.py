@@ -67,6 +67,8 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _no_leader,
         _alarms,
         _differences,
+        _machines,
+        _versions,
         _held_back,
         _disks,
         _membership,
@@ -286,12 +288,44 @@ def _alarms(case: _Case) -> Iterator[Finding]:
 
 
 def _differences(case: _Case) -> Iterator[Finding]:
-    found = {status.difference.text for status in case.taking_part if status.difference is not None}
-    for difference in sorted(found):
-        yield warning(
-            f"the replicas of the state machine differ: {difference}",
-            "correct the command, which must do the same on every member, and restart the members",
-        )
+    found = [status.difference for status in case.taking_part if status.difference is not None]
+    advice = "a command must do the same on every member: correct it, and change its code only with a version"
+    for text in sorted({each.text for each in found}):
+        if all(each.settled for each in found if each.text == text):
+            yield info(f"the replicas are equal again, but {text}", advice)
+        else:
+            yield warning(f"the replicas of the state machine differ: {text}", advice)
+
+
+def _machines(case: _Case) -> Iterator[Finding]:
+    for status in case.taking_part:
+        name, machine = case.name(status.id), status.machine
+        if machine is None:
+            continue
+        if machine.halted:
+            yield critical(
+                f"{name} applies nothing: {machine.halted}", "use the other members meanwhile", status.id
+            )
+        elif machine.snapshot_problem:
+            text = f"{name} cannot write a snapshot: {machine.snapshot_problem}"
+            yield warning(text, "correct that, because the log grows until then", status.id)
+        if machine.quarantined:
+            text = f"{name} keeps states that the majority has contradicted: {', '.join(machine.quarantined)}"
+            yield info(text, "they are backups: remove them if you do not need them", status.id)
+
+
+def _versions(case: _Case) -> Iterator[Finding]:
+    machine = None if case.leader is None else case.leader.machine
+    if machine is None or max(machine.members.values(), default=0) <= machine.version:
+        return
+    members = ", ".join(
+        f"{name} has {version or 'not said'}" for name, version in sorted(machine.members.items())
+    )
+    text = f"the state machine is at version {machine.version}: {members}"
+    if machine.held_back_by:
+        yield info(text, f"for the switch, deploy the new code to {', '.join(machine.held_back_by)}")
+    elif machine.manual:
+        yield info(text, "switch with `upgrade`, after which there is no rollback")
 
 
 # ── commits and disks ──────────────────────────────────────────────────────────────────────────────────

@@ -27,10 +27,12 @@ class Notes:
 
     Attributes:
         on_note: called with the sender and the content of each note that arrives.
+        listeners: more such functions. Each ignores the notes that it cannot decode.
     """
 
     def __init__(self, transport: Transport, group: int, node_id: NodeId) -> None:
         self.on_note: Callable[[NodeId, bytes], None] = lambda sender, note: None
+        self.listeners: list[Callable[[NodeId, bytes], None]] = []
         self._transport = transport
         self._group = notes_group(group)
         self._node_id = node_id
@@ -50,4 +52,5 @@ class Notes:
         for message in messages:
             if isinstance(message, Propose):
                 for note in message.commands:
-                    self.on_note(message.sender, note)
+                    for listener in (self.on_note, *self.listeners):
+                        listener(message.sender, note)

@@ -297,11 +297,14 @@ class Proposals:
 
     def close(self) -> None:
         """Answer all callers, because the replica is stopping."""
-        self._seal()
         self._expiry.close()
+        self.fail_all(lambda sent: Stopped("the replica is stopping", outcome_unknown=sent))
+
+    def fail_all(self, error: Callable[[bool], BaseException]) -> None:
+        """Answer all callers with an exception, which depends on whether their command was sent."""
+        self._seal()
         for tag, bundle in list(self._waiting.items()):
-            sent = bundle.sent_in != _QUEUED
-            self._fail(tag, partial(Stopped, "the replica is stopping", outcome_unknown=sent))
+            self._fail(tag, partial(error, bundle.sent_in != _QUEUED))
 
     def _lost_before(self, term: Term) -> None:
         """Queue again, in order, what was sent before `term` and not applied: it never will be."""

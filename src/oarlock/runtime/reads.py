@@ -112,8 +112,12 @@ class Reads:
 
     def close(self) -> None:
         self._expiry.close()
+        self.fail_all(lambda: Stopped("the replica is stopping"))
+
+    def fail_all(self, error: Callable[[], BaseException]) -> None:
+        """Answer all reads with an exception."""
         for waiter in self._all():
-            self._finish(waiter, Stopped("the replica is stopping"))
+            self._finish(waiter, error())
 
     def _all(self) -> list[_Read]:
         groups = [

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from oarlock.errors import OarlockError, Stopped
 from oarlock.raft import Config, Configuration, Index, NodeId, Raft, Role, Term
+from oarlock.runtime.applying import Applier
 from oarlock.runtime.observations import Observations
 from oarlock.runtime.ports import LogStorage, Transport
 from oarlock.runtime.proposals import Proposals
@@ -14,7 +15,7 @@ from oarlock.runtime.reads import Reads
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.snapshot_fetching import Fetching
 from oarlock.runtime.snapshot_writing import Snapshots
-from oarlock.runtime.status import Difference, Status, ended, member_status
+from oarlock.runtime.status import Difference, MachineStatus, Status, ended, member_status
 from oarlock.runtime.turning_points import History, TurningPoints
 
 
@@ -23,6 +24,7 @@ class RunningMember:
 
     cluster_id = 0
     difference: Difference | None = None
+    machine_status: Callable[[], MachineStatus] | None = None
     observations: Observations
     failed: asyncio.Future[BaseException]
     removed: asyncio.Future[str]
@@ -30,6 +32,7 @@ class RunningMember:
     _clock: Callable[[], float]
     _closed: bool
     _ready_loop: ReadyLoop | None
+    _applier: Applier
     _storage: LogStorage
     _transport: Transport
     _snapshots: Snapshots
@@ -55,6 +58,7 @@ class RunningMember:
             removed=self.removed.done(),
             cluster_id=self.cluster_id,
             difference=self.difference,
+            machine=None if self.machine_status is None else self.machine_status(),
         )
         failure = self._failure()
         return ended(status, failure) if failure else status
@@ -104,6 +108,21 @@ class RunningMember:
         """Return whether there is a connection to another member."""
         status = self._transport.peer_status().get(member)
         return status is not None and status.connected
+
+    @property
+    def others(self) -> list[NodeId]:
+        """The other members, including learners."""
+        return [member for member in self.raft.configuration.ids if member != self._config.id]
+
+    @property
+    def halted(self) -> OarlockError | None:
+        """Why this member applies nothing although it runs, or None."""
+        return None if self._ready_loop is None else self._applier.halted
+
+    @property
+    def fetching(self) -> bool:
+        """Whether a snapshot is being fetched."""
+        return self._fetching.offer is not None
 
     @property
     def all_renew_unlogged(self) -> bool:

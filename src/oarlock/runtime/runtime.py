@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import msgspec
 
-from oarlock.errors import Busy, Stopped
+from oarlock.errors import Busy, OarlockError, Stopped, StorageError
 from oarlock.machine import Machine
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft
-from oarlock.raft.types import NOBODY, Change, Term
+from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
 from oarlock.runtime.addresses import Addresses
 from oarlock.runtime.applying import Applier
 from oarlock.runtime.changes import Changes
@@ -22,7 +23,7 @@ from oarlock.runtime.elections import member_name
 from oarlock.runtime.notes import Notes
 from oarlock.runtime.observations import Observations
 from oarlock.runtime.ports import Founding, LogStorage, SnapshotStorage, Transport
-from oarlock.runtime.proposals import ANY, OnDone, Proposals, settle
+from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.recovery import StartingPoint, recover
@@ -33,6 +34,8 @@ from oarlock.runtime.snapshot_writing import Snapshots
 from oarlock.runtime.turning_points import TurningPoints
 
 _log = logging.getLogger("oarlock.runtime")
+
+_POLL_SECONDS = 0.005
 
 
 class Runtime(RunningMember):
@@ -59,7 +62,10 @@ class Runtime(RunningMember):
     Attributes:
         cluster_id: the ID of the cluster, for the status; 0 if it is not known.
         difference: the first difference between the replicas of the state machine, if one was found.
+        snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing.
     """
+
+    snapshot_at_close = False
 
     def __init__(
         self,
@@ -238,7 +244,7 @@ class Runtime(RunningMember):
         )
         self._addresses = Addresses(raft, self._transport, group, self._peers)
         self._transport.connection_observers.append(self._turning_points.connection)
-        applier = Applier(
+        self._applier = applier = Applier(
             raft,
             host,
             machine,
@@ -294,10 +300,19 @@ class Runtime(RunningMember):
                     task.cancel()
                     await asyncio.wait([task])
             await self._fetching.close()
+            await self._write_last_snapshot()
             await self._snapshots.close()
         self._proposals.close()
         self._reads.close()
         await self._storage.close()
+
+    async def _write_last_snapshot(self) -> None:
+        sound = self.halted is None and not self.raft.snapshots.in_doubt
+        if self.snapshot_at_close and sound and not self.failed.done() and not self.removed.done():
+            self._proposals.close()  # their callers need not wait for it
+            self._reads.close()
+            with suppress(StorageError):  # it was logged, and the log has everything
+                await self._snapshot_now()
 
     # ── requests ───────────────────────────────────────────────────────────────────────────────────
 
@@ -330,6 +345,7 @@ class Runtime(RunningMember):
         if not self._closed and self._proposals.join(data, on_done, request, seconds, only_in):
             return  # the rest was done for the first proposal of its bundle
         ready_loop = self._running()
+        self.check_state()
         raft = ready_loop.raft
         lag = raft.log.commit_index - raft.applied_index
         if lag > self._limits.apply_lag_max:
@@ -357,6 +373,7 @@ class Runtime(RunningMember):
             Stopped: the member is not running.
         """
         ready_loop = self._running()
+        self.check_state()
         if max_staleness > 0.0 and self._clock() - self._reads.fresh_at <= max_staleness:
             on_ready(None)
             return
@@ -387,6 +404,55 @@ class Runtime(RunningMember):
         await self._conditions.until(lambda: condition() or self.removed.done(), None)
         if self.removed.done():
             raise Stopped("this member was removed from the cluster")
+
+    def append(self, data: bytes) -> Index:
+        """Append a command to the leader's log at once, without a caller. Raises `NotLeader` or `Busy`."""
+        self._running().schedule()
+        return self.raft.propose([bytes(TAG_BYTES) + data], self._clock())
+
+    # ── the state ──────────────────────────────────────────────────────────────────────────────────
+
+    async def write_snapshot(self) -> StoredSnapshot:
+        """Return a durable snapshot of all that is applied. Raises `StorageError` or `Stopped`."""
+        self._running()
+        return await self._snapshot_now()
+
+    async def _snapshot_now(self) -> StoredSnapshot:
+        snapshots, index = self._snapshots, self.applied_index
+        await self._snapshot_written()
+        snapshots.take()
+        await self._snapshot_written()
+        if snapshots.newest is None or snapshots.newest.snapshot.index < index:
+            raise StorageError("cannot write a snapshot now: the member's log says why")
+        return snapshots.newest
+
+    async def _snapshot_written(self) -> None:
+        while self._snapshots.writing:  # noqa: ASYNC110 - at the end, no ready loop checks conditions
+            await asyncio.sleep(_POLL_SECONDS)
+
+    def describe_applied(self) -> Snapshot:
+        """Return the description of a snapshot of the current state, for a copy outside the storage."""
+        snapshots = self.raft.snapshots
+        describing, snapshot = snapshots.describing, snapshots.describe(self.applied_index)
+        snapshots.describing = describing
+        return snapshot
+
+    def halt(self, error: OarlockError) -> None:
+        """Apply and answer nothing until a snapshot replaces the state: see `oarlock.runtime.applying`."""
+        self._applier.halt(error)
+
+    def check_state(self) -> None:
+        """Raise `Stopped` or `Busy` if this member is halted, so that its state must not be read."""
+        if self._applier.halted is not None:
+            raise self._applier.refusal()
+
+    def replace_state(self, source: NodeId, stored: StoredSnapshot) -> bool:
+        """Let a halted member fetch another one's snapshot. Return False if it cannot be used now."""
+        return self._applier.replace_state(source, stored)
+
+    def fail(self, error: BaseException) -> None:
+        """Stop this member, because it cannot continue."""
+        self._fail(error)
 
     # ── membership and leadership ──────────────────────────────────────────────────────────────────
 

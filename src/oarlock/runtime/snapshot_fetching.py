@@ -23,6 +23,7 @@ from typing import Any
 from oarlock.errors import (
     DiskFailure,
     DiskFull,
+    IncompatibleCode,
     InvariantViolated,
     OarlockError,
     SnapshotUnavailable,
@@ -86,10 +87,15 @@ class Fetching:
         self._stored: StoredSnapshot | None = None
         """The latest snapshot that arrived completely."""
         self._prepared: tuple[Snapshot, Any] | None = None
+        self._then: Callable[[Snapshot], None] | None = None
         self._closed = False
 
-    def fetch(self, offer: InstallSnapshot) -> None:
-        """Fetch this snapshot instead of the current one."""
+    def fetch(self, offer: InstallSnapshot, then: Callable[[Snapshot], None] | None = None) -> None:
+        """Fetch this snapshot instead of the current one.
+
+        Args:
+            then: may `install` the snapshot although the log has its entries.
+        """
         if self._closed:
             return
         if self._storage is None:
@@ -106,7 +112,7 @@ class Fetching:
             if current is not None and (current.holder, _content(current)) == (offer.holder, _content(offer)):
                 return
             running.cancel()
-        self.offer = offer
+        self.offer, self._then = offer, then
         self.received = 0
         self._prepared = None
         self._task = asyncio.get_running_loop().create_task(self._run(self._storage, offer, running))
@@ -150,6 +156,8 @@ class Fetching:
             elif self._stored is not None:
                 self._raft.snapshots.fetched(self._stored, self._host.clock())
                 if self._raft.snapshots.installing != offer.snapshot.index:
+                    if self._then is not None:
+                        self._then(offer.snapshot)
                     self._prepared = None  # the log has reached this index meanwhile
             self._host.wake()
         except Exception as error:
@@ -169,7 +177,7 @@ class Fetching:
                 ),
             )
             return "", 0.0
-        except InvariantViolated:
+        except (InvariantViolated, IncompatibleCode):
             raise
         except DiskFull as error:
             return str(error), _NEXT_OFFER_SECONDS_DISK

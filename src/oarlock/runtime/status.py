@@ -183,6 +183,8 @@ class Difference(msgspec.Struct, frozen=True, kw_only=True):
     """The names of the members in groups with equal data, the largest group first."""
     wrong: bool
     """Whether a majority contradicts this member."""
+    settled: bool = False
+    """Whether all members have had the same state since then."""
 
     @property
     def text(self) -> str:
@@ -190,6 +192,27 @@ class Difference(msgspec.Struct, frozen=True, kw_only=True):
         what = "left different states" if self.state else "had different results"
         groups = " | ".join(", ".join(group) for group in self.members)
         return f"{self.command or 'a command'} {what} at index {self.index} on these members: {groups}"
+
+
+class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The versions of a program's own state machine, and whether this member can apply its commands."""
+
+    version: int
+    """The cluster's version, as far as this member has applied the log."""
+    code_version: int
+    """The version that this member's class declares."""
+    members: dict[str, int]
+    """The version of each member's class, by name; 0 if the member is down or runs an older Oarlock."""
+    held_back_by: tuple[str, ...] = ()
+    """The members that lack a version to which the others could switch."""
+    manual: bool = False
+    """Whether a member leaves the switch to the operator."""
+    halted: str = ""
+    """Why this member applies nothing and answers no requests; "" if it does."""
+    snapshot_problem: str = ""
+    """Why the state could not be captured for the latest snapshot; "" if it could."""
+    quarantined: tuple[str, ...] = ()
+    """Backups of this member's earlier states that the majority has contradicted."""
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
@@ -242,6 +265,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """The active alarms, if the state machine is the key-value store."""
     difference: Difference | None = None
     """The first difference between the replicas of a program's own state machine, if one was found."""
+    machine: MachineStatus | None = None
+    """None for the key-value store."""
     measured: Measurements = msgspec.field(default_factory=Measurements)
 
 
@@ -265,6 +290,7 @@ def member_status(
     removed: bool,
     cluster_id: int,
     difference: Difference | None = None,
+    machine: MachineStatus | None = None,
 ) -> Status:
     """Collect a member's status. This takes microseconds and changes nothing.
 
@@ -328,6 +354,7 @@ def member_status(
         version=_version(),
         cluster_id=hexadecimal(cluster_id),
         difference=difference,
+        machine=machine,
         measured=Measurements(
             leader_changes=observations.leader_changes,
             writes=observations.writes.copy(),

@@ -32,10 +32,12 @@ from oarlock.library.shared.messages import (
     Start,
     Submit,
     TransferLeadership,
+    Upgrade,
     WaitForLeader,
     decode_change,
 )
 from oarlock.library.shared.methods import Methods
+from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, Refused, encode_open, encode_query
 from oarlock.raft import Configuration, NodeId
 from oarlock.raft.types import Change
@@ -69,9 +71,10 @@ class SharedAccess(Access):
             raise UsageError("a shared Replica needs a data_dir, in which the processes find its member")
         self._directory = assembly.data_dir
         self._timeout = assembly.limits.request_timeout
-        greeting = Greeting.of(Blueprint.of(machine.machine), assembly)
+        greeting = Greeting.of(Blueprint.of(machine.machine), assembly, code_of(source_files(machine)))
         self._start = Start(os.fsencode(self._directory), greeting, Program.current())
         self._machine = machine.machine
+        self.commands = machine.commands
         self._methods = Methods(machine.machine)
         self._link: Link | None = None
         self._closed = False
@@ -240,6 +243,9 @@ class SharedAccess(Access):
     async def transfer_leadership(self, target: NodeId, timeout: float) -> NodeId:
         leader = await self._here().ask(partial(TransferLeadership, target), timeout)
         return int.from_bytes(leader, "big")
+
+    async def upgrade(self, timeout: float) -> int:
+        return int.from_bytes(await self._here().ask(Upgrade, timeout, repeat=True))
 
     # ---- State
 

@@ -40,13 +40,15 @@ class Greeting(msgspec.Struct, frozen=True):
     machine: Blueprint
     settings: Assembly
     """Without the directory, which is where the worker has found the member."""
+    code: int = 0
+    """See `oarlock.library.source_code`."""
 
     @classmethod
-    def of(cls, machine: Blueprint, assembly: Assembly) -> Greeting:
+    def of(cls, machine: Blueprint, assembly: Assembly, code: int = 0) -> Greeting:
         """Describe the member of a `Replica`. Each worker can have a request timeout of its own."""
         seconds = RuntimeLimits().request_timeout
         limits = msgspec.structs.replace(assembly.limits, request_timeout=seconds)
-        return cls(machine, msgspec.structs.replace(assembly, data_dir=None, limits=limits))
+        return cls(machine, msgspec.structs.replace(assembly, data_dir=None, limits=limits), code)
 
     def check(self, worker: Greeting) -> None:
         """Raise `UsageError` if a later worker expects another member than the first one."""
@@ -112,7 +114,13 @@ class NextChange(msgspec.Struct, frozen=True, array_like=True, tag=6):
     timeout: float
 
 
-Request = Submit | Query | WaitForLeader | ChangeMembership | TransferLeadership | NextChange
+class Upgrade(msgspec.Struct, frozen=True, array_like=True, tag=7):
+    """Switch the version of the state machine."""
+
+    timeout: float
+
+
+Request = Submit | Query | WaitForLeader | ChangeMembership | TransferLeadership | NextChange | Upgrade
 
 
 class Result(msgspec.Struct, frozen=True, tag="result"):

@@ -29,7 +29,9 @@ class Methods:
         parts = {f"{name}.": part for name, part in parts_of(machine).items()}
         for prefix, each in {"": machine, **parts}.items():
             for function in (*commands_of(type(each)).values(), *queries_of(type(each))):
-                self._found[prefix + function.__name__] = (each, function, spec_of(function, each))
+                spec = spec_of(function, each)
+                for name in (spec.name, *spec.former_names):
+                    self._found[prefix + name] = (each, function, spec)
 
     def encode_result(self, call: bytes, result: Any) -> bytes:
         """Encode the result of a call. Raises `UsageError` if it does not match the annotation."""

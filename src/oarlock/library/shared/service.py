@@ -1,4 +1,8 @@
-"""`Service`: answers the workers in the member's process, and ends when none of them is connected."""
+"""`Service`: answers the workers in the member's process, and ends when none of them is connected.
+
+The process also ends when a deployment has replaced the code of the state machine. The workers then start
+another one, which imports the new code.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +28,7 @@ from oarlock.library.shared.messages import (
     Result,
     Submit,
     TransferLeadership,
+    Upgrade,
     WaitForLeader,
     decode_greeting,
     decode_request,
@@ -32,6 +37,7 @@ from oarlock.library.shared.messages import (
     receive,
 )
 from oarlock.library.shared.methods import Methods
+from oarlock.library.source_code import code_of
 
 _log = logging.getLogger("oarlock.library")
 
@@ -100,6 +106,21 @@ class Service:
                 self._talks.remove(talk)
                 if not self._talks:
                     self._timer = self._loop.call_later(self._linger, self._over.set)
+                self._end_if_outdated()
+
+    def _end_if_outdated(self) -> None:
+        """End if workers have other code, and another process would have it, too."""
+        own, codes = self.access.code, {talk.code for talk in self._talks}
+        # The first worker may have imported older files: with it, another process would be no different.
+        deserted = codes.isdisjoint({own, self.greeting.code})
+        if codes - {own} and (deserted or code_of(self.access.sources) != own):
+            _log.warning("the code of the state machine has changed, so the shared member restarts")
+            self._over.set()
+
+    @property
+    def ending(self) -> bool:
+        """Whether this process is about to end."""
+        return self._over.is_set() or self.access.failed.done()
 
     def _fail(self, failed: asyncio.Future[BaseException]) -> None:
         _log.error("the shared member cannot continue, and is started again: %s", failed.result())
@@ -108,7 +129,8 @@ class Service:
     def accept(self, talk: Talk, greeting: bytes) -> UsageError | None:
         """Let a worker use the member, or return the reason why it cannot."""
         try:
-            self.greeting.check(decode_greeting(greeting))
+            worker = decode_greeting(greeting)
+            self.greeting.check(worker)
         except DECODE_ERRORS:
             return UsageError(
                 "another version of Oarlock runs the shared member: end all processes that use it, and start "
@@ -118,7 +140,10 @@ class Service:
             return error
         self._talks.add(talk)
         self._timer.cancel()
-        talk.tell(frame(0, self.news()))
+        talk.code = worker.code
+        self._end_if_outdated()
+        if not self.ending:
+            talk.tell(frame(0, self.news()))
         return None
 
     # ---- News
@@ -158,6 +183,8 @@ class Talk:
 
     def __init__(self, service: Service, writer: asyncio.StreamWriter) -> None:
         self.writer = writer
+        self.code = 0
+        """The checksum of the worker's code."""
         self._service = service
         self._tasks: set[asyncio.Task[None]] = set()
         self._bytes = 0
@@ -209,7 +236,11 @@ class Talk:
         try:
             result = await self._perform(request)
         except Exception as error:
-            if isinstance(error, Stopped) and not self._service.access.removed.done():
+            if (
+                isinstance(error, Stopped)
+                and self._service.ending
+                and not self._service.access.removed.done()
+            ):
                 return  # this process is about to end, and the worker repeats the request in the next one
             result = error
         self._service.news()  # before the answer, so that a worker knows about a change that it has made
@@ -226,8 +257,10 @@ class Talk:
                 return partial(methods.encode_result, call, await access.send(call, timeout))
             case Query(call, max_staleness, timeout):
                 ask = methods.prepare_query(call)
-                await access.running().barrier(timeout, max_staleness)
-                return ask
+                await access.barrier(timeout, max_staleness)
+                return partial(access.read, ask)
+            case Upgrade(timeout):
+                return partial((await access.upgrade(timeout)).to_bytes, 8)
             case WaitForLeader(timeout):
                 await access.wait_for_leader(timeout)
             case ChangeMembership(change, timeout):

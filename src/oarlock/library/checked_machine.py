@@ -1,0 +1,225 @@
+"""`CheckedMachine`: checks that a replay reproduces what the member has acknowledged.
+
+After a start, a member applies the log since its last snapshot again, with today's code. If that code has
+changed, the old commands may have another effect, and acknowledged writes would vanish on all members alike.
+So the member records a checksum of each result, and now and then of the state, and compares the replay with
+them. At a difference it applies nothing more, and so writes no snapshot that would make the loss permanent.
+"""
+
+from __future__ import annotations
+
+import time
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from oarlock.errors import IncompatibleCode, OarlockError
+from oarlock.library.checksum_files import DIRECTORY, ChecksumFiles, Recorded, read_checksums
+from oarlock.machine import Capture, CaptureFailed, Command, MachineAdapter
+from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, first_conflict
+from oarlock.machine.snapshot import StateSums
+from oarlock.storage.datadir import DataDir, unusable
+
+_STATES_MAX = 16
+"""Number of recorded states that a replay checks. More of them narrow down the guilty commands."""
+_STATE_SECONDS = 1.0
+"""Time for that. The last state is checked in any case."""
+NAMES_MAX = 5
+"""Number of commands that are named if a state differs."""
+
+
+class ReplayDiffers(IncompatibleCode):
+    """A replayed command has another effect than it had when it was first applied.
+
+    Attributes:
+        difference: The command and its index, without advice.
+    """
+
+    def __init__(self, difference: str, advice: str = "") -> None:
+        self.difference = difference
+        super().__init__(f"{difference}. {advice}" if advice else difference)
+
+
+@dataclass
+class _Chunks:
+    """A `Capture` that consists of two functions."""
+
+    chunks: Callable[[], Iterator[bytes]]
+    close: Callable[[], None]
+
+
+class CheckedMachine:
+    """The state machine as the runtime sees it: a `MachineAdapter` whose results are recorded and checked.
+
+    Args:
+        data_dir: The member's directory, which is first read with the first entry. None: nothing is stored.
+
+    Attributes:
+        files: The stored checksums, from the first entry on.
+        halted: Returns why the state must not go into a snapshot, or None.
+        closing: Whether the member shuts down. It need not write a snapshot then, so it takes no risk.
+        snapshot_problem: Why the latest capture has failed, or "".
+    """
+
+    def __init__(self, adapter: MachineAdapter, data_dir: Path | None) -> None:
+        self.adapter = adapter
+        self.files: ChecksumFiles | None = None
+        self.halted: Callable[[], OarlockError | None] = lambda: None
+        self.closing = False
+        self.snapshot_problem = ""
+        self._unopened = data_dir
+        self._advice = ""
+        self._recorded = Recorded()
+        self._stops: dict[int, list[Callable[[], None]]] = {}
+        self._equal_at = 0
+        """The latest index at which the replayed state is known to be the recorded one."""
+        self._seconds = 0.0
+
+    @property
+    def applied_index(self) -> int:
+        return self.adapter.applied_index
+
+    @property
+    def can_snapshot(self) -> bool:
+        return self.adapter.can_snapshot
+
+    def at(self, index: int, call: Callable[[], None]) -> None:
+        """Call a function when the state is exactly that at a later index, unless a snapshot skips it."""
+        self._stops.setdefault(index, []).append(call)
+
+    def expect(self, recorded: Recorded) -> None:
+        """Compare the entries from `applied_index` on with these checksums."""
+        self._recorded, self._equal_at = recorded, self.applied_index
+        indexes = sorted(index for index in recorded.states if index > self.applied_index)
+        for index in indexes[:: -(len(indexes) // _STATES_MAX + 1)]:
+            self.at(index, partial(self._check_state, recorded.states[index], last=index == indexes[-1]))
+        recorded.states = {}
+
+    def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        if self._unopened is not None:
+            self._open(self._unopened)
+        if not self._stops and applied_index - self.adapter.applied_index < REMEMBERED:
+            return self._apply(commands, applied_index)
+        results: list[Any] = []
+        while self.applied_index < applied_index:
+            index = min(applied_index, self.applied_index + REMEMBERED, *self._stops)
+            count = bisect_right(commands, index, key=lambda command: command.index)
+            results += self._apply(commands[:count], index)
+            commands = commands[count:]
+            for call in self._stops.pop(index, ()):
+                call()
+        return results
+
+    def capture(self) -> Capture:
+        if (error := self.halted()) is not None:
+            raise OarlockError(f"this member applies nothing: {error}")
+        with self._noting_failure():
+            capture = self.adapter.capture(whole=self.closing)
+        return _Chunks(partial(self._chunks, capture), capture.close)
+
+    def _chunks(self, capture: Capture) -> Iterator[bytes]:
+        with self._noting_failure():
+            yield from capture.chunks()
+        self.snapshot_problem = ""
+
+    @contextmanager
+    def _noting_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except CaptureFailed as error:
+            self.snapshot_problem = str(error)
+            raise
+
+    def prepare(self, chunks: Iterable[bytes]) -> Any:
+        return self.adapter.prepare(chunks)
+
+    def install(self, prepared: Any, applied_index: int) -> None:
+        self.adapter.install(prepared, applied_index)
+        self._stops = {index: calls for index, calls in self._stops.items() if index > applied_index}
+        self._equal_at, self.snapshot_problem = applied_index, ""
+
+    def close(self) -> None:
+        if self.files is not None:
+            self.files.close()
+
+    def _open(self, data_dir: Path) -> None:
+        self._unopened, directory = None, data_dir / DIRECTORY
+        identity = DataDir.identity(data_dir)
+        owner = 0 if identity is None else identity.ids[1]
+        try:
+            recorded = read_checksums(directory, owner)
+        except OSError as error:
+            raise unusable(directory, error) from None
+        self.files = ChecksumFiles(directory, owner, recorded.last)
+        first = "start the previous code and stop it cleanly, which writes a snapshot, and then deploy again"
+        if not self.can_snapshot:
+            first = "add `snapshot` and `restore` to the previous code, run it once, and then deploy again"
+        self._advice = (
+            "The code has changed, or is not deterministic. To keep what was acknowledged, "
+            f"{first}; or let old entries run as they did, with oarlock.machine_version(). To accept the new "
+            f"outcome instead, remove {directory}"
+        )
+        self.expect(recorded)
+
+    def _apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        adapter = self.adapter
+        first = adapter.applied_index + 1
+        results = adapter.apply(commands, applied_index)
+        if sums := adapter.fingerprints.between(first, applied_index):
+            if self._recorded.results:
+                self._check_results(first, sums)
+            if self.files is not None:
+                self.files.add_results(first, sums)
+        return results
+
+    def _check_results(self, first: int, sums: bytes) -> None:
+        recorded, end = self._recorded.results, first + len(sums) // SUM_BYTES
+        while recorded and recorded[0][0] < end:
+            start, expected = recorded[0]
+            low = max(first, start)
+            theirs = bytes(expected[SUM_BYTES * (low - start) : SUM_BYTES * (end - start)])
+            place = first_conflict(sums[SUM_BYTES * (low - first) :][: len(theirs)], theirs)
+            if place is not None:
+                index = low + place
+                name = "".join(self.adapter.fingerprints.names(index, index)) or "in a session"
+                raise ReplayDiffers(
+                    f"the command {name} at index {index} has another result than when it was first applied",
+                    self._advice,
+                )
+            if start + len(expected) // SUM_BYTES > end:
+                break
+            recorded.popleft()
+
+    def _check_state(self, expected: StateSums, *, last: bool) -> None:
+        if self._seconds > _STATE_SECONDS and not last:
+            return
+        began, index = time.monotonic(), self.applied_index
+        try:
+            found = state_sums(self.adapter)
+        except CaptureFailed:
+            return  # the next snapshot reports it
+        self._seconds += time.monotonic() - began
+        if any(found.get(key, value) != value for key, value in expected.items()):
+            names = ", ".join(self.adapter.fingerprints.names(self._equal_at + 1, index)[:NAMES_MAX])
+            raise ReplayDiffers(
+                f"the commands from index {self._equal_at + 1} to {index} ({names}) leave another state than "
+                "when they were first applied",
+                self._advice,
+            )
+        self._equal_at = index
+
+
+def state_sums(machine: MachineAdapter) -> StateSums:
+    """Return the checksums of the current state, which blocks. Raises `CaptureFailed`."""
+    sums: StateSums = {}
+    if (capture := machine.capture_state()) is not None:
+        try:
+            for _ in capture.add_checksums(sums):
+                pass
+        finally:
+            capture.close()
+    return sums

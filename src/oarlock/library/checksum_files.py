@@ -1,0 +1,173 @@
+"""`ChecksumFiles`: stores the checksums of what a member has applied, so that a replay can be checked.
+
+The directory has files of about a megabyte, each named after the first index that it may contain. A record
+is written before its commands are answered, but only synced every few seconds. So it survives the end of the
+process, and a power failure loses the latest ones. Missing records only leave their commands unchecked.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import struct
+from collections import deque
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import pairwise
+from pathlib import Path
+from zlib import crc32
+
+import msgspec
+
+from oarlock.machine.fingerprints import SUM_BYTES
+from oarlock.machine.snapshot import StateSums
+
+_log = logging.getLogger("oarlock.library")
+
+DIRECTORY = "checksums"
+_FILE_BYTES = 1 << 20
+_NAME = re.compile(r"[0-9a-f]{16}\.sums")
+_HEADER = struct.Struct("<BQI")
+"""The kind of a record, an index, and the size of the data. The data and a CRC-32 of both follow."""
+_CRC_BYTES = 4
+_OWNER, _RESULTS, _STATE = 1, 2, 3
+"""Kinds of records. A file begins with its owner, whose member ID is in place of the index."""
+
+
+class Recorded:
+    """The checksums that earlier runs of a member have stored.
+
+    Attributes:
+        results: The first index and the checksums of each unbroken part of the log, in order.
+        states: The checksums of the state, by index.
+        last: The last index with a result.
+    """
+
+    def __init__(self) -> None:
+        self.results: deque[tuple[int, bytearray]] = deque()
+        self.states: dict[int, StateSums] = {}
+        self.last = 0
+
+    def add_results(self, first: int, sums: bytes) -> None:
+        if self.results and first == self.last + 1:
+            self.results[-1][1].extend(sums)
+        else:
+            self.results.append((first, bytearray(sums)))
+        self.last = first + len(sums) // SUM_BYTES - 1
+
+
+def read_checksums(directory: Path, owner: int) -> Recorded:
+    """Read the records of the member with this ID, and change nothing. Raises `OSError`."""
+    found = Recorded()
+    for path in _files(directory):
+        records = _records(path.read_bytes())
+        if next(records, None) != (_OWNER, owner, b""):
+            continue
+        for kind, index, data in records:
+            if kind == _RESULTS and index > found.last:
+                found.add_results(index, data)
+            elif kind == _STATE:
+                found.states[index] = msgspec.msgpack.decode(data, type=StateSums)
+    return found
+
+
+class ChecksumFiles:
+    """Appends the checksums of one member. If the disk fails, the member continues without them.
+
+    Args:
+        owner: The member's ID. Checksums of an earlier member in this directory do not count.
+        last: The last index whose result is stored already.
+    """
+
+    def __init__(self, directory: Path, owner: int, last: int) -> None:
+        self._directory = directory
+        self._owner = owner
+        self._last = last
+        self._file: int | None = None
+        self._size = 0
+        self._unsynced: set[Path] = set()
+        self._path = directory
+        self._failing = False
+
+    def add_results(self, first: int, sums: bytes) -> None:
+        """Store the checksums from an index on, as far as they are new."""
+        if first <= self._last:
+            first, sums = self._last + 1, sums[SUM_BYTES * (self._last + 1 - first) :]
+        if sums:
+            self._append(_record(_RESULTS, first, sums))
+            self._last = first + len(sums) // SUM_BYTES - 1
+
+    def add_state(self, index: int, sums: StateSums) -> None:
+        """Store the checksums of the state at an index."""
+        self._append(_record(_STATE, index, msgspec.msgpack.encode(sums)))
+
+    def tidy(self, covered: int) -> None:
+        """Sync, and delete the files that a snapshot covers. Blocks: call it in a worker thread."""
+        with suppress(OSError):
+            while self._unsynced:
+                descriptor = os.open(self._unsynced.pop(), os.O_RDONLY)
+                try:
+                    os.fsync(descriptor)
+                finally:
+                    os.close(descriptor)
+            paths = _files(self._directory)
+            for path, following in pairwise(paths):
+                if int(following.stem, 16) <= covered + 1 and path != self._path:
+                    path.unlink()
+
+    def close(self) -> None:
+        file, self._file = self._file, None
+        if file is not None:
+            with suppress(OSError):
+                os.close(file)
+
+    def _append(self, record: bytes) -> None:
+        try:
+            if self._file is None or self._size > _FILE_BYTES:
+                self._file = self._begin_file()
+                record = _record(_OWNER, self._owner, b"") + record
+            if os.write(self._file, record) < len(record):
+                raise OSError("the disk is full")
+        except OSError as error:
+            self.close()  # nothing after a torn record would be read
+            if not self._failing:
+                _log.warning("%s: cannot store checksums, so a replay is not checked: %s", self._path, error)
+            self._failing = True
+            return
+        self._size, self._failing = self._size + len(record), False
+        self._unsynced.add(self._path)
+
+    def _begin_file(self) -> int:
+        self.close()
+        self._directory.mkdir(exist_ok=True)
+        self._path, self._size = self._directory / f"{self._last + 1:016x}.sums", 0
+        for path in _files(self._directory):
+            if path > self._path:  # of an earlier member
+                path.unlink()
+        self._unsynced.add(self._directory)
+        return os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+
+
+def _files(directory: Path) -> list[Path]:
+    try:
+        return sorted(path for path in directory.iterdir() if _NAME.fullmatch(path.name))
+    except FileNotFoundError:
+        return []
+
+
+def _record(kind: int, index: int, data: bytes) -> bytes:
+    record = _HEADER.pack(kind, index, len(data)) + data
+    return record + crc32(record).to_bytes(_CRC_BYTES)
+
+
+def _records(data: bytes) -> Iterator[tuple[int, int, bytes]]:
+    """Yield the records of a file, up to the first one that is torn or damaged."""
+    start = 0
+    while start + _HEADER.size <= len(data):
+        kind, index, size = _HEADER.unpack_from(data, start)
+        end = start + _HEADER.size + size
+        if data[end : end + _CRC_BYTES] != crc32(data[start:end]).to_bytes(_CRC_BYTES):
+            return
+        yield kind, index, data[start + _HEADER.size : end]
+        start = end + _CRC_BYTES

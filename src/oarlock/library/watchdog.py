@@ -1,0 +1,51 @@
+"""`Watchdog`: reports a command that takes long, with its stack.
+
+Commands run on the event loop, so only another thread can report one that never ends.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+import threading
+import traceback
+
+from oarlock.machine import MachineAdapter
+from oarlock.machine.adapter import way_past
+from oarlock.machine.calls import decode_call
+
+_log = logging.getLogger("oarlock.library")
+
+SLOW_SECONDS = 1.0
+"""A command is reported after this time, and again whenever it has taken four times as long."""
+_FRAMES_MAX = 12
+
+
+class Watchdog:
+    """Watches the commands that the current thread applies, until `close`."""
+
+    def __init__(self, machine: MachineAdapter) -> None:
+        self._machine = machine
+        self._watched = threading.get_ident()
+        self._closed = threading.Event()
+        threading.Thread(target=self._watch, name="oarlock-watchdog", daemon=True).start()
+
+    def close(self) -> None:
+        self._closed.set()
+
+    def _watch(self) -> None:
+        seen, seconds, due = None, 0.0, SLOW_SECONDS
+        while not self._closed.wait(SLOW_SECONDS / 2):
+            command = self._machine.running
+            if command is None or command is not seen:
+                seen, seconds, due = command, 0.0, SLOW_SECONDS
+                continue
+            seconds += SLOW_SECONDS / 2
+            if seconds >= due:
+                due *= 4
+                frame = sys._current_frames().get(self._watched)
+                _log.error(
+                    "the command %r at index %d has run for %g s, and this member does nothing else. %s\n%s",
+                    *(decode_call(command.data).name, command.index, seconds, way_past(command)),
+                    "".join(traceback.format_stack(frame, _FRAMES_MAX) if frame else ()).rstrip(),
+                )

@@ -1,0 +1,118 @@
+"""`Commands`: finds the method for a log entry, and decides which calls may enter the log.
+
+A call is checked twice. Before it is logged, a mistake is the caller's, who gets an exception. Once it is in
+the log, other members may have executed it, so a member that cannot do the same has to stop.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from types import MethodType
+from typing import Any, NamedTuple
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
+from oarlock.machine.calls import Call, Spec, decode_call, encode_decoded, spec_of
+from oarlock.machine.declare import StateMachine, commands_of, queries_of, upgrades_of
+from oarlock.machine.schema import checksum
+from oarlock.machine.sessions import MANAGEMENT
+from oarlock.machine.versions import check_version, declared_by
+
+
+class Target(NamedTuple):
+    """A command of a state machine or of one of its parts."""
+
+    name: str
+    """Today's name, such as `stock.set`. Fingerprints keep this object, and not each log entry's copy."""
+    method: Callable[..., Any]
+    spec: Spec
+
+
+class Commands:
+    """The commands and upgrades of a state machine and its parts.
+
+    Attributes:
+        by_name: The commands by every name that they may have in the log.
+        upgrades: The methods that migrate the state, each with the version to which it does.
+
+    Raises:
+        UsageError: The declarations contradict each other, or a parameter cannot be stored.
+    """
+
+    def __init__(self, machine: StateMachine, parts: Mapping[str, StateMachine]) -> None:
+        self.label = type(machine).__name__
+        self.declared = declared_by(type(machine))
+        self.by_name: dict[str, Target] = {}
+        self.upgrades: list[tuple[int, Callable[[], Any]]] = []
+        for name, part in parts.items():
+            self._add(part, f"{name}.")
+        self._add(machine, "")
+
+    def _add(self, machine: StateMachine, prefix: str) -> None:
+        kind, highest = type(machine), self.declared.version
+        check_version(declared_by(kind).version, f"the version of the part {kind.__name__}", highest)
+        for function in queries_of(kind):
+            spec_of(function, machine)
+        for name, function in commands_of(kind).items():
+            target = Target(prefix + name, MethodType(function, machine), spec_of(function, machine))
+            check_version(max(target.spec.since), f"{function.__qualname__}: since", highest)
+            for each in (name, *target.spec.former_names):
+                if self.by_name.setdefault(prefix + each, target) is not target:
+                    raise UsageError(f"{kind.__qualname__}: two commands have or had the name {each!r}")
+        for version, function in upgrades_of(kind):
+            check_version(version, f"{function.__qualname__}: to", highest)
+            self.upgrades.append((version, MethodType(function, machine)))
+
+    def find(self, name: str) -> Target:
+        """Return the command with this name. Raises `UsageError`."""
+        found = self.by_name.get(name)
+        if found is None:
+            raise UsageError(f"{self.label} has no command {name!r:.100}")
+        return found
+
+    def check_retired(self, name: str, version: int) -> None:
+        """Raise `WrongVersion` if the command with this name in the log is retired."""
+        found = self.by_name.get(name)
+        names = (name,) if found is None else (name, found.name)
+        if any(self.declared.is_retired(each, version) for each in names):
+            raise WrongVersion(
+                f"{self.label}.{names[-1]} is retired, and the cluster is at version {version}"
+            )
+
+    def admit(self, data: bytes, version: int) -> bytes:
+        """Check an encoded call before it is logged at a version of the cluster. Return what to log.
+
+        Raises:
+            UsageError: There is no such command, or the arguments do not match.
+            WrongVersion: The command is not available yet, or no longer.
+        """
+        try:
+            call = decode_call(data)
+        except DECODE_ERRORS as error:
+            raise UsageError(f"this is not the call of a command: {error}") from None
+        if call.name in MANAGEMENT:
+            return data
+        self.check_retired(call.name, version)
+        name, _, spec = self.find(call.name)
+        spec.check(call.arguments)
+        if call.defaults is not None:
+            self.check_fields(call, spec, version)
+        if (needed := spec.since[len(call.arguments)]) > version:
+            raise WrongVersion(
+                f"this call of {self.label}.{name} needs version {needed}, but the cluster is at version "
+                f"{version}",
+                needed,
+            )
+        if call.defaults is None or version >= self.declared.version:
+            return data
+        return encode_decoded(msgspec.structs.replace(call, defaults=spec.defaults))
+
+    def check_fields(self, call: Call, spec: Spec, version: int) -> None:
+        """Raise `UsageError` if an argument has a field that the method would not get."""
+        defaults = call.defaults or {}
+        for field, value in spec.unknown_fields(call.arguments):
+            if checksum(value) not in defaults.get(field, ()) and not self.declared.is_retired(
+                field, version
+            ):
+                raise UsageError(f"{spec.name}: an argument has the unknown field {field!r:.100}")

@@ -1,0 +1,110 @@
+"""Checks that a snapshot brings back the state, before it may replace the log.
+
+Only `restore` knows what becomes of the decoded value. So it runs on a copy of the state machine in its
+initial state, which is then compared with the original.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from itertools import islice
+from typing import Any
+
+import msgspec
+
+from oarlock.machine.declare import StateMachine
+from oarlock.machine.models import fields_of
+from oarlock.machine.round_trip import ATOMS
+from oarlock.machine.unordered import unordered
+
+_SAMPLE = 8
+"""Items of each container whose classes are compared if the values are equal."""
+_encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
+
+
+def spare_copy(machine: StateMachine) -> StateMachine | None:
+    """Return an independent copy of a state machine, or None if it holds a resource, such as a file."""
+    if any(hasattr(each, "__del__") for each in (machine, *_attributes(machine).values())):
+        return None
+    try:
+        return deepcopy(machine)
+    except Exception:
+        return None
+
+
+def difference(given: Any, restored: Any) -> str:
+    """Return how a restored value differs from the one that was stored, or "".
+
+    The order of lists does not count, because a list may be made from a set. Nor does the class of a number.
+    """
+    if _equal(given, restored):
+        return _changed_class(given, restored, equal=True)
+    if changed := _changed_class(given, restored, equal=False):
+        return changed
+    # NaN is not equal to itself, and neither are objects without `__eq__`.
+    same = unordered(_encode(given)) == unordered(_encode(restored))
+    return "" if same else "it has other values"
+
+
+def changed_attribute(machine: StateMachine, restored: StateMachine) -> str:
+    """Return which attribute has equal content after `restore`, but behaves differently, or ""."""
+    others = _attributes(restored)
+    for name, value in _attributes(machine).items():
+        changed = name in others and _changed_class(value, others[name], equal=True)
+        if changed and _equal(value, others[name]):
+            return f"in the attribute {name}, {changed}"
+    return ""
+
+
+def omitted_attribute(machine: StateMachine, restored: StateMachine) -> str:
+    """Return the name of an attribute that `restore` has not brought back, or ""."""
+    others = _attributes(restored)
+    for name, value in _attributes(machine).items():
+        other: Any = others.get(name)
+        if isinstance(value, StateMachine) and hasattr(value, "snapshot") and type(other) is type(value):
+            value, other = value.snapshot(), other.snapshot()
+        comparable = any("__eq__" in vars(base) for base in type(value).__mro__[:-1]) and not callable(value)
+        if comparable and not _equal(value, other):
+            try:
+                if not difference(value, other):
+                    continue
+            except TypeError:
+                pass  # it cannot be encoded
+            return name
+    return ""
+
+
+def _attributes(machine: object) -> dict[str, Any]:
+    return {name: each for name, each in getattr(machine, "__dict__", {}).items() if name[:2] != "__"}
+
+
+def _equal(one: Any, other: Any) -> bool:
+    try:
+        return bool(one == other)
+    except (TypeError, ValueError):  # an array compares its items
+        return False
+
+
+def _changed_class(given: Any, restored: Any, *, equal: bool) -> str:
+    """Return which class would change, or "". Of equal values, only dictionaries behave differently."""
+    left, budget = [(given, restored)], 1000 if equal else -1
+    while left and budget:
+        budget -= 1
+        one, other = left.pop()
+        if type(one) in ATOMS or type(one) is not type(other):
+            matters = isinstance(one, dict) and isinstance(other, dict) if equal else type(one) not in ATOMS
+            if matters:
+                name = type(one).__name__
+                return f"{name} would become {type(other).__name__}" + (
+                    "" if equal else f": annotate it as {name}"
+                )
+            continue
+        pairs: Any = ()
+        if isinstance(one, dict):
+            pairs = ((each, other[key]) for key, each in one.items() if key in other)
+        elif isinstance(one, list | tuple):
+            pairs = zip(one, other, strict=False)
+        elif names := getattr(one, "__struct_fields__", None) or getattr(one, "__dataclass_fields__", None):
+            left += [(getattr(one, name, None), getattr(other, name, None)) for name in names]
+        left += islice(pairs, _SAMPLE if equal else None)
+    return ""

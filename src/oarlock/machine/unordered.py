@@ -1,0 +1,110 @@
+"""Checksums of encoded values that are the same on all members whose values are equal.
+
+Their bytes may differ. A set, or a list that is made from one, has another order in each process. And a
+member that was restored from a snapshot may have 1.0 where others have 1, or omit a field with its default.
+"""
+
+from __future__ import annotations
+
+from operator import mul
+from typing import Any, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS
+from oarlock.machine.schema import Defaults, checksum
+
+_SLICE_BYTES, _SLICE_ITEMS = 1 << 18, 2048
+"""A larger value is decoded in slices, so that other threads can run meanwhile."""
+_EXACT = frozenset({int, str, bytes, bool, type(None)})
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder().decode
+_split = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+
+
+def unordered(encoded: bytes | msgspec.Raw, optional: Defaults | None = None) -> int:
+    """Return a checksum of an encoded value, in which the order of lists does not count.
+
+    Args:
+        optional: Fields that do not count if they have these values.
+    """
+    sums = _Sums(optional or {})
+    try:
+        return sums.of(sums.decode(encoded))
+    except (TypeError, *DECODE_ERRORS):  # objects as the keys of a dictionary have no plain form
+        return crc32(bytes(sorted(bytes(encoded))))
+
+
+def in_order(encoded: bytes, optional: Defaults) -> list[int]:
+    """Return the result of `unordered` for each item of an encoded list."""
+    return [unordered(item, optional) for item in _split(encoded)]
+
+
+class _Summed(NamedTuple):
+    """A container, reduced to what its checksum needs."""
+
+    is_map: bool
+    total: int
+
+
+class _Sums(NamedTuple):
+    """Computes the checksums of plain values."""
+
+    optional: Defaults
+
+    def of(self, value: Any) -> int:
+        return crc32(_encode(self._reduced(value)))
+
+    def decode(self, encoded: bytes | msgspec.Raw) -> Any:
+        """Return a plain value, or the sum of a large container."""
+        view = memoryview(encoded)
+        kind = view[0]
+        is_map = kind >> 4 == 0x8 or kind in (0xDE, 0xDF)
+        if len(view) <= _SLICE_BYTES or not (is_map or kind >> 4 == 0x9 or kind in (0xDC, 0xDD)):
+            return _decode(view)
+        start = 1 if kind < 0xDC else 3 if kind in (0xDC, 0xDE) else 5
+        count = kind & 0xF if start == 1 else int.from_bytes(view[1:start])
+        # A map has the bytes of an array in which keys and values alternate.
+        items = _split(_container(False, 2 * count, [view[start:]]) if is_map else view)
+        total, step = 0, 2 if is_map else 1
+        for first in range(0, len(items), _SLICE_ITEMS):
+            some = items[first : first + _SLICE_ITEMS]
+            if sum(map(len, some)) <= _SLICE_BYTES:
+                total += self._total(_decode(_container(is_map, len(some) // step, some)))
+            elif is_map:
+                for key, item in zip(some[::2], some[1::2], strict=True):
+                    [plain] = _decode(_container(True, 1, [key, b"\xc0"]))  # in which an array is a tuple
+                    total += self._total({plain: self.decode(item)})
+            else:
+                total += sum(self._total([self.decode(item)]) for item in some)
+        return _Summed(is_map, total)
+
+    def _total(self, items: Any) -> int:
+        """Add up the checksums of the items of a list or a dictionary."""
+        if type(items) is list:
+            exact = _EXACT.issuperset(map(type, items))
+            sums = list(map(crc32, map(_encode, items)) if exact else map(self.of, items))
+        else:
+            for name in self.optional.keys() & items.keys():
+                if checksum(items[name]) in self.optional[name]:
+                    del items[name]
+            pairs = items.items()
+            if not (_EXACT.issuperset(map(type, items.values())) and _EXACT.issuperset(map(type, items))):
+                pairs = [(self._reduced(key), self._reduced(item)) for key, item in pairs]
+            sums = list(map(crc32, map(_encode, pairs)))
+        # Squares, because a CRC is linear: the sum of two would often survive an exchange of their values.
+        return sum(map(mul, sums, sums))
+
+    def _reduced(self, value: Any) -> Any:
+        """Return a whole number as an integer, and a container as a list with its checksum."""
+        kind = type(value)
+        if kind is list or kind is dict:
+            value, kind = _Summed(kind is dict, self._total(value)), _Summed
+        if kind is _Summed:
+            return [crc32(b"%d %d" % value)]
+        return int(value) if kind is float and value.is_integer() and abs(value) < 2**63 else value
+
+
+def _container(is_map: bool, count: int, items: list[Any]) -> bytes:
+    return b"".join([b"\xdf" if is_map else b"\xdd", count.to_bytes(4), *items])

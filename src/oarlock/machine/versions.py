@@ -1,0 +1,124 @@
+"""Versions of a state machine: what its class declares, and the version at which its cluster is.
+
+A cluster begins at version 1. An entry in the log switches it to a higher one, so all members switch at the
+same index. The entry is only logged once every member's code has that version (`oarlock.runtime.rollout`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from zlib import crc32
+
+import msgspec
+
+from oarlock.errors import UsageError
+
+SWITCH = "machine/switch"
+"""The command that switches the version. Its name cannot be the name of a method."""
+_DECLARED = "__oarlock_declared__"
+_VERSION_MAX = 2**31
+
+
+class Declared(msgspec.Struct, frozen=True):
+    """The keywords in the class statement of a state machine: see `StateMachine`."""
+
+    version: int = 1
+    retired: dict[str, int] = {}
+    skip: frozenset[str] = frozenset()
+
+    def is_retired(self, name: str, version: int) -> bool:
+        """Whether a command, field or part is out of use at a version. A part includes its commands."""
+        names = (name, name.partition(".")[0])
+        return any(self.retired.get(each, version + 1) <= version for each in names)
+
+
+def declared_by(machine: type) -> Declared:
+    """Return what the class of a state machine declares or inherits."""
+    return getattr(machine, _DECLARED, Declared())
+
+
+def declare(
+    machine: type, version: int | None, retired: Mapping[str, int] | None, skip: Iterable[str] | None
+) -> None:
+    """Check and store the keywords of a class statement. Raises `UsageError`."""
+    inherited, label = declared_by(machine), machine.__qualname__
+    version = inherited.version if version is None else check_version(version, f"{label}: version")
+    if not isinstance(retired or {}, Mapping):
+        raise UsageError(f'{label}: give each retired name with its version, as in retired={{"old": 2}}')
+    for name, since in (retired or {}).items():
+        check_version(since, f"{label}: retired[{name!r}]", highest=version)
+    marks = [skip] if isinstance(skip, str) else list(skip or ())
+    for mark in marks:
+        if not (isinstance(mark, str) and re.fullmatch(r"[0-9]+:[0-9a-f]{8}", mark)):
+            raise UsageError(
+                f"{label}: skip={mark!r}: name the entry as `oarlock inspect` or the member's log does, with "
+                'its index and checksum, for example "1234:0a1b2c3d"'
+            )
+    found = Declared(version, {**inherited.retired, **(retired or {})}, inherited.skip.union(marks))
+    setattr(machine, _DECLARED, found)
+
+
+def check_version(version: object, label: str, highest: int = _VERSION_MAX) -> int:
+    """Return a version, or raise `UsageError` if it is none, or above that of the class."""
+    if type(version) is not int or not 1 <= version <= _VERSION_MAX:
+        raise UsageError(f"{label} must be a whole number from 1, not {version!r}")
+    if version > highest:
+        raise UsageError(
+            f"{label} is {version}, but the state machine has version {highest}: add version={version} to "
+            "its class statement"
+        )
+    return version
+
+
+def mark_of(index: int, command: bytes) -> str:
+    """Identify a log entry for the keyword `skip`. With the checksum, a wrong index skips nothing."""
+    return f"{index}:{crc32(command):08x}"
+
+
+def encode_switch(version: int) -> bytes:
+    """Encode the command that switches a cluster to a version. It does nothing at or above that version."""
+    return msgspec.msgpack.encode((SWITCH, [version]))
+
+
+class ClusterVersion:
+    """The version at which the state of one state machine is."""
+
+    __slots__ = ("number",)
+
+    def __init__(self, number: int = 1) -> None:
+        self.number = number
+
+
+current_version: ContextVar[ClusterVersion | None] = ContextVar("oarlock_machine_version", default=None)
+"""Set while a method of a state machine runs."""
+
+
+def machine_version() -> int:
+    """Return the cluster's version at the running command, which is the same on every member.
+
+    It is 1 until all members run a class with a higher `version`, and the cluster has switched to it. Old log
+    entries see the version that they saw at first. Queries, `snapshot` and `restore` can call it, too.
+
+    Raises:
+        UsageError: No method of a replicated state machine is running.
+    """
+    version = current_version.get()
+    if version is None:
+        raise UsageError(
+            "oarlock.machine_version() needs a running command or query: in a unit test, call it inside "
+            "`with oarlock.machine.at_version(number):`"
+        )
+    return version.number
+
+
+@contextmanager
+def at_version(number: int) -> Iterator[None]:
+    """Set the version for commands that a unit test calls without a replica."""
+    before = current_version.set(ClusterVersion(check_version(number, "the version")))
+    try:
+        yield
+    finally:
+        current_version.reset(before)

@@ -1,0 +1,162 @@
+"""`Rollout`: switches a cluster to a new version of its state machine, once every member has that version.
+
+Each member announces the version of its code in notes. Members of older releases say nothing, and so hold the
+switch back, as do members that are down. Learners count, because they apply the log, too.
+
+An announcement can be out of date: its sender may be rolled back just then. That is safe, because such a
+member applies neither the switch nor a later snapshot, and says why.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import Protocol
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, WrongVersion
+from oarlock.machine.versions import encode_switch
+from oarlock.raft import Index, NodeId, Term
+from oarlock.runtime.elections import member_name
+from oarlock.runtime.runtime import Runtime
+
+_log = logging.getLogger("oarlock.runtime")
+
+_TICK_SECONDS = 0.1
+_ANNOUNCE_SECONDS = 1.0
+_VALID_SECONDS = 3 * _ANNOUNCE_SECONDS
+
+
+class Versioned(Protocol):
+    """A state machine with versions: see `oarlock.machine.versions`."""
+
+    @property
+    def version(self) -> int: ...
+    @property
+    def code_version(self) -> int: ...
+
+
+class Announcement(msgspec.Struct, frozen=True, tag="version"):
+    """A note in which a member says which code it runs."""
+
+    version: int
+    configuration: Index
+    """The index of the sender's configuration. After a membership change, all members have to speak again."""
+    automatic: bool
+    """Whether the sender lets the leader switch without an operator."""
+    halted: bool
+
+
+_decode = msgspec.msgpack.Decoder(Announcement).decode
+
+
+class Rollout:
+    """Announces one member's version, and logs the switch if this member leads.
+
+    Args:
+        automatic: False: only `switch` does it.
+    """
+
+    def __init__(self, runtime: Runtime, machine: Versioned, *, automatic: bool = True) -> None:
+        self._runtime = runtime
+        self._machine = machine
+        self._automatic = automatic
+        self._clock = asyncio.get_running_loop().time
+        self._heard: dict[NodeId, tuple[Announcement, float]] = {}
+        self._logged: tuple[Term, int] = (0, 0)
+        """The term in which this member has logged a switch, and its version."""
+        runtime.notes.listeners.append(self._hear)
+
+    async def run(self) -> None:
+        """Announce and switch. Runs until cancelled."""
+        runtime = self._runtime
+        said, due = None, 0.0
+        while True:
+            news = self._own(), runtime.leader_id
+            if news != said or self._clock() >= due:
+                said, due = news, self._clock() + _ANNOUNCE_SECONDS
+                runtime.notes.send(msgspec.msgpack.encode(news[0]), runtime.others)
+            self._heard = {
+                member: heard
+                for member, heard in self._heard.items()
+                if self._clock() < heard[1] + _VALID_SECONDS and runtime.is_connected(member)
+            }
+            if runtime.leader_id == runtime.node_id:
+                with suppress(RequestError):
+                    await self._lead()
+            await asyncio.sleep(_TICK_SECONDS)
+
+    def versions(self) -> dict[str, int]:
+        """Return the version of each member's code, by name; 0 if it is not known."""
+        raft, announced = self._runtime.raft, self._announced()
+        return {member_name(raft, each): said.version if said else 0 for each, said in announced.items()}
+
+    @property
+    def manual(self) -> bool:
+        """Whether a member leaves the switch to the operator."""
+        return any(said is not None and not said.automatic for said in self._announced().values())
+
+    def obstacle(self, version: int) -> str:
+        """Return why the cluster is not switching to a version, or "" if it is about to."""
+        if late := [name for name, has in self.versions().items() if has < version]:
+            return f"these members have not announced version {version}: {', '.join(late)}"
+        return "the switch is left to the operator: call `upgrade`" if self.manual else ""
+
+    async def switch(self, timeout: float) -> int:
+        """Switch to the version of this member's code, and return the cluster's version.
+
+        Raises:
+            WrongVersion: another member does not have that version, or does not answer.
+        """
+        wanted = self._machine.code_version
+        await self._runtime.barrier(timeout)
+        deadline = self._clock() + min(timeout, _VALID_SECONDS)
+        while self._machine.version < wanted:
+            if self._common_version() >= wanted:
+                await self._runtime.submit(encode_switch(wanted), None, timeout)
+            elif self._clock() >= deadline:
+                raise WrongVersion(f"cannot switch: {self.obstacle(wanted) or 'the members change'}", wanted)
+            else:
+                await asyncio.sleep(_TICK_SECONDS)
+        return self._machine.version
+
+    async def _lead(self) -> None:
+        runtime = self._runtime
+        if isinstance(runtime.halted, IncompatibleCode):
+            able = [each for each, (said, _) in self._heard.items() if not said.halted]
+            if able := [each for each in sorted(able) if runtime.configuration.is_voter(each)]:
+                await runtime.transfer_leadership(able[0])
+            return
+        version = self._common_version()
+        if version > self._machine.version and not self.manual and self._logged != (runtime.term, version):
+            # At once, so that no membership change gets between the decision and the entry.
+            index = runtime.append(encode_switch(version))
+            self._logged = runtime.term, version
+            _log.info("all members have version %d: the cluster switches to it at index %d", version, index)
+
+    def _common_version(self) -> int:
+        """Return the highest version that all members have announced in the current configuration, or 0."""
+        raft = self._runtime.raft
+        if raft.configuration_index > raft.commit_index:
+            return 0
+        versions = [
+            said.version if said is not None and said.configuration == raft.configuration_index else 0
+            for said in self._announced().values()
+        ]
+        return min(versions, default=0)
+
+    def _announced(self) -> dict[NodeId, Announcement | None]:
+        heard = {member: said for member, (said, _) in self._heard.items()}
+        heard[self._runtime.node_id] = self._own()
+        return {member: heard.get(member) for member in self._runtime.configuration.ids}
+
+    def _own(self) -> Announcement:
+        index, halted = self._runtime.raft.configuration_index, self._runtime.halted is not None
+        return Announcement(self._machine.code_version, index, self._automatic, halted)
+
+    def _hear(self, sender: NodeId, note: bytes) -> None:
+        with suppress(*DECODE_ERRORS):  # another kind of note
+            if sender in self._runtime.configuration.ids:
+                self._heard[sender] = _decode(note), self._clock()

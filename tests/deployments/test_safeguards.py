@@ -1,0 +1,230 @@
+"""What a single member does to be right, or to say that it is not."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import oarlock
+from oarlock.library import comparison, watchdog
+from oarlock.library.checksum_files import ChecksumFiles, read_checksums
+from oarlock.runtime.doctor import diagnose
+from oarlock.server.processes import HOST, PortReservation
+from tests.deployments import banks
+from tests.deployments.banks import Accounts, Bank
+from tests.polling import PATIENCE, eventually
+from tests.shared_member import has_ended
+
+Make = Callable[..., oarlock.Replica[Any]]
+
+
+@pytest.fixture
+def url() -> Iterator[str]:
+    with closing(PortReservation()) as ports:
+        yield f"http://{HOST}:{ports.take()}"
+
+
+@pytest.fixture
+def member(tmp_path: Path, url: str) -> Make:
+    def make(machine: Any, directory: str = "a", **options: Any) -> oarlock.Replica[Any]:
+        peers = {"a": url}
+        options = {
+            "election_timeout": 0.1,
+            "heartbeat_interval": 0.02,
+            "request_timeout": PATIENCE,
+            **options,
+        }
+        return oarlock.Replica(
+            machine, name="a", data_dir=tmp_path / directory, initial_cluster=peers, **options
+        )
+
+    return make
+
+
+async def holds(condition: Callable[[], object]) -> None:
+    async def check() -> bool:
+        return bool(condition())
+
+    await eventually(check)
+
+
+async def crash_image(replica: oarlock.Replica[Any], directory: Path) -> None:
+    """Copy the directory `a` to `crashed`, as SIGKILL would leave it."""
+    await (await replica.session()).close()  # the log now says that earlier entries are committed
+    shutil.copytree(directory / "a", directory / "crashed")
+
+
+class Quiet(Accounts):
+    @oarlock.command
+    def deposit(self, who: str, amount: int) -> None:
+        self._add(who, amount)
+
+
+class QuietWithFee(Accounts):
+    @oarlock.command
+    def deposit(self, who: str, amount: int) -> None:
+        self._add(who, amount - 1)
+
+
+async def test_a_replay_that_only_changes_the_state_is_refused(
+    member: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(comparison, "INTERVAL", 0.02)
+    monkeypatch.setattr(comparison, "STATE_INTERVAL", 0.02)
+    async with member(Quiet()) as replica:
+        await replica.submit(Quiet.deposit, "ann", 100)
+        index, owner = replica.status().applied_index, int(replica.status().id, 16)
+        await holds(lambda: index in read_checksums(tmp_path / "a/checksums", owner).states)
+        await crash_image(replica, tmp_path)
+    with pytest.raises(
+        oarlock.IncompatibleCode, match=r"\(deposit\) leave another state.* remove .*checksums"
+    ):
+        await member(QuietWithFee(), "crashed").start()
+    shutil.rmtree(tmp_path / "crashed/checksums")
+    for directory, balance in (("a", 100), ("crashed", 99)):
+        async with member(QuietWithFee(), directory) as replica:
+            assert await replica.query(Accounts.balances) == {"ann": balance}
+
+
+def test_torn_or_foreign_checksums_are_ignored_and_covered_ones_deleted(tmp_path: Path) -> None:
+    for first in (1, 3):
+        with closing(files := ChecksumFiles(tmp_path, 7, read_checksums(tmp_path, 7).last)):
+            files.add_results(1, b"aaaabbbbccccdddd"[: 4 * (first + 1)])
+            files.add_results(first + 2, b"torn")
+        os.truncate(newest := max(tmp_path.iterdir()), newest.stat().st_size - 1)
+    assert list(read_checksums(tmp_path, 7).results) == [(1, b"aaaabbbbccccdddd")]
+    assert not read_checksums(tmp_path, 8).results
+    files.tidy(1)
+    assert len(list(tmp_path.iterdir())) == 2
+    files.tidy(2)
+    assert list(read_checksums(tmp_path, 7).results) == [(3, b"ccccdddd")]
+
+
+class Halving(Bank):
+    @oarlock.command
+    def halve(self, who: str) -> None:
+        self.money[who] /= 2
+
+
+async def test_a_snapshot_that_cannot_be_read_does_not_replace_the_log(member: Make) -> None:
+    often = oarlock.SnapshotPolicy(entries=5, ratio=0, trailing_entries=0)
+    async with member(Halving(), snapshots=often) as replica:
+        await replica.submit(Bank.deposit, "ann", 5)
+        await replica.submit(Halving.halve, "ann")
+        for _ in range(5):
+            await replica.submit(Bank.deposit, "bob", 1)
+        await holds(lambda: "cannot write a snapshot" in str(diagnose({"a": replica.status()})))
+    async with member(machine := Halving()) as replica:
+        await replica.wait_for_leader()
+        assert machine.money == {"ann": 2.5, "bob": 5}
+
+
+class Digging(Bank):
+    @oarlock.command
+    def dig(self) -> None:
+        self.dig()
+
+
+async def test_the_log_names_the_way_past_an_entry_that_stops_the_member(
+    member: Make, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with member(Digging()) as replica:
+        await replica.submit(Bank.deposit, "ann", 5)
+        with pytest.raises(oarlock.Stopped):
+            await replica.submit(Digging.dig)
+    assert "The command dig at index 4" in caplog.text
+
+    class Skipping(Digging, skip=[caplog.text.split('skip=["')[1].split('"')[0]]):
+        pass
+
+    async with member(Skipping()) as replica:
+        assert await replica.submit(Bank.deposit, "ann", 1) == 6
+
+
+async def test_a_slow_command_is_reported_with_its_stack(
+    member: Make, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watchdog, "SLOW_SECONDS", 0.05)
+
+    class Slow(Bank):
+        @oarlock.command
+        def dawdle(self) -> None:
+            for _ in range(int(100 * PATIENCE)):
+                if "has run for" not in caplog.text:
+                    threading.Event().wait(0.01)
+
+    async with member(Slow()) as replica:
+        await replica.submit(Slow.dawdle)
+    assert "the command 'dawdle' at index 3 has run for" in caplog.text
+    assert "in dawdle" in caplog.text
+
+
+async def test_no_caller_can_log_what_the_member_cannot_apply(member: Make) -> None:
+    class Overriding(Bank):
+        @oarlock.command
+        def deposit(self, who: int, amount: int) -> int:
+            return 0
+
+    async with member(Overriding()) as replica, await replica.session() as session:
+        for caller in (replica, session):
+            with pytest.raises(oarlock.UsageError, match="argument who"):
+                await caller.submit(Bank.deposit, "ann", 5)
+        assert replica.health()
+
+
+async def test_a_new_cluster_can_use_its_version_at_once(member: Make) -> None:
+    async with member(banks.NewCommand2()) as replica:
+        assert await replica.submit(banks.NewCommand2.bonus, "ann") == 1000
+        samples = {
+            each.name: each.value for metric in replica.collector().collect() for each in metric.samples
+        }
+        assert samples["oarlock_machine_version"] == samples["oarlock_machine_code_version"] == 2
+
+
+WORKER = """
+import sys
+from app import App
+from oarlock.sync import Replica
+
+if __name__ == "__main__":
+    replica = Replica(App(), name="a", data_dir=sys.argv[1], initial_cluster={"a": sys.argv[2]}, shared=True)
+    with replica:
+        for line in sys.stdin:
+            print(replica.within(30).query(App.release), flush=True)
+"""
+APP = "import oarlock\nclass App(oarlock.StateMachine):\n  @oarlock.query\n  def release(self): return {}\n"
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("places", [("code", "code"), ("first", "second")])
+def test_a_shared_member_restarts_with_the_code_of_new_workers(
+    tmp_path: Path, url: str, places: tuple[str, str]
+) -> None:
+    def ask(worker: Any) -> int:
+        print(file=worker.stdin, flush=True)
+        return int(worker.stdout.readline())
+
+    def start(release: int) -> subprocess.Popen[str]:
+        (directory := tmp_path / places[release]).mkdir(exist_ok=True)
+        (directory / "app.py").write_text(APP.format(release))
+        (directory / "worker.py").write_text(WORKER)
+        command = [sys.executable, "-B", directory / "worker.py", tmp_path / "a", url]
+        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+    with start(0) as old:
+        assert ask(old) == 0
+        with start(1) as new:
+            assert ask(new) == (places[0] == places[1])
+            old.communicate()
+            asyncio.run(holds(lambda: ask(new) == 1))
+    asyncio.run(eventually(lambda: has_ended(tmp_path / "a")))
