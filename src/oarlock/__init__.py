@@ -43,8 +43,8 @@ if TYPE_CHECKING:
     from oarlock.library.session import Session
     from oarlock.machine import StateMachine, command, machine_version, now, query, upgrade
     from oarlock.monitoring.health import Health
+    from oarlock.node.force_new_cluster import Survivor, recover
     from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
-    from oarlock.storage.survivor import Survivor, recover
     from oarlock.tls import Certificates
 
 __version__ = "0.1.0"
@@ -106,12 +106,12 @@ _HOMES = {
     "StateChange": "oarlock.library.changes",
     "StateMachine": "oarlock.machine",
     "Status": "oarlock.runtime",
-    "Survivor": "oarlock.storage.survivor",
+    "Survivor": "oarlock.node.force_new_cluster",
     "command": "oarlock.machine",
     "machine_version": "oarlock.machine",
     "now": "oarlock.machine",
     "query": "oarlock.machine",
-    "recover": "oarlock.storage.survivor",
+    "recover": "oarlock.node.force_new_cluster",
     "upgrade": "oarlock.machine",
 }
 """The modules of the names that are not from `oarlock.errors`."""

@@ -4,6 +4,7 @@
 
     OarlockError
     ├── InvariantViolated          a bug in Oarlock: please report it
+    │   └── LogForked              the leader lacks committed entries, because a majority had stale data
     ├── UsageError                 an argument, flag, file or address is wrong
     │   ├── NotAvailable           something that the settings name is missing now, but may appear
     │   └── HistoryError           a history that cannot be checked (in oarlock.linearizability)
@@ -34,6 +35,7 @@
     ├── CaptureFailed              the state could not be captured for a snapshot (in oarlock.machine)
     ├── StormFailed                a state machine has failed its test (in oarlock.sim)
     ├── Compacted                  a watch needs compacted revisions (in oarlock.client)
+    │   └── ClusterRestored        the cluster has lost the history that a watch has followed
     └── LeaseLost                  a lease has ended, and its lock or leadership with it (in oarlock.client)
 
 Details are in attributes, so that no program has to parse messages. For example, `outcome_unknown` of a
@@ -57,6 +59,10 @@ class OarlockError(Exception):
 
 class InvariantViolated(OarlockError):
     """A bug in Oarlock has violated a rule that keeps the data correct. The process must not continue."""
+
+
+class LogForked(InvariantViolated):
+    """The leader lacks committed entries. This is a bug, unless a majority was started with stale data."""
 
 
 def invariant(condition: object, message: str) -> None:

@@ -301,12 +301,12 @@ async def test_above_its_limits_a_member_is_busy_and_recovers() -> None:
         for _ in range(10):
             runtime.propose(b"x", lambda result, error: answered.append(error))
             runtime.read_barrier(answered.append)
-        with pytest.raises(Busy):
-            runtime.propose(b"x", lambda result, error: answered.append(error))
-        with pytest.raises(Busy):
-            runtime.read_barrier(answered.append)
-        with pytest.raises(UsageError, match="the limit is 84"):
-            runtime.propose(b"x" * 85, lambda result, error: answered.append(error))
+        refused: list[Any] = []
+        runtime.propose(b"x", lambda result, error: refused.append(error))
+        runtime.read_barrier(refused.append)
+        runtime.propose(b"x" * 85, lambda result, error: refused.append(error))
+        assert [type(error) for error in refused] == [Busy, Busy, UsageError]
+        assert "the limit is 84" in str(refused[-1])
         await asyncio.sleep(1)
         assert answered == [None] * 20
         await runtime.submit(b"x" * 84)

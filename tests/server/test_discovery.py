@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from oarlock.errors import UsageError
+from oarlock.node.suspicion import remembered_peers
 from oarlock.server.discovery import with_members
 from oarlock.server.settings import load_settings
-from oarlock.storage.lost_data import remembered_peers
 from tests.name_server import name_server, with_records
 from tests.polling import comes_true
 from tests.server.place import Place, client_of

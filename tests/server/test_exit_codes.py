@@ -8,14 +8,16 @@ import os
 import socket
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from oarlock.errors import UsageError
+from oarlock.node import replacement
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.server.transient import is_transient
-from oarlock.transport import identity
+from oarlock.transport.joining import ask_to_join
 from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.processes
@@ -74,13 +76,12 @@ def test_the_exit_code_says_whether_a_retry_may_help(
 
 
 def test_a_cluster_that_cannot_be_reached_may_be_reached_later(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(identity, "ASK_SECONDS", 0)
+    monkeypatch.setattr(replacement, "ASK_SECONDS", 0)
     ports = PortReservation()
     try:
+        ask = partial(ask_to_join, [f"http://{HOST}:{ports.take()}"], [f"http://{HOST}:1"], "a")
         with pytest.raises(UsageError) as raised:
-            asyncio.run(
-                identity.join_cluster([f"http://{HOST}:{ports.take()}"], [f"http://{HOST}:1"], "a", None)
-            )
+            asyncio.run(replacement.keep_asking(ask, print, for_ever=False))
     finally:
         ports.close()
     assert is_transient(raised.value)

@@ -5,20 +5,25 @@ from __future__ import annotations
 import asyncio
 import re
 import shutil
+from functools import partial
+from random import Random
 
 import msgspec
 import pytest
 
 from oarlock.client import Client
 from oarlock.errors import DataDirError, DataLost, UsageError
-from oarlock.server.identity import identify
+from oarlock.node import replacement
 from oarlock.server.processes import HOST, http_get
 from oarlock.server.server import Server
 from oarlock.storage import DataDir
-from oarlock.transport import identity
+from oarlock.transport import TcpTransport
+from oarlock.transport.addresses import parse_peer_url
+from oarlock.transport.joining import ask_member, ask_to_join
 from oarlock.wire.handshake import Join, Refusal
 from tests.polling import PATIENCE, comes_true, eventually
 from tests.server.place import Place, client_of, until_voter
+from tests.transport.test_tcp import closing, member_of
 from tests.unused import unused_url
 
 
@@ -68,7 +73,7 @@ async def test_joining_with_etcds_flags_works(place: Place) -> None:
 async def test_a_server_that_was_not_added_is_refused_with_instructions(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(identity, "REFUSED_SECONDS", 0.0)
+    monkeypatch.setattr(replacement, "REFUSED_SECONDS", 0.0)
     first = await place.start(place.settings("a"))
     stranger = place.settings("b", "--join", first.settings.advertise_peer_urls[0])
     with pytest.raises(UsageError, match="add it first with `oarlock member add`"):
@@ -76,9 +81,13 @@ async def test_a_server_that_was_not_added_is_refused_with_instructions(
     assert not stranger.data_dir.exists(), "a later start must not be bound by this one"
 
 
-async def test_a_starting_member_refers_joining_servers_to_another(place: Place) -> None:
+async def test_a_starting_member_refers_joining_servers_to_another() -> None:
     """A member answers other members before it has read its log."""
-    answer = Server(place.settings("a"))._answer_join(Join(1, 1, ("http://127.0.0.1:1",), "b"))
+    transport = TcpTransport(7, 1, listen=[(HOST, 0)], random=Random(1))
+    await transport.start()
+    async with closing(transport):
+        address = parse_peer_url(member_of(transport).peer_urls[0])
+        answer = await ask_member(address, Join(1, 1, ("http://127.0.0.1:1",), "b"), None)
     assert isinstance(answer, Refusal)
     assert "does not know the cluster yet: ask another one" in answer.reason
 
@@ -86,7 +95,7 @@ async def test_a_starting_member_refers_joining_servers_to_another(place: Place)
 async def test_an_unreachable_cluster_is_reported_with_its_address(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(identity, "ASK_SECONDS", 0.0)
+    monkeypatch.setattr(replacement, "ASK_SECONDS", 0.0)
     url = unused_url()
     with pytest.raises(UsageError, match=f"cannot join the cluster: {re.escape(url)}: "):
         await place.start(place.settings("b", "--join", url))
@@ -147,6 +156,9 @@ async def test_a_founding_member_that_crashed_before_it_had_a_log_founds_the_clu
     await place.stop(first)
     shutil.rmtree(settings.data_dir / "wal")
     shutil.rmtree(settings.data_dir / "kv")
+    with pytest.raises(DataLost, match="the log is missing"):  # it knows that it has committed entries
+        await place.start(settings)
+    (settings.data_dir / "LANDMARKS").unlink()
     again = await place.start(settings)
     async with client_of(again) as client:
         await client.put("k", "v")
@@ -158,7 +170,8 @@ async def test_a_joining_member_that_crashed_before_it_had_a_log_joins_again(pla
     async with client_of(first) as client:
         await client.member_add(list(joiner.advertise_peer_urls))
         # After the crash, the data directory has only the identity.
-        joined = await identify(joiner, None)
+        ask = partial(ask_to_join, joiner.join, joiner.advertise_peer_urls, "b")
+        joined = await replacement.keep_asking(ask, print, for_ever=False)
         DataDir.open(joiner.data_dir, cluster_id=joined.cluster_id, member_id=joined.member_id).close(
             clean=False
         )
@@ -262,8 +275,7 @@ async def test_a_member_that_founded_alone_and_lost_its_data_returns_when_the_ot
     start = asyncio.create_task(place.start(first.settings))
 
     async def called() -> None:
-        noticed = ("this member's data names no other", "asks the others to let it return as a new one")
-        assert start.done() or any(words in caplog.text for words in noticed)
+        assert start.done() or "this member's data names no other" in caplog.text
 
     await comes_true(called)
     if start.done():  # otherwise, the other member has called before this one served clients

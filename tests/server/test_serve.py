@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import signal
 import socket
@@ -10,15 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
-from oarlock.host import Supervisor
-from oarlock.server import serve
 from oarlock.server.processes import HOST, PortReservation
-from oarlock.server.server import Server
-from oarlock.transport.identity import Identity
-from tests.polling import PATIENCE
-from tests.server.place import Place
 
 PROGRAM = """
 import asyncio, threading, types
@@ -61,25 +52,6 @@ def test_a_server_that_is_still_trying_to_join_can_be_stopped(tmp_path: Path) ->
             assert "stopped on SIGTERM" in process.stderr.read()
     finally:
         ports.close()
-
-
-async def test_a_server_that_loses_its_identity_while_it_stops_does_not_ask_for_another_one(
-    place: Place, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The other members may tell it that its data are an old copy just after the signal."""
-    stop = asyncio.get_running_loop().create_future()
-
-    class Told(Server):
-        async def start(self) -> None:
-            self.identity = Identity(1, 1, None)
-            stop.set_result(signal.SIGTERM)
-            await asyncio.sleep(0.01)
-            self.identity = None
-            await asyncio.Event().wait()  # it asks for a new ID, but too few members run
-
-    monkeypatch.setattr(serve, "Server", Told)
-    living = serve._live(place.settings("a"), None, Supervisor({}), stop, None)
-    assert await asyncio.wait_for(living, PATIENCE) == 0
 
 
 def test_systemd_is_notified_when_a_member_is_ready_and_when_it_stops(tmp_path: Path) -> None:

@@ -21,12 +21,11 @@ from oarlock.client import Client
 from oarlock.errors import DataDirError, DiskFailure, DiskFull, OarlockError, UsageError
 from oarlock.kv.errors import StoreDamaged
 from oarlock.raft import Configuration
-from oarlock.runtime import Status
+from oarlock.runtime import Runtime, Status
 from oarlock.runtime.status import AlarmStatus
 from oarlock.runtime.turning_points import History
 from oarlock.server.identity import initial_configuration
 from oarlock.server.processes import HOST, PortReservation, http_get
-from oarlock.server.replica import MemberReplica
 from oarlock.server.server import Server
 from oarlock.server.settings import Settings, load_settings
 from oarlock.server.values import Address
@@ -73,13 +72,13 @@ async def test_only_data_from_before_the_start_are_in_doubt(
     settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     doubts: list[bool] = []
-    doubt = MemberReplica.doubt_state
+    doubt = Runtime.doubt_state
 
-    def noted(replica: MemberReplica, in_doubt: bool) -> None:
+    def noted(replica: Runtime, in_doubt: bool) -> None:
         doubts.append(in_doubt)
         doubt(replica, in_doubt)
 
-    monkeypatch.setattr(MemberReplica, "doubt_state", noted)
+    monkeypatch.setattr(Runtime, "doubt_state", noted)
     for expected in (False, True):
         doubts.clear()
         server = Server(settings)
@@ -143,8 +142,7 @@ async def test_a_command_that_is_too_large_is_refused_through_the_callback(setti
     await server.start()
     outcomes: list[tuple[Any, BaseException | None]] = []
     try:
-        assert server._replica is not None
-        server._replica.propose(bytes(3 << 20), lambda *outcome: outcomes.append(outcome))
+        server.replica.propose(bytes(3 << 20), lambda *outcome: outcomes.append(outcome))
     finally:
         await server.close()
     assert [type(error) for _, error in outcomes] == [UsageError]
@@ -192,8 +190,7 @@ async def test_a_fatal_error_other_than_a_full_disk_causes_a_rebuild_of_the_stor
             await client.put("a", "1")
         server.replica._on_failure(error)
         await asyncio.wait([server.replica.failed])
-        server._stopping = False  # as if the process had ended immediately
-        await server._opened.aclose()
+        await server.node._close(error)  # as if the process had ended immediately
         caplog.clear()
         server = Server(settings)
         await server.start()

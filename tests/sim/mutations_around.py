@@ -13,15 +13,17 @@ from oarlock.kv.store import Store
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.sessions import Sessions, _Session
 from oarlock.machine.snapshot import SnapshotMethods
+from oarlock.node import quarantine, rules
+from oarlock.node.bootstrap import RollCall
+from oarlock.node.replacement import Successions
 from oarlock.raft import reconfiguration
-from oarlock.raft.founding import RollCall
 from oarlock.runtime import recovery as replica_recovery
 from oarlock.runtime.proposals import Proposals
 from oarlock.runtime.reads import Reads
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.snapshot_fetching import Fetching
 from oarlock.runtime.snapshot_writing import Snapshots
-from oarlock.storage import disk, lost_data, record, recovery
+from oarlock.storage import disk, record, recovery
 from oarlock.storage.datadir import DataDir
 from oarlock.storage.disk import DiskStorage
 from oarlock.storage.kept_entries import KeptEntries
@@ -29,17 +31,15 @@ from oarlock.storage.segment import SegmentMaker
 from oarlock.storage.snapshot_file import BlockWriter
 from oarlock.storage.snapshots import DiskSnapshots
 from oarlock.storage.writer import LogWriter
-from oarlock.transport import memories
-from oarlock.transport.succession import Successions
 from tests.raft.mutation import Mutation
 from tests.sim.planting import Needs, Planted, has, runs
 
 _ANY_AGE = Mutation(
     "any_age_accepted",
     "a member whose data are older than what the others remember does not take part",
-    memories.is_old_copy,
-    "return own < remembered",
-    "return False",
+    rules.is_stale,
+    "if own.term != mark.term:",
+    "if True:\n        return False\n    if False:",
 )
 
 STORAGE = (
@@ -346,7 +346,7 @@ RETURN = (
             "if not (configuration.is_voter(found.id) or join.lost or self._has_started(found)):",
             "if True:",
         ),
-        "transport",
+        "node",
         has("lose_data"),
         also=(_ANY_AGE,),
     ),
@@ -358,7 +358,7 @@ RETURN = (
             "return max(1, (len(self._others) - excused + self._losses - 1) // 2 + 1)",
             "return 0",
         ),
-        "transport",
+        "node",
         has("lose_data"),
         also=(_ANY_AGE,),
     ),
@@ -366,11 +366,11 @@ RETURN = (
         Mutation(
             "old_copy_compared_by_term_only",
             "in the same term, a log never becomes shorter than what it has acknowledged",
-            memories.is_old_copy,
-            "return own < remembered",
-            "return own[0] < remembered[0]",
+            rules.is_stale,
+            "if own.term != mark.term:",
+            "if True:",
         ),
-        "transport",
+        "node",
         has("old_copy"),
     ),
     Planted(
@@ -393,7 +393,7 @@ RETURN = (
             "await self._member.change_membership(change)\n        "
             "await self._member.change_membership(Change(promote=(change.add[0].id,), remove=(lost.id,)))",
         ),
-        "transport",
+        "node",
         has("lose_data"),
         also=(
             Mutation(
@@ -409,9 +409,9 @@ RETURN = (
         Mutation(
             "damaged_log_kept_for_the_successor",
             "nothing of the lost data remains: the log may have entries that were never committed",
-            lost_data.remove_lost_data,
-            'for part in (directory / "wal", directory / "snapshots"):',
-            "for part in ():",
+            quarantine.set_aside,
+            "in _data(files, directory):",
+            'in _data(files, directory, ("kv", "")):',
         ),
         "storage",
         has("rot"),

@@ -135,7 +135,7 @@ async def test_unreachable_members_are_a_connection_error_and_no_usage_error(gon
 async def test_member_that_is_not_ready_to_invite_reports_that() -> None:
     one = await started(77, 1)
     async with closing(one):
-        with pytest.raises(AskLater, match="cannot answer now"):
+        with pytest.raises(AskLater, match="is starting"):
             await ask_to_join([url_of(one)], [NEW], "")
 
 

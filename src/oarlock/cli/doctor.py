@@ -71,6 +71,8 @@ def _print_line(text: str) -> None:
 
 
 def _in_short(status: Status) -> str:
+    if status.waiting:
+        return f"{status.name or 'no name yet'} ({status.id or 'no ID yet'}), {status.state}"
     role = "learner" if status.learner else status.role
     return (
         f"{status.name or 'no name yet'} ({status.id}), {role}, term {status.term}, "

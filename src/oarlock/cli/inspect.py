@@ -95,12 +95,17 @@ def _entry(bucket: str, key: bytes, value: bytes) -> tuple[str, bool]:
 
 def _show_member(path: Path) -> None:
     from oarlock.cli.member import describe
-    from oarlock.storage.survivor import recover
+    from oarlock.node.force_new_cluster import recover
+    from oarlock.node.quarantine import quarantines
+    from oarlock.runtime.status import moment
+    from oarlock.storage import RealFiles
 
+    for place, record in quarantines(RealFiles(), path).items():
+        click.echo(f"In quarantine since {moment(record.since)}: {place}, because {record.reason}")
     member = recover(path, dry_run=True)
     describe(member)
     if member.given_up:
-        click.echo(f"The data must not be used any more: {member.given_up}")
+        click.echo(f"The member does not use this data: {member.given_up}")
 
 
 def _show_old_backup(file: Path) -> None:

@@ -1,7 +1,7 @@
 """`oarlock member …`: lists the members of a cluster and changes them while it is running.
 
 `list`, `add`, `promote`, `remove` and `update` work as in etcdctl. `change` exists only in Oarlock: it makes
-several changes at once. So does `recover`, which works on the data directory of a stopped member.
+several changes at once. So do `recover` and `replace`, which work on the data directory of a stopped member.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ from oarlock.etcd_pb import rpc_pb2
 
 if TYPE_CHECKING:
     from oarlock.client import Client, MemberListResponse
+    from oarlock.node.force_new_cluster import Survivor
     from oarlock.raft import Member
-    from oarlock.storage.survivor import Survivor
 
 HEADING = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
 
@@ -178,14 +178,40 @@ def update_command(member_id: int, peer_urls: str | None, priority: int | None, 
     _report(f"Member {member_id:16x} updated in", _message(run_client(call, options)), options)
 
 
-@member_command.command("recover", short_help="Begin a new cluster if a majority is lost for good.")
-@click.option(
+_data_dir_option = click.option(
     "--data-dir",
     required=True,
     envvar=["OARLOCK_DATA_DIR", "ETCD_DATA_DIR"],
     type=click.Path(path_type=Path),
     help="The stopped member's data directory.",
 )
+
+
+@member_command.command(
+    "replace", short_help="Let a stopped member return with a new ID and the others' data."
+)
+@_data_dir_option
+@click.option("--cancel", is_flag=True, help="Withdraw the order, unless it was carried out.")
+def replace_command(data_dir: Path, cancel: bool) -> None:
+    """Order a stopped member to set its data aside, and to get the data of the other members.
+
+    Use this if `oarlock doctor` reports two histories, on each member of the side that has to give way, or if
+    --auto-replace is off. At its next start, the member asks the cluster at its peers' addresses for a new
+    ID, which needs a majority there. Only then is its data moved to quarantine/ in the data directory, where
+    it stays until you delete it.
+    """
+    from oarlock.node.orders import cancel_replacement, order_replacement
+
+    if cancel:
+        was_ordered = cancel_replacement(data_dir)
+        click.echo("The order was withdrawn" if was_ordered else "There was no order. Nothing was changed")
+    else:
+        order_replacement(data_dir)
+        click.echo("Start the member as before. It returns with a new ID, and keeps this data in quarantine")
+
+
+@member_command.command("recover", short_help="Begin a new cluster if a majority is lost for good.")
+@_data_dir_option
 @click.option("--dry-run", is_flag=True, help="Only show how recent its data are, and change nothing.")
 @click.option("--force", is_flag=True, help="Continue even if other members of the cluster answer.")
 def recover_command(data_dir: Path, dry_run: bool, force: bool) -> None:
@@ -197,12 +223,12 @@ def recover_command(data_dir: Path, dry_run: bool, force: bool) -> None:
     Afterwards, start the member as before, and add the others with `oarlock member add`. The guide "When a
     majority is lost" shows all steps.
     """
-    from oarlock.storage.survivor import recover
+    from oarlock.node.force_new_cluster import recover
 
     survivor = recover(data_dir, force=force, dry_run=dry_run)
     member, others = survivor.member, survivor.others
     if survivor.given_up:
-        click.echo(f"Warning: this member had given up its data: {survivor.given_up}", err=True)
+        click.echo(f"Warning: this member suspects its data: {survivor.given_up}", err=True)
     if dry_run:
         describe(survivor)
         click.echo(
@@ -224,6 +250,8 @@ def describe(survivor: Survivor) -> None:
     """Print who a stopped member is, and how recent its data are."""
     member = survivor.member
     click.echo(f"Member {member.label} ({member.id:x}) of cluster {survivor.cluster_id:x}")
+    if survivor.history is not None:
+        click.echo(f"Data of {survivor.history.text}")
     click.echo(f"Last entry: term {survivor.term}, index {survivor.index}")
     click.echo(f"Other members: {', '.join(map(_place, survivor.others)) or 'none'}")
 

@@ -114,5 +114,8 @@ class ReplicaPort(Protocol):
         """The latest configuration in the log, committed or not."""
 
     @property
+    def committed_configuration(self) -> Configuration: ...
+
+    @property
     def configuration_index(self) -> int:
         """The log index of that configuration."""

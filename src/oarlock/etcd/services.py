@@ -91,7 +91,7 @@ def register_services(
     leases.register(server)
     compaction.register(server)
     AuthService(parts, Passwords(auth.password_cost)).register(server)
-    Backups(store).register(server)
+    Backups(store, replica).register(server)
     ClusterService(parts).register(server)
     ElectionService(lines, parts.headers).register(server)
     LockService(lines, parts.headers).register(server)

@@ -53,6 +53,7 @@ class Server(Host):
         http: handles requests that are not gRPC, over HTTP/1.1 and HTTP/2. It may be replaced at any time.
         admit: called before a large JSON body is decoded, with the call and a function that decodes the body.
             `admit` either calls this function or fails the call.
+        unavailable: if it is not empty, all gRPC calls fail with UNAVAILABLE and this text.
         tallies: the counts of each method's calls. Read them with `count`, which brings them up to date.
     """
 
@@ -65,6 +66,7 @@ class Server(Host):
         self._methods: dict[str, tuple[type[GrpcCall], AnyHandler]] = {}
         self._early: dict[str, EarlyHandler] = {}
         self.http: Handler = not_found
+        self.unavailable = ""
         limits = replace(limits or Limits(), max_http_body=2 * max_message_bytes)
         self._listener = Listener(limits, self._accept)
         self._listener.http = self._plain
@@ -214,6 +216,8 @@ class Server(Host):
         try:
             if block.get(b":method") != b"POST":
                 raise RpcError(StatusCode.INTERNAL, "gRPC calls are POST requests")
+            if self.unavailable:
+                raise RpcError(StatusCode.UNAVAILABLE, self.unavailable)
             if path not in self._methods:
                 raise RpcError(StatusCode.UNIMPLEMENTED, f"unknown method {path[:200]}")
             given = block.get(b"grpc-timeout")

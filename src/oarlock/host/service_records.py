@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 
-from oarlock.errors import UsageError
+from oarlock.errors import NotAvailable, UsageError
 
 SECONDS = 5.0
 """Time limit for one look-up, whatever the number of name servers."""
@@ -33,7 +33,13 @@ def find_servers(service: str, domain: str) -> list[tuple[str, int]]:
         from dns.exception import DNSException, Timeout
         from dns.name import root
         from dns.rdtypes.IN.SRV import SRV
-        from dns.resolver import NXDOMAIN, NoAnswer, get_default_resolver
+        from dns.resolver import (
+            NXDOMAIN,
+            NoAnswer,
+            NoNameservers,
+            NoResolverConfiguration,
+            get_default_resolver,
+        )
     except ImportError:
         raise UsageError("discovery needs the package dnspython: `pip install dnspython`") from None
     name = f"_{service}._tcp.{domain}"
@@ -42,7 +48,9 @@ def find_servers(service: str, domain: str) -> list[tuple[str, int]]:
     except (NXDOMAIN, NoAnswer):
         return []
     except Timeout:
-        raise UsageError(f"no name server has answered for {name} within {SECONDS:g} s") from None
+        raise NotAvailable(f"no name server has answered for {name} within {SECONDS:g} s") from None
+    except (NoNameservers, NoResolverConfiguration) as error:
+        raise NotAvailable(f"cannot look up {name}: {error}") from None
     except (DNSException, ValueError) as error:
         raise UsageError(f"cannot look up {name}: {error}") from None
     # The target "." means that the domain does not have this service.

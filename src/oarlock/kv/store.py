@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Self
 
 import lmdb
+from msgspec.structs import replace
 
 from oarlock.errors import DataDirError, DiskFailure, DiskFull, OutcomeUnknown, StorageError, invariant
 from oarlock.kv import alarm_table, state
@@ -42,6 +43,7 @@ from oarlock.kv.lease_table import Leases
 from oarlock.kv.reads import ANSWERS_BYTES_MAX, ReadableFile
 from oarlock.kv.results import PutResult, Statement, answer_bytes
 from oarlock.kv.scan import TooManyKeys
+from oarlock.kv.slices import Slice, hash_slice
 from oarlock.machine.ports import Command, InThread, TakesLong
 
 REMOVAL_STEP = 200
@@ -83,6 +85,8 @@ class Store(ReadableFile):
         """Called when a member has reported its hash, with the cluster's clock at that time."""
         self.on_disk: Callable[[int, bool], None] = lambda member, full: None
         """Called when a member has reported whether its disk is full."""
+        self.failed_entry = 0
+        """The index of the command that raised an exception in the latest batch; 0 if none did."""
         self.keys_at_once = KEYS_AT_ONCE
         """Tests set a lower value."""
         self._prepared: Prepared | None = None
@@ -306,8 +310,13 @@ class Store(ReadableFile):
             writer.reader.left = keys_max
             writer.keeps_news = self.observer is not None
             results, left = [], ANSWERS_BYTES_MAX
+            self.failed_entry = 0
             for command in commands:
-                result = execute(writer, command)
+                try:
+                    result = execute(writer, command)
+                except Exception:
+                    self.failed_entry = command.index
+                    raise
                 if type(result) is not PutResult or result.prev_kv is not None:
                     left -= answer_bytes(result)
                     if left < 0:
@@ -316,6 +325,18 @@ class Store(ReadableFile):
             reached = state.State(applied_index, writer.revision, writer.compacted)
             state.save(txn, self._tables.meta, reached)
         return results, writer
+
+    def is_readable(self) -> bool:
+        """Read the whole store, and return whether no damage showed. Blocks: call it in a worker thread."""
+        part: Slice | None = Slice()
+        try:
+            with self._reading(), self._env.begin() as txn:
+                while part is not None:
+                    whole = replace(part, revision=self.revision, compacted=self.compact_revision)
+                    part = part.following(hash_slice(txn, self._tables, whole)[1])
+        except (*DAMAGE, IndexError):
+            return False
+        return True
 
     # ---- Snapshots
 

@@ -1,51 +1,32 @@
-"""Creates and starts the parts of a `Replica`: data directory, log, snapshots, transport and runtime.
-
-`oarlock.server.server` does the same for `oarlock serve`.
-"""
+"""Starts the member of a `Replica`: its state machine, its monitoring and its replica check, on a `Node`."""
 
 from __future__ import annotations
 
 import asyncio
 import random
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
-from oarlock.errors import LOST_DATA, DataDirError, DataLost, UsageError
+from oarlock.errors import DataDirError, UsageError
 from oarlock.host.clock import monotonic
 from oarlock.library.handover import when_released
-from oarlock.library.identity import Origin, identify
-from oarlock.library.monitoring import watch
+from oarlock.library.identity import Origin
+from oarlock.library.monitoring import serve_pages
 from oarlock.library.replica_check import ReplicaCheck
 from oarlock.machine import Machine, MachineAdapter
+from oarlock.monitoring.health import catch_up
+from oarlock.node.node import Node
+from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.raft import Config
-from oarlock.runtime import (
-    Host,
-    LogStorage,
-    OwnEntry,
-    Runtime,
-    RuntimeLimits,
-    SnapshotPolicy,
-    SnapshotStorage,
-)
-from oarlock.storage import (
-    DataDir,
-    DiskSnapshots,
-    DiskSpace,
-    DiskStorage,
-    Incarnations,
-    MemorySnapshots,
-    MemoryStorage,
-    RealFiles,
-)
-from oarlock.storage.lost_data import PeersFile, give_up, mark_as_lost
+from oarlock.runtime import Host, OwnEntry, Runtime, RuntimeLimits, SnapshotPolicy
+from oarlock.storage import DataDir
 from oarlock.tls import Certificates, client_context, server_context
-from oarlock.transport import Address, Founding, TcpTransport
-from oarlock.transport.identity import Identity
-from oarlock.transport.succession import Successions
+from oarlock.transport import Address, TcpTransport
 
-_GROUP = 1
+_RETRY_SECONDS = 0.1
 
 
 class Assembly(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +50,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     policy: SnapshotPolicy | None
     limits: RuntimeLimits
     skip_founding_check: bool
+    auto_replace: bool = True
 
     def __post_init__(self) -> None:
         for address in (self.address, self.monitor):
@@ -89,129 +71,94 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         return await when_released(self.data_dir, lambda: self._start(machine, parts))
 
     async def _start(self, machine: Machine, parts: AsyncExitStack) -> Runtime:
-        while True:
+        origin = self.origin
+        settings = NodeSettings(
+            name=origin.name,
+            peer_urls=(origin.peer_url,),
+            data_dir=self.data_dir,
+            bootstrap=origin.bootstrap,
+            join=origin.join,
+            peers=origin.founders,
+            config=self.config,
+            own=self.own,
+            policy=self.policy,
+            limits=self.limits,
+            skip_bootstrap_check=self.skip_founding_check,
+            auto_replace=self.auto_replace,
+        )
+        environment = Environment(
+            make_transport=self._make_transport,
+            ssl_client=client_context(self.certificates),
+            host=partial(Host, clock=monotonic),
+        )
+        node = Node(settings, _Embedded(self, machine), environment)
+        async with AsyncExitStack() as opened:
+            pages = serve_pages(node, self.monitor, self.certificates, opened)
             try:
-                async with AsyncExitStack() as opened:
-                    runtime = await self._open(machine, opened)
-                    parts.push_async_exit(opened.pop_all())
-                    return runtime
-            except LOST_DATA as error:
-                others = () if self.data_dir is None else self.origin.other_members(self.data_dir, error)
-                if self.data_dir is None or not give_up(self.data_dir, error, others):
-                    raise
-                if machine.applied_index:
-                    raise DataLost(
-                        f"{error}. Start this member again, with a new state machine: it then returns to its "
-                        "cluster, and gets the data from the others"
-                    ) from error
+                runtime = await node.start()
+            except DataDirError as error:
+                if isinstance(error.__cause__, BlockingIOError):
+                    advice = "to let several processes use one member, give each of them shared=True"
+                    raise DataDirError(f"{error}; {advice}") from error.__cause__
+                raise
+            opened.push_async_callback(node.close)
+            await pages()
+            parts.push_async_exit(opened.pop_all())
+        return runtime
 
-    async def _open(self, machine: Machine, parts: AsyncExitStack) -> Runtime:
-        ssl_client = client_context(self.certificates)
-        identity = await identify(self.origin, self.data_dir, ssl_client)
-        directory = self._open_directory(identity, parts)
-        incarnations = Incarnations(directory, identity.fellow_founders)
-        log, snapshots = self._open_storage(directory, parts)
-        transport = TcpTransport(
-            identity.cluster_id,
-            identity.member_id,
+    async def _make_transport(
+        self, cluster_id: int, member_id: int, on_round_trip: OnRoundTrip
+    ) -> TcpTransport:
+        return TcpTransport(
+            cluster_id,
+            member_id,
             listen=[(self.address.host, self.address.port)],
             random=random.Random(),
             silence_max=self.config.election_timeout,
-            on_round_trip=lambda peer, seconds: runtime.observations.round_trip(peer, seconds),
+            on_round_trip=on_round_trip,
             ssl_server=server_context(self.certificates) if self.address.tls else None,
-            ssl_client=ssl_client,
+            ssl_client=client_context(self.certificates),
         )
-        parts.push_async_callback(transport.close)
-        transport.introductions.share_memories(_GROUP)
-        founding = Founding(
-            incarnations, transport, patience=self.config.election_timeout, skip=self.skip_founding_check
-        )
-        await transport.start()
-        runtime = Runtime(
-            machine,
-            config=msgspec.structs.replace(self.config, id=identity.member_id),
-            initial=identity.founding,
-            storage=log,
-            snapshots=snapshots,
-            transport=transport,
-            peers=identity.peers,
-            own=self.own,
-            policy=self.policy,
-            group=_GROUP,
-            host=Host(clock=monotonic),
-            limits=self.limits,
-            founding=founding,
-        )
-        runtime.cluster_id = identity.cluster_id
-        parts.push_async_callback(runtime.close, hand_over=True)
-        await runtime.start()
-        self._check_identity(identity, runtime)
-        if self.origin.join and not identity.peers and not runtime.configuration.voters:
-            # It crashed after it got its identity but before it had a log, so it does not know the others.
-            invited = await self.origin.ask_to_join(ssl_client, identity.member_id)
-            transport.set_members(_GROUP, invited.peers)
-        successions = Successions(identity.cluster_id, runtime)
-        parts.push_async_callback(successions.close)
-        transport.answer_joins(successions.answer)
-        if directory is not None:
-            self._follow(runtime, directory)
-        if isinstance(machine, MachineAdapter):
-            comparing = asyncio.get_running_loop().create_task(ReplicaCheck(runtime, machine).run())
-            parts.callback(comparing.cancel)
-        await watch(runtime, self.monitor, self.certificates, parts)
-        return runtime
 
-    def _follow(self, runtime: Runtime, directory: DataDir) -> None:
-        """Store what this member needs if it loses its data, or is found to have lost them."""
-        peers = PeersFile(directory.path, runtime.node_id)
-        runtime.configuration_observers.append(peers.update)
-        peers.update(runtime.configuration)
 
-        def failed(future: asyncio.Future[BaseException]) -> None:
-            if not future.cancelled() and isinstance(future.result(), DataLost):
-                mark_as_lost(directory.path, future.result())
+class _Embedded(Application):
+    """A program's own state machine, which exists only once: after its first entry, it cannot begin again."""
 
-        runtime.failed.add_done_callback(failed)
+    def __init__(self, assembly: Assembly, machine: Machine) -> None:
+        self._assembly = assembly
+        self._machine = machine
+        self._is_new = False
 
-    def _open_directory(self, identity: Identity, parts: AsyncExitStack) -> DataDir | None:
-        if self.data_dir is None:
-            return None
-        try:
-            directory = DataDir.open(
-                self.data_dir, cluster_id=identity.cluster_id, member_id=identity.member_id
-            )
-        except DataDirError as error:
-            if isinstance(error.__cause__, BlockingIOError):
-                advice = "to let several processes use one member, give each of them shared=True"
-                raise DataDirError(f"{error}; {advice}") from None
-            raise
-        parts.push(lambda kind, error, traceback: directory.close(clean=error is None))
-        return directory
+    @property
+    def can_reopen(self) -> bool:
+        return not self._machine.applied_index
 
-    def _open_storage(
-        self, directory: DataDir | None, parts: AsyncExitStack
-    ) -> tuple[LogStorage, SnapshotStorage]:
-        if directory is None:
-            return MemoryStorage(), MemorySnapshots()
-        space = DiskSpace(RealFiles(), directory.snapshots_dir)
-        snapshots = DiskSnapshots(directory.snapshots_dir, space=space)
-        parts.callback(snapshots.close)
-        newest = snapshots.newest_index()
-        return DiskStorage(directory.wal_dir, snapshot_index=newest, space=space), snapshots
+    def open(self, directory: DataDir | None, parts: AsyncExitStack) -> Machine:
+        self._is_new = directory is None or directory.created
+        return self._machine
 
-    def _check_identity(self, identity: Identity, runtime: Runtime) -> None:
+    async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
+        self._check_identity(runtime)
+        loop = asyncio.get_running_loop()
+        if isinstance(self._machine, MachineAdapter):
+            parts.callback(loop.create_task(ReplicaCheck(runtime, self._machine).run()).cancel)
+        parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
+
+    def _check_identity(self, runtime: Runtime) -> None:
         """Raise `DataDirError` if the data directory belongs to another member."""
-        member = runtime.configuration.member(identity.member_id)
-        if member is not None and member.name and member.name != self.origin.name:
+        origin, data_dir = self._assembly.origin, self._assembly.data_dir
+        member = runtime.configuration.member(runtime.node_id)
+        if member is not None and member.name and member.name != origin.name:
             raise DataDirError(
-                f"{self.data_dir}: belongs to member {member.name!r}, not to {self.origin.name!r}: "
+                f"{data_dir}: belongs to member {member.name!r}, not to {origin.name!r}: "
                 "give this member its own data directory, or the name with which it was created"
             )
-        foreign = self.origin.founders and identity.cluster_id != self.origin.founded_cluster
-        invited = identity.peers != self.origin.founders  # for example by a cluster that replaced the old one
-        if foreign and not invited and not runtime.raft.log.last_index:
+        bootstrap = origin.bootstrap
+        foreign = bootstrap is not None and runtime.cluster_id != bootstrap.cluster_id
+        # A new directory is that of a replacement, perhaps in a cluster that has superseded the initial one.
+        if foreign and not self._is_new and not runtime.raft.log.last_index:
             raise DataDirError(
-                f"{self.data_dir}: belongs to cluster {identity.cluster_id:x}, which has other founding "
+                f"{data_dir}: belongs to cluster {runtime.cluster_id:x}, which has other founding "
                 "members or another token, and its log is empty: give this member its own data directory, or "
                 "the initial_cluster and token with which it was created"
             )

@@ -8,7 +8,6 @@ them. At a difference it applies nothing more, and so writes no snapshot that wo
 
 from __future__ import annotations
 
-import time
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -18,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from oarlock.errors import IncompatibleCode, OarlockError
+from oarlock.host.clock import monotonic
 from oarlock.library.checksum_files import DIRECTORY, ChecksumFiles, Recorded, read_checksums
 from oarlock.machine import Capture, CaptureFailed, Command, MachineAdapter
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, first_conflict
@@ -197,12 +197,12 @@ class CheckedMachine:
     def _check_state(self, expected: StateSums, *, last: bool) -> None:
         if self._seconds > _STATE_SECONDS and not last:
             return
-        began, index = time.monotonic(), self.applied_index
+        began, index = monotonic(), self.applied_index
         try:
             found = state_sums(self.adapter)
         except CaptureFailed:
             return  # the next snapshot reports it
-        self._seconds += time.monotonic() - began
+        self._seconds += monotonic() - began
         if any(found.get(key, value) != value for key, value in expected.items()):
             names = ", ".join(self.adapter.fingerprints.names(self._equal_at + 1, index)[:NAMES_MAX])
             raise ReplayDiffers(

@@ -25,6 +25,7 @@ from contextlib import suppress
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS
+from oarlock.host.clock import monotonic
 from oarlock.library.checked_machine import NAMES_MAX, CheckedMachine
 from oarlock.library.repair import Repair
 from oarlock.machine import CaptureFailed
@@ -276,7 +277,7 @@ class Comparison:
         began, steps = time.thread_time(), capture.add_checksums(sums)
         try:
             while self._summing:  # until the member stops
-                with unhurried(time.monotonic):
+                with unhurried(monotonic):
                     if next(steps, StopIteration) is StopIteration:
                         break
         finally:

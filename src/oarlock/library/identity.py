@@ -1,4 +1,4 @@
-"""Determines the identity of a `Replica` from its data directory, its arguments or the cluster.
+"""Derives the IDs of a `Replica`'s initial cluster from its arguments.
 
 The IDs of founding members are derived from their names and the cluster's token, so every member can compute
 them. Members that are added later get random IDs. So if the name of a removed member is used again, the new
@@ -9,19 +9,14 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
-from pathlib import Path
-from ssl import SSLContext
 
 import msgspec
 
 from oarlock.errors import UsageError
+from oarlock.node.ports import Bootstrap
 from oarlock.raft import Configuration, Member
 from oarlock.raft.membership import MEMBERS_MAX
-from oarlock.storage import DataDir
-from oarlock.storage.lost_data import lost_data, remembered_peers, remove_lost_data, reserved, urls_in
-from oarlock.storage.survivor import complete_recovery
 from oarlock.transport import parse_peer_url
-from oarlock.transport.identity import Identity, join_cluster, return_to_cluster
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -69,53 +64,15 @@ class Origin(msgspec.Struct, frozen=True):
         return cls(name, token, own.peer_urls[0], founders)
 
     @property
-    def founded_cluster(self) -> int:
-        """The ID of the cluster that `founders` found."""
-        return cluster_id(self.token, (founder.name for founder in self.founders))
-
-    def other_members(self, data_dir: Path, lost: BaseException) -> tuple[str, ...]:
-        """Return the peer URLs of all other members that this one knows."""
-        named = [url for founder in self.founders for url in founder.peer_urls]
-        known = (*named, *self.join, *urls_in(lost), *remembered_peers(data_dir))
-        return tuple(url for url in dict.fromkeys(known) if url != self.peer_url)
-
-    async def ask_to_join(self, ssl_client: SSLContext | None, member_id: int = 0) -> Identity:
-        """Ask the members at `join` for this member's identity. Raises `UsageError`.
-
-        Args:
-            member_id: The ID that this member has already; 0: none.
-        """
-        return await join_cluster(self.join, (self.peer_url,), self.name, ssl_client, member_id=member_id)
-
-
-async def identify(origin: Origin, data_dir: Path | None, ssl_client: SSLContext | None) -> Identity:
-    """Determine a member's identity.
-
-    Args:
-        ssl_client: The TLS context for members with https addresses.
-
-    Raises:
-        DataLost: The data must not be used, and no other member is known.
-        UsageError: The members that were asked do not know this one, or none could be reached.
-        DataDirError: The data directory cannot be read.
-    """
-    if data_dir is not None:
-        complete_recovery(data_dir)
-    if data_dir is not None and (lost := lost_data(data_dir)) is not None:
-        others = origin.other_members(data_dir, lost)
-        with reserved(data_dir):
-            identity = await return_to_cluster(lost, others, (origin.peer_url,), origin.name, ssl_client)
-            remove_lost_data(data_dir)
-        return identity
-    founders = origin.founders
-    found = None if data_dir is None else DataDir.identity(data_dir)
-    if not founders:
-        return Identity(*found.ids, None) if found else await origin.ask_to_join(ssl_client)
-    cluster, member = found.ids if found else (origin.founded_cluster, member_id(origin.token, origin.name))
-    configuration = Configuration(voters=tuple(founder.id for founder in founders), members=founders)
-    # A member that has returned with a new ID belongs to the cluster, but has not founded it.
-    founds = cluster == origin.founded_cluster and member in configuration.voters
-    return Identity(cluster, member, configuration if founds else None, founders)
+    def bootstrap(self) -> Bootstrap | None:
+        """The cluster that this member begins if it has no data; None if it joins one."""
+        if not self.founders:
+            return None
+        return Bootstrap(
+            cluster_id(self.token, (founder.name for founder in self.founders)),
+            member_id(self.token, self.name),
+            Configuration(voters=tuple(founder.id for founder in self.founders), members=self.founders),
+        )
 
 
 def member_id(token: str, name: str) -> int:

@@ -8,14 +8,16 @@ client URLs. So one address is enough to find the pages of all members.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack
+from functools import cache, partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from oarlock.errors import OarlockError, UsageError
-from oarlock.monitoring.health import Health, catch_up, health_because, problem_of
-from oarlock.runtime import Runtime, Status
+from oarlock.monitoring.health import Health, health_because, problem_of
+from oarlock.node.node import Node
+from oarlock.runtime import Status
 from oarlock.tls import Certificates, server_context
 from oarlock.transport import Address, parse_peer_url
 from oarlock.transport.tcp import listen_problem
@@ -25,7 +27,6 @@ if TYPE_CHECKING:
     from prometheus_client.registry import Collector
 
 _LOOPBACK = "127.0.0.1"
-_RETRY_SECONDS = 0.1
 _GRACE_SECONDS = 0.5
 """Time to answer the last requests at the end."""
 
@@ -70,32 +71,43 @@ def _is_any(host: str) -> bool:
         return False
 
 
-async def watch(
-    runtime: Runtime, address: Address | None, certificates: Certificates, parts: AsyncExitStack
-) -> None:
-    """Find out when a member has caught up, and serve its pages if there is an address for them.
+def serve_pages(
+    node: Node, address: Address | None, certificates: Certificates, parts: AsyncExitStack
+) -> Callable[[], Awaitable[None]]:
+    """Serve a member's pages as soon as it has to wait, if there is an address for them.
+
+    Not earlier, because the process that still has the data directory has the address, too.
 
     Args:
         parts: Receives a callback for each part that has to be closed in the end.
 
-    Raises:
-        UsageError: The address cannot be used.
+    Returns:
+        A function that serves the pages at once, and raises `UsageError` if the address cannot be used.
     """
-    task = asyncio.get_running_loop().create_task(catch_up(runtime, _RETRY_SECONDS))
-    parts.callback(task.cancel)
     if address is None:
-        return
+        return partial(asyncio.sleep, 0)
     try:
         from oarlock.monitoring.listener import page_server
     except ModuleNotFoundError as error:
         raise UsageError(f"monitor needs a Python package that is missing: {error}") from None
-    server = page_server(runtime)
+    server = page_server(node)
     parts.push_async_callback(server.close, _GRACE_SECONDS)
     ssl = server_context(certificates, ("http/1.1",)) if address.tls else None
-    try:
-        await server.listen(address.host, address.port, ssl=ssl)
-    except OSError as error:
-        raise UsageError(f"monitor: cannot listen on {address}: {listen_problem(error)}") from None
+
+    @cache
+    def listening() -> asyncio.Task[object]:
+        task: asyncio.Task[object] = asyncio.create_task(server.listen(address.host, address.port, ssl=ssl))
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # `listen` reports it
+        return task
+
+    async def listen() -> None:
+        try:
+            await listening()
+        except OSError as error:
+            raise UsageError(f"monitor: cannot listen on {address}: {listen_problem(error)}") from None
+
+    node.on_state = lambda state: listening()
+    return listen
 
 
 def check_health(ask: Callable[[], Status]) -> Health:

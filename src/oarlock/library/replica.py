@@ -106,6 +106,8 @@ class Replica(Requests[M]):
             member first waits until enough of the others have confirmed that it never had data: in a cluster
             of three, both other members; in a cluster of five, three of the other four. If this check is
             skipped for a member that did have data, acknowledged commands may be lost.
+        auto_replace: Whether a member whose data is lost, damaged or stale asks the cluster for a new ID, and
+            keeps that data in quarantine. If False, `start` waits until `oarlock member replace` was run.
         shared: Whether all processes of this machine that use this `data_dir`, such as the workers of a web
             server, share one member. The member then runs in a process of its own, which starts
             automatically, and again if it dies: see `oarlock.library.shared`.
@@ -135,6 +137,7 @@ class Replica(Requests[M]):
         limits: RuntimeLimits | None = None,
         monitor: int | str | None = None,
         unsafe_skip_founding_check: bool = False,
+        auto_replace: bool = True,
         shared: bool = False,
     ) -> None:
         if not request_timeout > 0:
@@ -168,6 +171,7 @@ class Replica(Requests[M]):
             policy=snapshots,
             limits=msgspec.structs.replace(limits or RuntimeLimits(), request_timeout=request_timeout),
             skip_founding_check=unsafe_skip_founding_check,
+            auto_replace=auto_replace,
         )
         super().__init__(_access(self._adapter, assembly, shared), machine, request_timeout)
         self._sessions: dict[Session[M], None] = {}

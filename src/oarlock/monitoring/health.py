@@ -47,6 +47,10 @@ def problem_of(status: Status) -> str:
         return "this member was removed from the cluster"
     if status.machine is not None and status.machine.halted:
         return f"this member applies nothing: {status.machine.halted}"
+    if status.waiting:
+        return status.waiting
+    if not status.leader and status.conflicts:
+        return f"this member knows no leader, and {status.conflicts[0].text}"
     if not status.leader:
         return "this member knows no leader"
     if status.difference is not None and status.difference.wrong:

@@ -10,8 +10,7 @@ from typing import Final
 
 from oarlock.grpc import Limits, Server
 from oarlock.http2.exchange import Exchange, Handler
-from oarlock.monitoring.pages import StatusPages
-from oarlock.runtime import Runtime
+from oarlock.monitoring.pages import Member, StatusPages
 
 _CONNECTIONS_MAX: Final = 256
 """A few programs watch a member, each over a connection or two."""
@@ -19,7 +18,7 @@ _BODY_BYTES_MAX: Final = 4096
 """No page needs a body."""
 
 
-def page_server(replica: Runtime) -> Server:
+def page_server(replica: Member) -> Server:
     """Return a server for the pages of a member. It does not listen yet."""
     server = Server(limits=Limits(max_connections=_CONNECTIONS_MAX), max_message_bytes=_BODY_BYTES_MAX)
     pages = StatusPages(replica, {"oarlock": replica.status().version})
@@ -32,7 +31,7 @@ def _answer(pages: Handler, metrics: Handler, exchange: Exchange) -> None:
     page(exchange)
 
 
-def _metrics_page(replica: Runtime) -> Handler:
+def _metrics_page(replica: Member) -> Handler:
     """Return the page `/metrics`, or one that says what it needs."""
     try:
         from oarlock.monitoring.metrics import MetricsPage, member_metrics

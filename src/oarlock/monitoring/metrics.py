@@ -138,6 +138,13 @@ def _consensus(status: Status) -> Iterator[Metric]:
     yield counter(
         "etcd_server_read_indexes_failed_total", "Read index requests that failed.", status.reads_failed
     )
+    yield value_in_label("oarlock_state", "state", status.state)
+    yield gauge("oarlock_conflicts", "Peers that belong to another history or fork.", len(status.conflicts))
+    quarantined = status.quarantined
+    yield gauge("oarlock_quarantines", "Sets of data in quarantine.", len(quarantined))
+    yield gauge(
+        "oarlock_quarantine_bytes", "Size of the data in quarantine.", sum(q.bytes for q in quarantined)
+    )
     yield gauge("oarlock_term", "Raft term.", status.term)
     lag = status.commit_index - status.applied_index
     yield gauge("oarlock_apply_lag_entries", "Entries committed but not applied yet.", lag)

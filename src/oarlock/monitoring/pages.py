@@ -3,7 +3,8 @@
 =========================  ===================================================================================
 page                       200 means
 =========================  ===================================================================================
-/livez                     the process answers requests, and the member in it has not stopped
+/livez                     the process answers requests, and the member in it has not failed. A member that
+                           waits for its peers, its data or an operator is live
 /health                    the member knows a leader, and no alarm is active. ``exclude=NOSPACE`` ignores the
                            alarm NOSPACE. If a member is cut off from the majority, this page fails within
                            two election timeouts
@@ -49,7 +50,9 @@ _CHECKS = {
 """Page → its checks."""
 
 
-class _Replica(Protocol):
+class Member(Protocol):
+    """What the pages show: a `Runtime`, or a `Node` in any state."""
+
     def status(self) -> Status: ...
 
     def turning_points(self, since: str = "") -> History: ...
@@ -65,7 +68,7 @@ class StatusPages:
 
     def __init__(
         self,
-        replica: _Replica,
+        replica: Member,
         version: Mapping[str, str],
         alarms: Callable[[], tuple[AlarmStatus, ...]] = tuple,
     ) -> None:

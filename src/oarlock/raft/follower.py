@@ -33,6 +33,7 @@ def step(raft: Raft, message: Message) -> None:
         case AppendEntries():
             _append_entries(raft, message)
         case InstallSnapshot():
+            raft.log.check_committed(message.snapshot.index, message.snapshot.term)
             _hear_leader(raft, message)
             snapshots.install_snapshot(raft, message)
         case TimeoutNow():
@@ -66,6 +67,10 @@ def _hear_leader(raft: Raft, message: AppendEntries | InstallSnapshot) -> None:
 
 def _append_entries(raft: Raft, message: AppendEntries) -> None:
     _check_entries(message)
+    if message.previous_index < raft.log.commit_index:
+        raft.log.check_committed(message.previous_index, message.previous_term)
+        for entry in message.entries:
+            raft.log.check_committed(entry.index, entry.term)
     _hear_leader(raft, message)
     if message.previous_index < raft.log.base_index or raft.durable.out_of_space:
         # The message is about entries that are committed and no longer in memory, or the disk is full.
@@ -74,6 +79,7 @@ def _append_entries(raft: Raft, message: AppendEntries) -> None:
         _acknowledge(raft, message, raft.commit_index)
         return
     if raft.log.term_at(message.previous_index) != message.previous_term:
+        raft.log.check_committed(message.previous_index, message.previous_term)
         _refuse_entries(raft, message)
     elif message.early_after and raft.durable.restarting:
         _refuse_entries(raft, message)  # see `append_early_entries`

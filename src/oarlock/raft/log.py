@@ -16,7 +16,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import accumulate
 
-from oarlock.errors import DataLost, StorageError, invariant
+from oarlock.errors import DataLost, LogForked, StorageError, invariant
 from oarlock.raft.types import Entry, Index, LogBase, Term
 
 BATCH_ENTRIES_MAX = 16384
@@ -135,6 +135,15 @@ class RaftLog:
     def up_to_date(self, last_index: Index, last_term: Term) -> bool:
         """Whether a log that ends with this entry is at least as up-to-date as this log (3.6.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
+
+    def check_committed(self, index: Index, term: Term) -> None:
+        """Raise `LogForked` if a leader's entry contradicts an entry that is committed here (3.6.1)."""
+        if index <= self.commit_index:
+            own = self.term_at(index)
+            if term > self.base_term if own is None else term != own:
+                raise LogForked(
+                    f"index {index} is committed, but the leader has another entry there, of term {term}"
+                )
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries that directly follow the last one."""

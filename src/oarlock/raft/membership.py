@@ -52,7 +52,9 @@ _decoder = msgspec.msgpack.Decoder(Configuration)
 
 def encode_configuration(configuration: Configuration) -> bytes:
     """Encode the data of a configuration entry."""
-    return _encoder.encode(configuration)
+    # compat: 0.1. Initial members of both releases have to write the same first entry.
+    fields = msgspec.structs.astuple(configuration)
+    return _encoder.encode(fields if configuration.history else fields[:-1])
 
 
 def decode_configuration(data: bytes) -> Configuration:
@@ -122,6 +124,7 @@ def planned(
         demoted=tuple(sorted(change.demote)) if joint else (),
         joining=tuple(sorted(joining if change.learners else joining + arriving)),
         removed=_remember(configuration.removed, removed),
+        history=configuration.history or change.history,
     )
     invariant(result.problem() is None, f"a change led to an invalid configuration: {result.problem()}")
     return result
@@ -141,6 +144,7 @@ def after_joint(configuration: Configuration) -> Configuration:
         members=tuple(member for member in configuration.members if member.id not in leaving),
         joining=configuration.joining,
         removed=_remember(configuration.removed, leaving),
+        history=configuration.history,
     )
 
 
@@ -192,7 +196,7 @@ def _check_ids(configuration: Configuration, change: Change, caught_up: Callable
     """Refuse a change of members that do not exist, exist already, or have another role."""
     arriving = [member.id for member in change.add]
     named = [*arriving, *change.promote, *change.demote, *change.remove]
-    if not named and not change.update:
+    if not (named or change.update or change.history):
         raise ChangeRefused(ChangeReason.INVALID, "the change is empty")
     if len({*named}) < len(named):
         raise ChangeRefused(ChangeReason.INVALID, "the change names a member more than once")

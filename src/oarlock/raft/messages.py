@@ -78,7 +78,7 @@ class AppendEntries(_Message, frozen=True, tag=5):
     when the round began (see `oarlock.raft.reads`)."""
     stored_index: Index = 0
     """The leader's own log is durable up to this index. So the others notice if it returns with an old copy:
-    see `oarlock.transport.memories`. 0 in older releases."""
+    see `oarlock.node.marks`. 0 in older releases."""
     early_after: Index = 0
     """If not 0, the follower needs a snapshot first, and should keep the entries after this index until then:
     see `oarlock.raft.early_entries`. Older releases ignore this."""

@@ -157,6 +157,7 @@ class Raft(MemberState):
 
         Raises:
             WireError: a correct member would not send this message. At most its term was adopted.
+            LogForked: the leader lacks entries that are committed here. The log is unchanged.
         """
         if message.to != self.id:
             raise InvariantViolated(f"a message for {message.to:x} was delivered to {self.id:x}")
@@ -209,6 +210,10 @@ class Raft(MemberState):
             self.now = now
             self.clock.resume(now)
             self._begin_first_wait()
+
+    def defer_election(self) -> None:
+        """Let the other members campaign first, because this one lacks committed entries."""
+        self.timer.deadline = max(self.timer.deadline, self.now + 3 * self.config.election_timeout)
 
     def _begin_first_wait(self) -> None:
         self.timer.begin(self.now, self.may_stand())

@@ -129,6 +129,7 @@ def leader_answered(raft: Raft, message: ReadIndexReply) -> None:
     # Index 0 means that it could not. Asking the same member again at once would repeat the same answer, so
     # the read waits for the next leader, or until it is cancelled.
     if message.index and raft.forwarded_reads.pop(message.context, None) is not None:
+        raft.log.check_committed(message.index, message.term)  # a leader's read index is of its own term
         _confirmed(raft, message.context, message.index)
 
 

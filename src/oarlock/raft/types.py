@@ -106,6 +106,9 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Learners that the leader promotes automatically once they have caught up (4.2.1)."""
     removed: tuple[NodeId, ...] = ()
     """The members that were removed last, oldest first. They can never return with the same ID."""
+    history: int = 0
+    """A random ID that distinguishes this log from those of other clusters with the same members; 0 if there
+    is none yet. The core only carries it along: see `oarlock.node.history`."""
 
     @property
     def joint(self) -> bool:
@@ -174,6 +177,8 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Existing members, found by their IDs, with new names, addresses or priorities."""
     expected_index: Index = 0
     """Index of the configuration that the caller knows: a newer one refuses the change. 0 means any."""
+    history: int = 0
+    """The history ID for a configuration that has none yet."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -58,6 +58,7 @@ class Applier:
 
     Args:
         on_configuration: called when a configuration was committed.
+        on_term: called before the first entries of a term are applied, while the log still has them.
 
     Attributes:
         halted: why nothing is applied, or None.
@@ -77,6 +78,7 @@ class Applier:
         observations: Observations,
         turning_points: TurningPoints,
         on_configuration: Callable[[], None],
+        on_term: Callable[[], None] = lambda: None,
     ) -> None:
         self._raft = raft
         self._host = host
@@ -90,6 +92,8 @@ class Applier:
         self._observations = observations
         self._turning_points = turning_points
         self._on_configuration = on_configuration
+        self._on_term = on_term
+        self._term = 0
         self._task: asyncio.Task[None] | None = None
         """Applies a batch that takes long."""
         self._waiting: deque[Ready] = deque()
@@ -167,6 +171,9 @@ class Applier:
         if ready.install is not None:
             self._install(ready.install)
         if ready.committed:
+            if ready.committed[-1].term != self._term:
+                self._term = ready.committed[-1].term
+                self._on_term()
             (self._apply if self.halted is None else self._hold)(ready)
         if ready.fetch is not None:
             self._fetching.fetch(ready.fetch)

@@ -335,7 +335,8 @@ def is_made(change: Change, configuration: Configuration) -> bool:
     """Return whether the configuration is the result of the change."""
     taking_part = configuration.ids
     return (
-        all(member.id in taking_part for member in change.add)
+        (not change.history or configuration.history != 0)
+        and all(member.id in taking_part for member in change.add)
         and all(node_id in configuration.voters for node_id in change.promote)
         and all(node_id in configuration.learners for node_id in change.demote)
         and all(node_id not in taking_part for node_id in change.remove)

@@ -15,7 +15,15 @@ from functools import cached_property, partial
 import msgspec
 
 from oarlock.raft.votes import LOG_IS_BEHIND
-from oarlock.runtime.status import AlarmStatus, ConfigurationStatus, MemberStatus, PeerReport, Status
+from oarlock.runtime.status import (
+    CHOOSE_A_HISTORY,
+    AlarmStatus,
+    ConfigurationStatus,
+    MemberStatus,
+    PeerReport,
+    Status,
+    moment,
+)
 
 _LAG = 10_000
 """Number of entries that a follower may lag before it is reported."""
@@ -63,6 +71,9 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _unreachable,
         _unasked,
         _stopped,
+        _waiting,
+        _conflicts,
+        _quarantines,
         _quorum_lost,
         _no_leader,
         _alarms,
@@ -87,9 +98,13 @@ class _Case:
         self.silent = {
             endpoint: status for endpoint, status in statuses.items() if not isinstance(status, Status)
         }
-        self.by_id = {status.id: status for status in answers}
+        self.by_id = {status.id or status.name: status for status in answers}
         """The members that answered."""
-        taking_part = [status for status in self.by_id.values() if not (status.removed or status.failed)]
+        taking_part = [
+            status
+            for status in self.by_id.values()
+            if status.state in ("serving", "bootstrapping") and not (status.removed or status.failed)
+        ]
         self.configuration: ConfigurationStatus | None = max(
             (status.configuration for status in taking_part if status.configuration.voters),
             key=lambda configuration: configuration.index,
@@ -186,6 +201,46 @@ def _stopped(case: _Case) -> Iterator[Finding]:
             yield warning(
                 f"{case.name(status.id)} has stopped: {status.failed}",
                 "end its process, and start it again when the cause is removed",
+                status.id,
+            )
+
+
+_WAITING = {
+    "suspect": "if a volume is missing, mount it. Otherwise, the member is replaced once a majority of the "
+    "others runs; without one, see `oarlock member recover --help`",
+    "halted": "start the member with a release that can apply the entry: its data is intact",
+    "serving": CHOOSE_A_HISTORY,
+}
+"""State → the advice for a member that waits in it."""
+
+
+def _waiting(case: _Case) -> Iterator[Finding]:
+    for status in case.by_id.values():
+        if status.waiting and not status.failed:
+            yield Finding(
+                Severity.WARNING if case.progressing() else Severity.CRITICAL,
+                f"{status.name or status.id} does not participate ({status.state}): {status.waiting}",
+                _WAITING.get(status.state, "wait, and check that the other members run"),
+                status.id,
+            )
+
+
+def _conflicts(case: _Case) -> Iterator[Finding]:
+    for status in case.by_id.values():
+        for conflict in status.conflicts:
+            yield critical(
+                f"{case.name(status.id)} reports that {conflict.text}", CHOOSE_A_HISTORY, status.id
+            )
+
+
+def _quarantines(case: _Case) -> Iterator[Finding]:
+    for status in case.by_id.values():
+        for data in status.quarantined:
+            yield info(
+                f"{case.name(status.id)} keeps {data.bytes >> 20} MiB in quarantine since "
+                f"{moment(data.since)}, in {data.path}: {data.reason}",
+                "the member deletes it if it can prove that the cluster has everything in it. Otherwise, "
+                "look at it with `oarlock inspect`, and delete that directory when you no longer need it",
                 status.id,
             )
 
@@ -420,7 +475,7 @@ def _membership(case: _Case) -> Iterator[Finding]:
                 "stop it. To use it again, add it as a new member with an empty data directory",
                 status.id,
             )
-        elif case.members and status.id not in case.members:
+        elif case.members and status.id not in case.members and not status.waiting:
             yield warning(
                 f"{status.name or status.id} ({status.id}) is not a member of this cluster's configuration",
                 "add it with `oarlock member add`, or stop it",

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
 
+from oarlock.errors import LogForked
+from oarlock.raft import Raft
 from oarlock.raft.messages import Message
 from oarlock.raft.types import (
     Configuration,
@@ -163,7 +165,7 @@ class SnapshotStorage(Protocol):
 class Founding(Protocol):
     """Decides whether a member may take part in its cluster.
 
-    A member that has possibly lost its data must not take part. `oarlock.transport.founding` implements this.
+    A member that has possibly lost its data must not take part. `oarlock.node.admission` implements this.
     """
 
     async def begin(
@@ -174,8 +176,15 @@ class Founding(Protocol):
         has_leader: Callable[[], bool],
         take_part: Callable[[], None],
         fail: Callable[[BaseException], None],
+        raft: Raft,
     ) -> None:
         """Call `take_part` once, now or later. If that is not allowed, raise `DataLost`, or call `fail`."""
+
+    def committed(self) -> None:
+        """Handle the commit of a new term's first entry, of a configuration, or of a snapshot."""
+
+    def forked(self, leader: NodeId, error: LogForked) -> None:
+        """Handle a leader that lacks committed entries: none of its messages may arrive any more."""
 
     def heard(self, messages: list[Message]) -> None:
         """Handle messages from other members while this one waits."""

@@ -20,10 +20,10 @@ import math
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from oarlock.errors import OarlockError, WireError, invariant
+from oarlock.errors import LogForked, OarlockError, WireError, invariant
 from oarlock.raft import Message, Raft, Ready
 from oarlock.raft.messages import PreVoteReply, RequestVoteReply
-from oarlock.raft.types import LogBase
+from oarlock.raft.types import NOBODY, LogBase
 from oarlock.runtime.applying import Applier
 from oarlock.runtime.changes import Changes
 from oarlock.runtime.conditions import Conditions
@@ -55,6 +55,7 @@ class ReadyLoop:
         send: sends messages to other members.
         on_configuration: called when the configuration in effect changed.
         on_failure: called with the error if this member cannot continue.
+        on_fork: called with the leader and the error if it lacks committed entries. None: this member fails.
     """
 
     def __init__(
@@ -73,6 +74,7 @@ class ReadyLoop:
         turning_points: TurningPoints,
         on_configuration: Callable[[], None],
         on_failure: Callable[[BaseException], None],
+        on_fork: Callable[[int, LogForked], None] | None = None,
     ) -> None:
         self.raft = raft
         self._clock = host.clock
@@ -88,6 +90,7 @@ class ReadyLoop:
         self._elections = Elections(raft, observations)
         self._on_configuration = on_configuration
         self._on_failure = on_failure
+        self._on_fork = on_fork
         self._loop = asyncio.get_running_loop()
         self._configuration_index = raft.configuration_index
         self._now = self._clock()
@@ -120,6 +123,12 @@ class ReadyLoop:
                     self.raft.step(message, now)
                 except WireError as error:
                     _log.warning("dropped a message that no correct member sends: %s", error)
+                except LogForked as error:
+                    if self._on_fork is None:
+                        raise
+                    self.raft.become_follower(self.raft.term, NOBODY, "the leader lacks committed entries")
+                    self._on_fork(message.sender, error)
+                    break
         except Exception as error:
             self.fail(error)
         self.schedule()

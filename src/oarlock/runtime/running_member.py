@@ -25,6 +25,8 @@ class RunningMember:
     cluster_id = 0
     difference: Difference | None = None
     machine_status: Callable[[], MachineStatus] | None = None
+    describe: Callable[[Status], Status] = staticmethod(lambda status: status)
+    """Adds what the member's life cycle knows to its status."""
     observations: Observations
     failed: asyncio.Future[BaseException]
     removed: asyncio.Future[str]
@@ -60,6 +62,7 @@ class RunningMember:
             difference=self.difference,
             machine=None if self.machine_status is None else self.machine_status(),
         )
+        status = self.describe(status)
         failure = self._failure()
         return ended(status, failure) if failure else status
 
@@ -155,6 +158,10 @@ class RunningMember:
     def configuration(self) -> Configuration:
         """The configuration in effect, which may still be reverted."""
         return self.raft.configuration
+
+    @property
+    def configuration_index(self) -> Index:
+        return self.raft.configuration_index
 
     @property
     def committed_configuration(self) -> Configuration:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import msgspec
 
-from oarlock.errors import Busy, OarlockError, Stopped, StorageError
+from oarlock.errors import Busy, NoRoom, OarlockError, RequestError, Stopped, StorageError, UsageError
 from oarlock.machine import Machine
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
@@ -58,6 +58,7 @@ class Runtime(RunningMember):
         group: identifies this group's messages if several groups share the transport.
         host: this process's clock, threads and randomness.
         founding: asks the other founding members whether this one may take part. None: it may at once.
+        refuse_when_full: whether commands fail with `NoRoom` while the disk is full. Otherwise, they wait.
 
     Attributes:
         cluster_id: the ID of the cluster, for the status; 0 if it is not known.
@@ -83,6 +84,7 @@ class Runtime(RunningMember):
         host: Host | None = None,
         limits: RuntimeLimits | None = None,
         founding: Founding | None = None,
+        refuse_when_full: bool = False,
     ) -> None:
         self._loop = loop = asyncio.get_running_loop()
         self._machine = machine
@@ -99,6 +101,8 @@ class Runtime(RunningMember):
         self._clock = self._host.clock
         self._limits = limits or RuntimeLimits()
         self._founding = founding
+        self._refuse_when_full = refuse_when_full
+        self._leaving: asyncio.Task[None] | None = None
         # These are created by `start`, around the recovered state:
         self._ready_loop: ReadyLoop | None = None
         self._changes: Changes
@@ -179,6 +183,7 @@ class Runtime(RunningMember):
             has_leader=lambda: raft.leader_id != NOBODY,
             take_part=self._take_part,
             fail=self._fail,
+            raft=raft,
         )
 
     def _take_part(self) -> None:
@@ -256,6 +261,7 @@ class Runtime(RunningMember):
             observations=self.observations,
             turning_points=self._turning_points,
             on_configuration=self._on_configuration,
+            on_term=self._on_commit,
         )
         self._ready_loop = ReadyLoop(
             raft,
@@ -271,6 +277,7 @@ class Runtime(RunningMember):
             turning_points=self._turning_points,
             on_configuration=self._on_configuration,
             on_failure=self._on_failure,
+            on_fork=None if self._founding is None else self._founding.forked,
         )
         return self._ready_loop
 
@@ -328,30 +335,32 @@ class Runtime(RunningMember):
 
         Args:
             data: the command, as the state machine understands it.
-            on_done: called once. It gets ``(result, None)`` when the command is durable on a majority and
-                applied here, or ``(None, error)``: `RequestTimeout`, `Busy`, `OutcomeUnknown`, `Stopped`, or
-                an error from the state machine.
+            on_done: called once, perhaps before this method returns. It gets ``(result, None)`` when the
+                command is durable on a majority and applied here, or ``(None, error)``: `RequestTimeout`,
+                `Busy`, `OutcomeUnknown`, `Stopped`, `UsageError` for a command that is too large, or an error
+                from the state machine.
             request: passed to this member's state machine together with the data: see `Command.request`.
             timeout: seconds; None for the default.
             only_in: a term in which this member leads. The command is not repeated in a later term, but fails
                 with `NotLeader`.
-
-        Raises:
-            Busy: a limit is reached. Nothing was done.
-            Stopped: the member is not running.
-            UsageError: the command is too large.
         """
         seconds = self._limits.request_timeout if timeout is None else timeout  # `_seconds`, without a call
-        if not self._closed and self._proposals.join(data, on_done, request, seconds, only_in):
-            return  # the rest was done for the first proposal of its bundle
-        ready_loop = self._running()
-        self.check_state()
-        raft = ready_loop.raft
-        lag = raft.log.commit_index - raft.applied_index
-        if lag > self._limits.apply_lag_max:
-            raise Busy(f"this member has yet to apply {lag} entries: retry later, or ask another member")
-        self._proposals.add(data, on_done, request, seconds, self._loop.time(), only_in)
-        ready_loop.schedule()
+        try:
+            if not self._closed and self._proposals.join(data, on_done, request, seconds, only_in):
+                return  # the rest was done for the first proposal of its bundle
+            if self._refuse_when_full and self._storage.blocked:
+                raise NoRoom("the disk of this member is full")
+            ready_loop = self._running()
+            self.check_state()
+            raft = ready_loop.raft
+            lag = raft.log.commit_index - raft.applied_index
+            if lag > self._limits.apply_lag_max:
+                raise Busy(f"this member has yet to apply {lag} entries: retry later, or ask another member")
+            self._proposals.add(data, on_done, request, seconds, self._loop.time(), only_in)
+        except (RequestError, UsageError) as error:
+            on_done(None, error)
+        else:
+            ready_loop.schedule()
 
     def read_barrier(
         self, on_ready: OnReady, timeout: float | None = None, max_staleness: float = 0.0
@@ -360,25 +369,23 @@ class Runtime(RunningMember):
 
         Args:
             on_ready: called once: with None when the state may be read, within this very call, or with the
-                error. It may be called before this method returns if `max_staleness` is given.
+                error, such as `Busy` or `Stopped`. It may be called before this method returns.
             timeout: seconds; None for the default.
             max_staleness: seconds. Commands that were committed within this time before the call may be
                 missing. So a recent confirmation can serve again, without asking the leader. The time counts
                 from when that confirmation was requested, by this member's own clock, so it does not depend
                 on the network or on other clocks. Commands that were answered on this member are always
                 included.
-
-        Raises:
-            Busy: too many reads wait.
-            Stopped: the member is not running.
         """
-        ready_loop = self._running()
-        self.check_state()
-        if max_staleness > 0.0 and self._clock() - self._reads.fresh_at <= max_staleness:
-            on_ready(None)
-            return
-        self._reads.add(on_ready, self._seconds(timeout), self._loop.time())
-        ready_loop.schedule()
+        try:
+            ready_loop = self._running()
+            self.check_state()
+            if not (max_staleness > 0.0 and self._clock() - self._reads.fresh_at <= max_staleness):
+                self._reads.add(on_ready, self._seconds(timeout), self._loop.time())
+                return ready_loop.schedule()
+        except RequestError as error:
+            return on_ready(error)
+        on_ready(None)
 
     async def submit(
         self, data: bytes, request: Any = None, timeout: float | None = None, only_in: Term = ANY
@@ -506,6 +513,35 @@ class Runtime(RunningMember):
             return NOBODY
         return await self._changes.hand_over(seconds, self._disconnected)
 
+    # ── for the services on top of a member ────────────────────────────────────────────────────────
+
+    def doubt_state(self, in_doubt: bool) -> None:
+        """Say whether this member's state may be wrong. Then others get no snapshot of it, if possible."""
+        self.raft.snapshots.in_doubt = in_doubt
+
+    def leave(self, error: OarlockError) -> None:
+        """Stop this member because of an error, after another one has taken over its leadership."""
+
+        async def leave() -> None:
+            try:
+                await self.hand_over()
+            finally:
+                self._fail(error)
+
+        self._leaving = self._leaving or self._loop.create_task(leave())
+
+    def run_beside(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run a background task. If it fails, the member stops."""
+
+        def ended(task: asyncio.Task[None]) -> None:
+            if not task.cancelled() and (error := task.exception()) is not None:
+                _log.error("this member stops: its background work failed", exc_info=error)
+                self._on_failure(error)
+
+        task = self._loop.create_task(work)
+        task.add_done_callback(ended)
+        return task
+
     # ── callbacks ──────────────────────────────────────────────────────────────────────────────────
 
     def _seconds(self, timeout: float | None) -> float:
@@ -531,8 +567,13 @@ class Runtime(RunningMember):
         self.raft.peer_lost(peer, self._clock())
         self._wake()
 
+    def _on_commit(self) -> None:
+        if self._founding is not None:
+            self._founding.committed()
+
     def _on_configuration(self) -> None:
         self._addresses.update()
+        self._on_commit()
         for observer in self.configuration_observers:
             observer(self.raft.configuration)
         if self.raft.removed:

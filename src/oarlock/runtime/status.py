@@ -7,6 +7,7 @@ cannot read 64-bit numbers in JSON. Times and ages are in seconds.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import UTC, datetime
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from math import isfinite
@@ -215,6 +216,72 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Backups of this member's earlier states that the majority has contradicted."""
 
 
+class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The log that a member's data belongs to: how and when it began, and how far it got."""
+
+    cluster_id: str
+    id: str
+    """The history ID; "" if there is none yet."""
+    origin: str
+    """One of: bootstrap, restore, recovery, upgrade."""
+    began: int
+    """Seconds since 1970; 0 if it is not known."""
+    term: int
+    index: int
+    """The term and the index of the last entry that the member knows to be committed."""
+
+    @property
+    def text(self) -> str:
+        """Describe the history in a few words."""
+        began = f"{self.origin} at {moment(self.began)}" if self.began else "begun before release 0.2"
+        return (
+            f"history {self.id or 'without an ID'} of cluster {self.cluster_id} ({began}, committed up to "
+            f"index {self.index} in term {self.term})"
+        )
+
+
+class Conflict(msgspec.Struct, frozen=True, kw_only=True):
+    """A peer that this member refuses, because their logs do not belong together."""
+
+    member: str
+    forked: bool
+    """Whether both have the same history, but different committed entries: a majority had stale data."""
+    own: HistoryStatus
+    theirs: HistoryStatus
+
+    @property
+    def text(self) -> str:
+        """Describe both sides in one sentence."""
+        what = "has other committed entries, so acknowledged writes are missing on one side"
+        return (
+            f"member {self.member} {what if self.forked else 'belongs to another history'}: it has "
+            f"{self.theirs.text}, and this member has {self.own.text}"
+        )
+
+
+CHOOSE_A_HISTORY = (
+    "nothing was changed on either side. If volumes are missing, mount them and restart their members. "
+    "Otherwise, choose a side: stop each member of the other one, run `oarlock member replace --data-dir "
+    "DIR`, and start it again. Its data is then kept in quarantine"
+)
+"""What to do about a `Conflict`."""
+
+
+class Quarantined(msgspec.Struct, frozen=True, kw_only=True):
+    """Data that a member has set aside before it was replaced."""
+
+    path: str
+    reason: str
+    bytes: int
+    since: int
+    """Seconds since 1970."""
+
+
+def moment(seconds: int) -> str:
+    """Return seconds since 1970 as a date and a time."""
+    return f"{datetime.fromtimestamp(min(max(seconds, 0), 1 << 35), UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
 class Status(msgspec.Struct, frozen=True, kw_only=True):
     """The status of one member: how it sees itself, the cluster and the other members."""
 
@@ -268,6 +335,13 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     machine: MachineStatus | None = None
     """None for the key-value store."""
     measured: Measurements = msgspec.field(default_factory=Measurements)
+    state: str = "serving"
+    """The state in the member's life cycle: starting, bootstrapping, joining, serving, suspect or halted."""
+    waiting: str = ""
+    """Why the member does not participate in its cluster, and what it waits for; "" if it does."""
+    history: HistoryStatus | None = None
+    conflicts: tuple[Conflict, ...] = ()
+    quarantined: tuple[Quarantined, ...] = ()
 
 
 def hexadecimal(node_id: int) -> str:
@@ -363,6 +437,38 @@ def member_status(
             snapshots=observations.snapshots.copy(),
             round_trips={hexadecimal(peer): way.copy() for peer, way in observations.round_trips.items()},
         ),
+    )
+
+
+def status_without_core(member_id: int, cluster_id: int, name: str, election_timeout: float) -> Status:
+    """Return the status of a member that has not loaded its log."""
+    return Status(
+        id=hexadecimal(member_id),
+        name=name,
+        role=Role.FOLLOWER.value,
+        learner=False,
+        term=0,
+        leader="",
+        voted_for="",
+        votes=(),
+        first_index=1,
+        last_index=0,
+        stored_index=0,
+        commit_index=0,
+        applied_index=0,
+        log_bytes=0,
+        uncommitted_bytes=0,
+        configuration=ConfigurationStatus(index=0, committed=False, joint=False, voters=()),
+        snapshot=SnapshotStatus(),
+        peers=(),
+        disk=DiskStatus(),
+        proposals=0,
+        reads=0,
+        transferring_to="",
+        removed=False,
+        election_timeout=election_timeout,
+        version=_version(),
+        cluster_id=hexadecimal(cluster_id),
     )
 
 

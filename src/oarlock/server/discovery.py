@@ -14,12 +14,12 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from oarlock.errors import UsageError
+from oarlock.errors import NotAvailable, UsageError
 from oarlock.host import find_servers
+from oarlock.node.suspicion import remembered_peers, stored_suspicion
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.server.settings import Settings
 from oarlock.storage import DataDir
-from oarlock.storage.lost_data import lost_data, remembered_peers
 
 log = logging.getLogger("oarlock.server")
 
@@ -35,7 +35,7 @@ async def with_members(settings: Settings) -> Settings:
         UsageError: The members are unknown, or this one is not among them.
     """
     directory = settings.data_dir
-    is_lost = lost_data(directory) is not None
+    is_lost = stored_suspicion(directory) is not None
     if not settings.discovery_srv or (remembered_peers(directory) and not is_lost):
         return settings
     try:
@@ -61,7 +61,7 @@ async def _discovered(settings: Settings) -> Settings:
         for host, port in servers
     ]
     if not urls:
-        raise UsageError(
+        raise NotAvailable(
             f"there are no SRV records for {' or '.join(services.values())}, the service of members with "
             f"URLs like {', '.join(settings.advertise_peer_urls)}"
         )
@@ -71,7 +71,7 @@ async def _discovered(settings: Settings) -> Settings:
         url for url in urls if await _is_one_of(url, settings.advertise_peer_urls)
     ]
     if len(own) != 1:
-        raise UsageError(
+        raise (UsageError if own else NotAvailable)(  # its record may appear later
             f"{len(own) or 'none'} of the members {', '.join(urls)} can be reached at "
             f"{', '.join(settings.advertise_peer_urls)}, but one has to be this member: set "
             "--initial-advertise-peer-urls to its URL"

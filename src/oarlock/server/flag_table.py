@@ -211,9 +211,16 @@ OBEYED: tuple[Option, ...] = (
         "had data. If it had data, acknowledged writes may be lost.",
     ),
     switch(
+        "auto-replace",
+        "If this member's data is lost, damaged or stale, ask the cluster for a new ID, and keep that data "
+        "in quarantine. If false, the member waits for `oarlock member replace`.",
+        "true",
+    ),
+    switch(
         "force-new-cluster",
         "After a majority was lost for good: make this member the only one of a new cluster, with its data. "
-        "This happens only at the first start with the flag. `oarlock member recover` does the same.",
+        "This happens only at the first start with the flag, and only if no other member answers. "
+        "`oarlock member recover` does the same.",
     ),
     Option(
         "max-request-bytes",

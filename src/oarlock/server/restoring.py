@@ -13,15 +13,19 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import time
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
+from random import SystemRandom
 
 import msgspec
 
 from oarlock import etcd
 from oarlock.errors import DataDirError, UsageError
 from oarlock.kv.file.saved import content_fingerprint, create_store, fingerprint
+from oarlock.node.force_new_cluster import FORCED, mark_as_restored
+from oarlock.node.history import HISTORY
 from oarlock.raft.types import HardState, LogBase, Snapshot
 from oarlock.server.identity import initial_configuration
 from oarlock.server.settings import Settings
@@ -30,7 +34,7 @@ from oarlock.storage.files import RealFiles
 
 UNFINISHED = ".oarlock-restoring"
 """The directory in which the data is built. If it exists without an identity, all `_PARTS` are unfinished."""
-_PARTS = ("wal", "snapshots", "kv", "LAST_USE", "IDENTITY")
+_PARTS = ("wal", "snapshots", "kv", "LAST_USE", HISTORY, FORCED, "IDENTITY")
 """The parts of a data directory, in the order in which they are moved. The lock file is not moved."""
 TERM = 1
 """Term of the restored state. A new cluster also starts with it: see `oarlock.raft.bootstrap`."""
@@ -137,6 +141,7 @@ def _build(directory: Path, saved: Path, settings: Settings, skipped: int, verif
         finally:
             capture.close()
         asyncio.run(_begin_log(data_dir.wal_dir, snapshot))
+        mark_as_restored(RealFiles(), data_dir.path, cluster_id, member_id, SystemRandom(), time.time())
         revision = store.revision
     finally:
         store.close()

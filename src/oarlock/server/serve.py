@@ -11,13 +11,12 @@ import signal
 from collections.abc import Callable
 from typing import Any
 
-from oarlock.errors import DataDirError, DataLost, RequestError, Stopped, StorageError
+from oarlock.errors import RequestError, Stopped
 from oarlock.host import Supervisor, keep_freed_memory
 from oarlock.host.descriptors import raise_limit
-from oarlock.kv.errors import StoreDamaged
+from oarlock.runtime import Runtime
 from oarlock.server.addresses import with_both_families
 from oarlock.server.logs import EXIT_SECONDS, configure_logging
-from oarlock.server.replica import MemberReplica
 from oarlock.server.server import Server
 from oarlock.server.settings import Settings
 from oarlock.storage.files import Files
@@ -63,64 +62,20 @@ async def _serve(settings: Settings, files: Files | None, supervisor: Supervisor
     # Not the event loop's handlers: they end with the loop, and a second signal would then kill the process.
     for number in _STOP_SIGNALS:
         signal.signal(number, on_signal)
-    end: int | StorageError | None = None
-    while not isinstance(end, int):
-        end = await _live(settings, files, supervisor, stop, end)
-    return end
-
-
-async def _live(
-    settings: Settings,
-    files: Files | None,
-    supervisor: Supervisor,
-    stop: asyncio.Future[Any],
-    after: StorageError | None,
-) -> int | StorageError:
-    """Run the member once. Return its exit code, or an error after which it has to start again.
-
-    After `StoreDamaged`, it rebuilds its store. After `DataLost`, it returns as a new member.
-
-    Args:
-        after: The error after which it starts again.
-    """
-    loop = asyncio.get_running_loop()
-    server = Server(settings, files, after)
-
-    async def start() -> None:
+    server = Server(settings, files)
+    stop.add_done_callback(lambda _: server.stop())
+    try:
         with supervisor.recovering():
             await server.start()
-
-    starting = loop.create_task(start())
-    await asyncio.wait([stop, starting], return_when=asyncio.FIRST_COMPLETED)
-    while not starting.done():
-        if server.identity is None:
-            # It is still asking other members for its identity, and has opened nothing yet.
-            starting.cancel()
-            await asyncio.wait([starting])
-            log.info("stopped on %s, before joining the cluster", stop.result().name)
-            return 0
-        # It may still find out that its data are lost, and then ask.
-        await asyncio.wait([starting], timeout=_RETRY_SECONDS)
-    await starting
-    gc.unfreeze()  # the objects of an earlier life in this process
-    gc.collect()
-    gc.freeze()  # objects from the start live on, so the collector need not examine them
-    gc.set_threshold(*GC_THRESHOLDS)
-    telling = loop.create_task(_tell_when_ready(supervisor, server.replica))
-    failed: asyncio.Future[Any] = server.replica.failed
-    removed: asyncio.Future[Any] = server.replica.removed
-    await asyncio.wait([stop, failed, removed], return_when=asyncio.FIRST_COMPLETED)
-    if failed.done():
-        telling.cancel()
-        error = failed.result()
-        if isinstance(error, DataDirError | StoreDamaged):
-            await server.close()
-            if isinstance(error, DataLost) or server.survives(error):
-                return error
-            raise error
-        # The replica has logged the reason. The state of the disk is unknown, so nothing more is written,
-        # least of all the mark of a clean shutdown.
-        return 1
+        while (error := await _run_until_end(server.replica, supervisor, stop)) is not None:
+            with supervisor.recovering():
+                if not await server.recover(error):
+                    return 1  # the member has logged the reason
+    except Stopped:
+        if not stop.done():
+            raise
+        log.info("stopped on %s, before joining the cluster", stop.result().name)
+        return 0
     supervisor.stopping()
     if stop.done():
         log.info("stopping on %s", stop.result().name)
@@ -129,17 +84,31 @@ async def _live(
         log.warning(
             "this member, %s (%x), is no longer in the cluster: %s. It stops and cannot be started again. To "
             "bring this server back, delete its data in %s and add it as a new member: `oarlock member add`",
-            *(settings.name, server.node_id, removed.result(), settings.data_dir),
+            *(settings.name, server.node_id, server.replica.removed.result(), settings.data_dir),
         )
     await server.close()
-    telling.cancel()
     for number in _STOP_SIGNALS:
         signal.signal(number, signal.SIG_IGN)  # a late signal must not change the exit code
     log.info("stopped")
     return 0
 
 
-async def _tell_when_ready(supervisor: Supervisor, replica: MemberReplica) -> None:
+async def _run_until_end(
+    replica: Runtime, supervisor: Supervisor, stop: asyncio.Future[Any]
+) -> BaseException | None:
+    """Wait for a signal, the member's removal, or its failure. Return the error of a failure."""
+    gc.unfreeze()  # the objects of an earlier opening in this process
+    gc.collect()
+    gc.freeze()  # objects from the start live on, so the collector need not examine them
+    gc.set_threshold(*GC_THRESHOLDS)
+    telling = asyncio.get_running_loop().create_task(_tell_when_ready(supervisor, replica))
+    ends: list[asyncio.Future[Any]] = [stop, replica.failed, replica.removed]
+    await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+    telling.cancel()
+    return replica.failed.result() if replica.failed.done() else None
+
+
+async def _tell_when_ready(supervisor: Supervisor, replica: Runtime) -> None:
     """Tell the supervisor when this member is ready, which needs a leader."""
     while True:
         try:

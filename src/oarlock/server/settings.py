@@ -59,6 +59,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     quota_backend_bytes: int
     unsafe_no_fsync: bool
     unsafe_skip_founding_check: bool
+    auto_replace: bool
     force_new_cluster: bool
     max_request_bytes: int
     max_txn_ops: int

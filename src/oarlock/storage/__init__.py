@@ -8,7 +8,6 @@ Read the modules in this order:
 - For snapshots: `snapshot_file` (one file), `snapshots` (the directory).
 - Then `datadir` (lock, identity, and whether the key-value store is intact) and `space` (full disks).
 - For a server's store: `store_mark` (whether it survived a kill), `write_back` (when it reaches the disk).
-- For disasters: `lost_data` (data that must not be used), `survivor` (a member that continues alone).
 
 All of them use the file system through `files`; for tests, `memory_files` simulates a disk.
 `docs/internals/storage.md` describes the formats and each kind of crash.

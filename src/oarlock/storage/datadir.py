@@ -3,14 +3,17 @@
 ::
 
     LOCK          locked with flock while a process uses the directory; contains its process ID
-    IDENTITY      format version, cluster ID and member ID; replaced only by `oarlock.storage.survivor`
+    IDENTITY      format version, cluster ID and member ID; only a forced recovery changes them
     LAST_USE      the machine's boot ID when the directory was last opened, and whether it was closed cleanly;
                   without this file, the store is rebuilt
     FOUNDING      only for founding members: shows whether another founder has lost its data
                   (`oarlock.storage.incarnations`)
-    FORCED        only if the last start had `--force-new-cluster` (`oarlock.server.forcing`)
-    LOST          only if the data must not be used any more, until the member returns with a new ID
-    PEERS         the addresses of the other members (both: `oarlock.storage.lost_data`)
+    HISTORY       which log the data belongs to; LANDMARKS names some of its committed entries
+                  (`oarlock.node.history`)
+    FORCED        only while `--force-new-cluster` must have no effect (`oarlock.node.force_new_cluster`)
+    LOST          only while the member suspects its data (`oarlock.node.suspicion`)
+    PEERS         the addresses of the other members, in case the log is lost
+    quarantine/   data that the member has set aside (`oarlock.node.quarantine`)
     wal/          the write-ahead log
     snapshots/    the newest snapshot, and perhaps an unfinished one
     kv/           the state machine's store, derived from log and snapshot; only synced when it is closed
@@ -70,7 +73,7 @@ class Identity(msgspec.Struct, frozen=True):
     of old versions."""
     recovering: bool = False
     """Whether this member begins a new cluster, and its log does not say so yet: see
-    `oarlock.storage.survivor`."""
+    `oarlock.node.force_new_cluster`."""
 
     @property
     def expected_checksum(self) -> int:
@@ -286,9 +289,9 @@ class DataDir:
                     f"{self.path}: belongs to {what} {its}, not to {ours}: use another data directory, or "
                     "the settings with which it was created"
                 )
-        # A member that knows the others has had a log, perhaps on a volume of its own.
-        if "PEERS" in self._files.list_dir(self.path) and not self.has_log():
-            raise DataLost(f"{self.path}: this member has lost its data: the log is missing")
+        # These are written after the log, which may be on a volume of its own.
+        if {"PEERS", "LANDMARKS"} & {*self._files.list_dir(self.path)} and not self.has_log():
+            raise DataLost(f"{self.path}: the log is missing: is the volume of {self.wal_dir} mounted?")
 
     def has_log(self) -> bool:
         """Return whether the directory has a log."""

@@ -1,7 +1,7 @@
 """Remembers the *incarnations* of a cluster's founding members, in the file FOUNDING.
 
 An incarnation is a random number in a founding member's data directory. A member that comes back with another
-number has lost its data, and is refused: `oarlock.raft.founding` explains the rule.
+number has lost its data, and is refused: `oarlock.node.bootstrap` explains the rule.
 
 The file is missing if the log was created by an older release or restored from a backup. Without the file, a
 founder cannot tell whether another one has lost its data.
@@ -29,7 +29,7 @@ class _Content(msgspec.Struct, frozen=True):
     """The content of the file FOUNDING in a data directory. IDs and incarnations are in hexadecimal."""
 
     incarnation: _Number
-    bound: dict[str, str]
+    bound: dict[_Number, Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{0,16}$")]]
     """The first incarnation of each founder that this member heard of, or ""."""
     takes_part: bool = False
     """Whether this member has begun to take part."""
@@ -71,6 +71,13 @@ class Incarnations:
     @property
     def takes_part(self) -> bool:
         return self._content is None or self._content.takes_part
+
+    def known(self, own: NodeId) -> dict[NodeId, int]:
+        """Return the incarnations of the founders, including this member's own, as far as they are known."""
+        if self._content is None:
+            return {}
+        named = {**self._content.bound, f"{own:x}": self._content.incarnation}
+        return {int(name, 16): int(value, 16) for name, value in named.items() if value.strip("0")}
 
     def begin(self) -> None:
         """Record that this member takes part from now on."""

@@ -216,7 +216,8 @@ class MemoryFiles:
 
     def list_dir(self, path: Path) -> list[str]:
         # Copy the names first, because another thread may create a file meanwhile.
-        names = sorted(name.name for name in list(self._disk.current) if name.parent == path)
+        paths = (*self._disk.current, *self._disk.directories)
+        names = sorted(name.name for name in paths if name.parent == path != name)
         if not names and path not in self._disk.directories:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(path))
         return names

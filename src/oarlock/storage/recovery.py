@@ -161,6 +161,47 @@ def recover(
     return log, tail
 
 
+def find_end(files: Files, directory: Path) -> tuple[LogBase, Index] | None:
+    """Return the last entry and the commit index of a log that may be damaged; None if they are not certain.
+
+    Raises OSError.
+    """
+    numbers = [number for name in files.list_dir(directory) if (number := segment_number(name)) is not None]
+    if not numbers:
+        return None
+    path = directory / segment_name(max(numbers))
+    file = files.open(path)
+    try:
+        segment = _load(file, path)
+    except CorruptLog:
+        return None
+    finally:
+        file.close()
+    data, salt = segment.data, segment.header.salt
+    last: LogBase | None = None
+    commit_index = 0
+    offset: int | None = SEGMENT_HEADER_BYTES
+    while offset is not None:
+        record = decode_header(data, offset, salt)
+        payload = record if isinstance(record, str) else decode_payload(data, offset, record)
+        if isinstance(record, str) or isinstance(payload, str):
+            offset = find_header(data, offset + ALIGNMENT, segment.end, salt)
+            if offset is not None:
+                last = None  # the damaged record may have had later entries
+            continue
+        if record.kind == RecordKind.SUMMARY:
+            summary = decode_summary(payload)
+            last, commit_index = summary.last, summary.hard_state.commit_index
+        elif record.kind in (RecordKind.BATCH, RecordKind.RESET):
+            if record.kind == RecordKind.RESET:
+                last, payload = split_base(payload)
+            hard_state, entries = decode_batch(payload)
+            last = LogBase(entries[-1].index, entries[-1].term) if entries else last
+            commit_index = commit_index if hard_state is None else hard_state.commit_index
+        offset += record.record_bytes
+    return None if last is None else (last, commit_index)
+
+
 def _last_segment(files: Files, path: Path) -> tuple[_Segment, int]:
     """Return the last segment, and the number of the first one, which its last valid summary has.
 

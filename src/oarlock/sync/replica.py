@@ -118,6 +118,7 @@ class Replica(Requests[M]):
         limits: RuntimeLimits | None = None,
         monitor: int | str | None = None,
         unsafe_skip_founding_check: bool = False,
+        auto_replace: bool = True,
         shared: bool = False,
     ) -> None:
         self._replica = AsyncReplica(
@@ -139,6 +140,7 @@ class Replica(Requests[M]):
             limits=limits,
             monitor=monitor,
             unsafe_skip_founding_check=unsafe_skip_founding_check,
+            auto_replace=auto_replace,
             shared=shared,
         )
         super().__init__(self._replica)

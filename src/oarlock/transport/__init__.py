@@ -6,9 +6,11 @@ and a queue for an unreachable peer would only deliver outdated messages.
 
 from __future__ import annotations
 
+from importlib import import_module
+from typing import Any
+
 from oarlock.transport.addresses import Address, parse_peer_url
 from oarlock.transport.channels import ChannelNetwork, ChannelTransport
-from oarlock.transport.founding import Founding
 from oarlock.transport.joining import ask_to_join, invitation_for
 from oarlock.transport.status import PeerStatus
 from oarlock.transport.tcp import TcpTransport
@@ -24,3 +26,9 @@ __all__ = [
     "invitation_for",
     "parse_peer_url",
 ]
+
+
+def __getattr__(name: str) -> Any:
+    if name == "Founding":  # compat: 0.1. The class belongs to a layer above this one.
+        return import_module("oarlock.node.admission").Admission
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -19,7 +19,7 @@ from oarlock.tls.accepting import FIRST_BYTES
 from oarlock.transport.bulk import TRANSFERS_MAX, Sending, SnapshotReader
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX, set_socket_options
 from oarlock.transport.echoes import ECHO
-from oarlock.transport.introductions import Introductions, version_refusal, welcome_to
+from oarlock.transport.introductions import Introductions, version_refusal
 from oarlock.wire.framing import (
     FRAME_BYTES_MAX,
     Frame,
@@ -122,7 +122,7 @@ class Inbound:
             await asyncio.wait(list(self._ending), timeout=ENDING_SECONDS_MAX)
 
     def drop(self, sender: int) -> None:
-        """Close all connections of a removed peer. Its next connection will be refused with the reason."""
+        """Close all connections from a peer. If its next one is refused, it learns the reason."""
         for peer, connection in list(self._peers.items()):
             if peer == sender:
                 connection.abort()
@@ -300,11 +300,15 @@ class _Accepted(asyncio.Protocol):
         return True
 
     def _begin_snapshot(self, fetch: Fetch) -> None:
-        reader = self._inbound.owner.introductions.refusal(fetch.hello) or self._inbound.asked(self, fetch)
+        answer = self._inbound.owner.introductions.answer(fetch.hello)
+        if isinstance(answer, Refusal):
+            self._answer(answer)
+            return
+        reader = self._inbound.asked(self, fetch)
         if isinstance(reader, Refusal):
             self._answer(reader)
             return
-        self._welcome(welcome_to(fetch.hello))
+        self._welcome(answer)
         self.sending = Sending(self._transport, fetch, reader)
 
     def _welcome(self, welcome: Welcome) -> None:

@@ -6,7 +6,7 @@ members.
 
 Only learners get their identity, and every new member starts as a learner. A voter that asks has lost its
 data. It must not return with its old ID, because it could vote twice in one term. So each server also chooses
-a new ID, with which it then returns: see `oarlock.transport.succession`.
+a new ID, with which it then returns: see `oarlock.node.replacement`.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from oarlock.wire.handshake import (
     HANDSHAKE_BYTES_MAX,
     INVITATION_BYTES_MAX,
     REASON_CHARACTERS_MAX,
+    History,
     Invitation,
     Join,
     Refusal,
@@ -33,6 +34,9 @@ from oarlock.wire.handshake import (
 )
 
 TIMEOUT_SECONDS = 5.0
+STARTING = Refusal(
+    "this member is starting and does not know the cluster yet: ask another one", RefusalCode.LATER
+)
 _PIECE_BYTES = 1 << 16
 
 
@@ -57,6 +61,7 @@ async def ask_to_join(
     successor: NodeId = 0,
     lost: bool = False,
     ask: Ask | None = None,
+    history: History | None = None,
 ) -> Invitation:
     """Ask members for an invitation, one after the other, until one gives it.
 
@@ -69,6 +74,7 @@ async def ask_to_join(
         successor: the ID under which this server returns if the member with its URLs has lost its data.
         lost: whether this server knows that it has lost its data.
         ask: asks one member. By default, this function connects to it.
+        history: the only history that this server may return to; None for any.
 
     Raises:
         AskLater: a member cannot answer yet, or is replacing this server's lost predecessor.
@@ -79,7 +85,7 @@ async def ask_to_join(
             address.
     """
     urls = tuple(_normal(url) for url in peer_urls)
-    join = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, urls, name, successor, lost)
+    join = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, urls, name, successor, lost, history)
     if len(encode_handshake(join)) - FRAME_HEADER_BYTES > HANDSHAKE_BYTES_MAX:
         raise UsageError("the name and the peer URLs together are too long")
     if not addresses:
@@ -91,7 +97,7 @@ async def ask_to_join(
             raise UsageError(f"peer URL {address}: https needs peer certificates, and none are configured")
         try:
             async with asyncio.timeout(timeout):
-                answer = await (_ask(address, join, ssl_client) if ask is None else ask(address, join))
+                answer = await (ask_member(address, join, ssl_client) if ask is None else ask(address, join))
         except TimeoutError as error:
             answers.append(f"{address}: {str(error) or f'no answer within {timeout:g} s'}")
         except (OSError, WireError) as error:
@@ -156,7 +162,8 @@ def member_for(configuration: Configuration, join: Join) -> Member | Refusal:
     return found[0]
 
 
-async def _ask(address: Address, join: Join, ssl_client: ssl.SSLContext | None) -> Invitation | Refusal:
+async def ask_member(address: Address, join: Join, ssl_client: ssl.SSLContext | None) -> Invitation | Refusal:
+    """Ask the member at an address, and return its answer. Raises `OSError` or `WireError`."""
     stream, writer = await asyncio.open_connection(
         address.host, address.port, **address.tls_options(ssl_client)
     )

@@ -30,8 +30,9 @@ from random import Random
 from oarlock.errors import WireError
 from oarlock.transport.addresses import Address
 from oarlock.transport.dialing import SOCKET_BUFFER_BYTES, Dialed, Refused, dial, explained
+from oarlock.transport.introductions import Introductions
 from oarlock.transport.status import PeerStatus
-from oarlock.wire.handshake import Hello, Refusal, RefusalCode, Welcome
+from oarlock.wire.handshake import Refusal, RefusalCode
 
 _logger = logging.getLogger(__name__)
 
@@ -50,12 +51,13 @@ class Link:
     """The connection to one peer: made again whenever it ends, with a queue of messages to send.
 
     Args:
-        hello: the handshake message with which every connection begins.
+        peer: the peer's ID.
+        introductions: makes the handshake of each connection, and reviews the peer's answers.
+        own_urls: returns the URLs at which the peer can reach this member.
         queue_bytes_max: limit of the queue in bytes. An empty queue accepts a single frame of any size.
         silence_max: seconds after which a connection is replaced if the peer's machine does not answer.
         on_lost: called when the peer's process turns out to have ended.
         on_removed: called when the peer refuses this member because it was removed from the cluster.
-        on_answer: called with the peer's answer to each `hello`, or with None if there was no answer.
         on_connection: called with True and "" when a connection was made, and with False and the reason when
             it was lost.
         on_round_trip: called every few seconds with the round-trip time in seconds.
@@ -66,7 +68,9 @@ class Link:
 
     def __init__(
         self,
-        hello: Hello,
+        peer: int,
+        introductions: Introductions,
+        own_urls: Callable[[], tuple[str, ...]],
         ssl_client: ssl.SSLContext | None,
         random: Random,
         queue_bytes_max: int,
@@ -74,12 +78,13 @@ class Link:
         *,
         on_lost: Callable[[], None],
         on_removed: Callable[[], None],
-        on_answer: Callable[[Welcome | Refusal | None], None],
         on_connection: Callable[[bool, str], None],
         on_round_trip: Callable[[float], None],
     ) -> None:
-        self._hello = hello
-        self.name = f"{hello.to:x}"
+        self._peer = peer
+        self._introductions = introductions
+        self._own_urls = own_urls
+        self.name = f"{peer:x}"
         self._ssl_client = ssl_client
         self._random = random
         self._queue_bytes_max = queue_bytes_max
@@ -94,7 +99,6 @@ class Link:
         self._last_error = ""
         self._on_lost = on_lost
         self._on_removed = on_removed
-        self._on_answer = on_answer
         self._on_connection = on_connection
         self._on_round_trip = on_round_trip
         self._present = False
@@ -143,7 +147,7 @@ class Link:
         if self._task is None and addresses:
             # Queue at once, because the messages of a new member's first election matter.
             self._trying = True
-            self._task = self._loop.create_task(self._run(), name=f"oarlock-peer-{self._hello.to:x}")
+            self._task = self._loop.create_task(self._run(), name=f"oarlock-peer-{self._peer:x}")
 
     def dropped(self, messages: int) -> None:
         self._dropped += messages
@@ -156,10 +160,6 @@ class Link:
         self._queue.append((frame, messages))
         self._queued_bytes += len(frame)
         self._flush()
-
-    def set_hello(self, hello: Hello) -> None:
-        """Set the first message of all future connections."""
-        self._hello = hello
 
     def heard_from(self) -> None:
         """Handle a connection from the peer to us: if the link is away, dial again at once."""
@@ -228,14 +228,7 @@ class Link:
             self._wake.clear()
             try:
                 self._trying = True
-                connection = await dial(
-                    self._address,
-                    self._ssl_client,
-                    self._hello,
-                    self._silence_max,
-                    on_writable=self._flush,
-                    on_round_trip=self._on_round_trip,
-                )
+                connection = await self._dial(self._address)
                 self._connected(connection)
                 backoff, refusals = BACKOFF_SECONDS_MIN, 0
                 why = await connection.lost
@@ -262,15 +255,35 @@ class Link:
                 await self._back_off(backoff)
                 backoff = min(backoff * 2, BACKOFF_SECONDS_MAX)
 
+    async def _dial(self, address: Address) -> Dialed:
+        """Connect to the peer. Raises `Refused` if it refuses us, or if the guard refuses its answer."""
+        guard = self._introductions.guard
+        try:
+            connection = await dial(
+                address,
+                self._ssl_client,
+                self._introductions.hello(self._peer, self._own_urls()),
+                self._silence_max,
+                on_writable=self._flush,
+                on_round_trip=self._on_round_trip,
+            )
+        except Refused as refused:
+            answer = guard.review(self._peer, refused.refusal)
+            raise Refused(answer if isinstance(answer, Refusal) else refused.refusal) from None
+        answer = guard.review(self._peer, connection.welcomed.result())
+        if isinstance(answer, Refusal):
+            connection.abort()
+            raise Refused(answer)
+        return connection
+
     def _failed(self, error: Exception, why: str, refusals: int) -> None:
         """Handle a failed attempt to connect. `refusals` counts the addresses in a row that were refused."""
         if not isinstance(error, Refused) and self._address == self._addresses[-1]:
-            self._on_answer(None)  # not before all addresses were tried
+            self._introductions.guard.unreachable(self._peer)  # not before all addresses were tried
         if why != self._last_error and isinstance(error, Refused):
             _logger.warning("peer %s at %s refuses us: %s", self.name, self._address, why)
             if error.refusal.code == RefusalCode.REMOVED:
                 self._on_removed()
-            self._on_answer(error.refusal)
         elif why != self._last_error:
             _logger.info("peer %s at %s cannot be reached: %s", self.name, self._address, why)
         if not self._probes:
@@ -304,5 +317,4 @@ class Link:
         self._last_error = ""
         _logger.info("peer %s at %s: connected", self.name, self._address)
         self._on_connection(True, "")
-        self._on_answer(connection.welcomed.result())
         self._flush()

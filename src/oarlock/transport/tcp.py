@@ -27,6 +27,7 @@ from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX
 from oarlock.transport.groups import Groups
 from oarlock.transport.inbound import Inbound
 from oarlock.transport.introductions import Introductions
+from oarlock.transport.joining import STARTING
 from oarlock.transport.outbound import Link
 from oarlock.transport.status import PeerStatus
 from oarlock.wire.framing import (
@@ -40,8 +41,6 @@ from oarlock.wire.handshake import (
     Invitation,
     Join,
     Refusal,
-    RefusalCode,
-    Welcome,
     encode_handshake,
 )
 from oarlock.wire.messages import encode_messages
@@ -108,7 +107,7 @@ class TcpTransport:
         self._closing: dict[asyncio.Task[None], None] = {}
         """Tasks that close links that are no longer needed."""
         self._fetches: dict[asyncio.StreamWriter, None] = {}
-        self._answer_joins: Callable[[Join], Invitation | Refusal] | None = None
+        self._answer_joins: Callable[[Join], Invitation | Refusal] = lambda join: STARTING
         self.introductions = Introductions(cluster_id, node_id, self.was_removed, self.has_member_at)
         self._inbound = Inbound(self)
         self._servers: list[asyncio.Server] = []
@@ -174,7 +173,10 @@ class TcpTransport:
     def ask_founders(self, incarnation: int) -> None:
         """Send our incarnation on each connection that we make from now on; 0 ends that."""
         self.introductions.incarnation = incarnation
-        self._update_links()
+
+    def disconnect(self, peer: NodeId) -> None:
+        """Close a peer's connections to us, so that it has to introduce itself again."""
+        self._inbound.drop(peer)
 
     def set_members(self, group: int, members: Iterable[Member]) -> None:
         """Set the members of a group. Connections to other peers are closed, unless they are connected to us.
@@ -339,10 +341,6 @@ class TcpTransport:
         return self._groups.open_snapshot(group, index)
 
     def answer_join(self, join: Join) -> Invitation | Refusal:
-        if self._answer_joins is None:
-            return Refusal(
-                "this member cannot answer now: ask another member, or try again", RefusalCode.LATER
-            )
         return self._answer_joins(join)
 
     def has_member_at(self, urls: tuple[str, ...]) -> bool:
@@ -357,7 +355,7 @@ class TcpTransport:
     def deliver(self, group: int, messages: list[Message]) -> None:
         """Pass on messages from one peer, which have been validated."""
         if messages and not self._groups.has_removed(group, messages[0].sender):
-            self.introductions.heard(group, messages)
+            self.introductions.guard.observe(group, messages)
             self._groups.deliver(group, messages)
 
     def _drop_removed(self) -> None:
@@ -371,9 +369,6 @@ class TcpTransport:
         for group, members in self._members.items():
             if peer in members:
                 tell(group, peer)
-
-    def _answered(self, peer: NodeId, answer: Welcome | Refusal | None) -> None:
-        self.introductions.on_answer(peer, answer)
 
     def _connection_changed(self, peer: NodeId, connected: bool, problem: str) -> None:
         for observer in self.connection_observers:
@@ -404,21 +399,21 @@ class TcpTransport:
             self._closing[task] = None
             task.add_done_callback(self._closing.pop)
         for node_id, addresses in wanted.items():
-            link, hello = self._links.get(node_id), self.introductions.hello(node_id, self._own_urls)
+            link = self._links.get(node_id)
             if link is None:
                 link = self._links[node_id] = Link(
-                    hello,
+                    node_id,
+                    self.introductions,
+                    lambda: self._own_urls,
                     self._ssl_client,
                     self._random,
                     self._queue_bytes_max,
                     self._silence_max,
                     on_lost=partial(self._for_groups_of, node_id, self._groups.lost),
                     on_removed=partial(self._for_groups_of, node_id, self._groups.removed),
-                    on_answer=partial(self._answered, node_id),
                     on_connection=partial(self._connection_changed, node_id),
                     on_round_trip=partial(self._on_round_trip, node_id),
                 )
-            link.set_hello(hello)
             link.set_addresses(addresses)
 
     async def _stop_listening(self) -> None:

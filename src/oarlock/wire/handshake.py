@@ -15,7 +15,10 @@
 
 A founding member whose log is empty puts its *incarnation*, a random number from its data directory, into
 each `Hello`. A listener remembers the first incarnation of each founder. If a founder returns with another
-incarnation, it has lost its data, and is refused. `oarlock.raft.founding` explains the rule.
+incarnation, it has lost its data, and is refused. `oarlock.node.bootstrap` explains the rule.
+
+Both sides also describe their `History`, because clusters with unrelated logs may have equal IDs. Members of
+release 0.1 send none.
 
 The `Hello` keeps clusters apart if a wrong address connects them: without it, members of one cluster could
 vote in the other. It does not authenticate anybody; mutual TLS does. A `Join` comes from a new server that
@@ -61,6 +64,46 @@ class RefusalCode(enum.IntEnum):
     """The listener's cluster has replaced the caller's, and does not have the caller as a member."""
     RUNNING = 7
     """The member with the caller's peer URL is running, so the caller is another server."""
+    HISTORY = 8
+    """Caller and listener have different histories, or their logs have forked."""
+
+
+class Origin(enum.IntEnum):
+    """How a history began. The values never change."""
+
+    UPGRADE = 0
+    """The cluster is older than history IDs."""
+    BOOTSTRAP = 1
+    RESTORE = 2
+    RECOVERY = 3
+    """One member was forced to begin a new cluster."""
+
+
+class Landmark(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """Identifies a committed entry, also after it was compacted."""
+
+    index: int
+    term: int
+    checksum: int = 0
+    """CRC-32C of the entry's time and data; 0 if it is not known."""
+
+
+class History(msgspec.Struct, frozen=True, array_like=True):
+    """Describes the log that a member's data belongs to. `oarlock.node.rules` compares two of them."""
+
+    cluster_id: int
+    id: int = 0
+    """A random number, which a leader commits once all members are connected; 0 until then."""
+    origin: int = Origin.UPGRADE
+    """An `Origin`, or a value that a later version defines."""
+    began: int = 0
+    """Seconds since 1970, only for people; 0 if it is not known."""
+    incarnations: tuple[tuple[int, int], ...] = ()
+    """Initial members with their incarnations, sorted. They identify the history while it has no ID."""
+    parent: tuple[int, int] = (0, 0)
+    """After a forced recovery: the cluster ID and the history ID that this history supersedes."""
+    landmarks: tuple[Landmark, ...] = ()
+    """The first and the last committed entry of recent terms, as far as they are known, oldest first."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=1):
@@ -76,6 +119,9 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=
     """Where the dialer can be reached: the log of a listener that was away for long may be outdated."""
     incarnation: int = 0
     """The incarnation of a founding member that has not taken part yet; otherwise 0."""
+    history: History | None = None
+    has_leader: bool = False
+    """Whether the dialer knows a leader, so that its cluster has a majority."""
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=2):
@@ -89,11 +135,16 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", ta
     """Whether the listener takes part. False for a founding member that is still waiting itself."""
     seen_term: int = 0
     """The highest term in which the listener has heard from the dialer. If the dialer's data are older, they
-    are an old copy: see `oarlock.transport.memories`."""
+    are stale: see `oarlock.node.marks`."""
     seen_index: int = 0
     """The last index that the dialer acknowledged to the listener in that term."""
     unlogged_renewals: bool = False
     """Whether the listener renews leases without the log (`oarlock.etcd.unlogged_renewals`)."""
+    seen_entry_term: int = 0
+    """The term of the entry at `seen_index`; 0 if it is not known."""
+    seen_vote: bool = False
+    """Whether the dialer has voted in `seen_term`."""
+    history: History | None = None
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=3):
@@ -108,7 +159,10 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", ta
     """How far the listener knows the dialer's data to reach: see `Welcome`."""
     replaced: bool = False
     """Whether the dialer was removed, and another member has its address. So it has returned with a new ID,
-    and its data are an old copy."""
+    and its data is stale."""
+    seen_entry_term: int = 0
+    seen_vote: bool = False
+    history: History | None = None
 
 
 class Fetch(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=4):
@@ -135,6 +189,8 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
     `oarlock.raft.succession`. 0 in older releases, which cannot do that."""
     lost: bool = False
     """Whether the server knows that it has lost its data. The other members need not know."""
+    history: History | None = None
+    """The only history that the server may return to; None for any."""
 
 
 class Invitation(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=6):
@@ -145,6 +201,7 @@ class Invitation(msgspec.Struct, frozen=True, array_like=True, tag_field="kind",
     """The ID of the joining server."""
     members: tuple[Member, ...]
     """All members, including the joining server."""
+    history: History | None = None
 
 
 Handshake = Hello | Welcome | Refusal | Fetch | Join | Invitation
@@ -175,12 +232,17 @@ def decode_handshake(payload: bytes) -> Handshake:
 
 def _problem(message: Handshake) -> str | None:
     """Return what is wrong with a decoded handshake, or None. Callers check the IDs in a Hello themselves."""
+    if isinstance(message, Fetch):
+        return number_problem((message.group, message.index, message.offset), "Fetch") or _problem(
+            message.hello
+        )
+    if problem := number_problem(message.history, "history"):
+        return problem
     if isinstance(message, Hello):
         return number_problem(message.incarnation, "incarnation")
-    if isinstance(message, Fetch):
-        return number_problem((message.group, message.index, message.offset), "Fetch")
     if isinstance(message, Welcome | Refusal):
-        return number_problem((message.seen_term, message.seen_index), "the dialer's position")
+        position = message.seen_term, message.seen_index, message.seen_entry_term
+        return number_problem(position, "the dialer's position")
     if isinstance(message, Join):
         return number_problem(message.successor, "successor")
     if isinstance(message, Invitation):

@@ -17,13 +17,15 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from oarlock.errors import DataDirError
+from oarlock.node.ports import GROUP
+from oarlock.node.rules import State
 from oarlock.raft.succession import taking_seats
 from oarlock.sim.engine.disk import DiskWorker
 from oarlock.sim.engine.loop import ProcessLoop
-from oarlock.sim.engine.member import CLUSTER_ID, GROUP, SimMember
+from oarlock.sim.engine.member import CLUSTER_ID, SimMember
 from oarlock.sim.engine.world import World
 from oarlock.sim.workloads.kv import MAP_BYTES
-from oarlock.transport.succession import STARTING
+from oarlock.transport.joining import STARTING
 from oarlock.wire.handshake import Invitation, Join, Refusal
 from tests.sim.releases.package import before
 from tests.sim.releases.translation import View, earlier, today
@@ -46,14 +48,14 @@ class MixedMember(SimMember):
         self._cluster = _clusters.setdefault(self.world, [])
         self._cluster.append(self)
 
-    async def _assemble(self, loop: ProcessLoop, parts: AsyncExitStack) -> Any:
+    def _make_node(self, loop: ProcessLoop) -> Any:
         self.earlier = self._runs_earlier_release()
         if self.damaged:
             self._upgrade_another()
         if not self.earlier:
-            return await super()._assemble(loop, parts)
+            return super()._make_node(loop)
         self.log("start", "with the previous release")
-        return View(await self._assemble_earlier(loop, parts))
+        return _EarlierNode(self, loop)
 
     def _runs_earlier_release(self) -> bool:
         """Whether the current process runs the previous release."""
@@ -85,14 +87,15 @@ class MixedMember(SimMember):
             self.world.after(0.1, others[0].start)
 
     async def _assemble_earlier(self, loop: ProcessLoop, parts: AsyncExitStack) -> Any:
-        """Do the same as `SimMember._assemble`, with the parts of the previous release."""
+        """Do the same as `Opening.open`, with the parts of the previous release."""
         storage, replica = before("storage"), before("replica")
         parameters = self.parameters
         files = self._mount.files
         found = storage.DataDir.identity(self._directory, files)
         self.id = self._number if found is None else found.ids[1]
         founds = self._founding is not None and self.id in self._founding.voters
-        self._incarnations = SimpleNamespace(takes_part=True)
+        self._parts = parts
+        self.openings += 1
         boot = self.world.stream(f"{self.name}/boot {self._boots}").getrandbits(128)
         data_dir = storage.DataDir.open(
             self._directory, cluster_id=CLUSTER_ID, member_id=self.id, boot_id=f"{boot:032x}", files=files
@@ -167,6 +170,36 @@ class MixedMember(SimMember):
             self.log("disk", f"{error}; rebuilding it from the log")
             store.destroy(data_dir.kv_dir)
             return store.open(data_dir.kv_dir, map_bytes=MAP_BYTES)
+
+
+class _EarlierNode:
+    """Stands in for `Node`, which the previous release does not have."""
+
+    def __init__(self, member: MixedMember, loop: ProcessLoop) -> None:
+        self.on_state: Any = None
+        self.opening: Any = None
+        self._member, self._loop, self._parts = member, loop, AsyncExitStack()
+
+    async def start(self) -> Any:
+        try:
+            runtime = View(await self._member._assemble_earlier(self._loop, self._parts))
+        except Exception as error:
+            await self._parts.__aexit__(type(error), error, None)
+            raise
+        self.opening = SimpleNamespace(runtime=runtime, storage=self._member.storage)
+        self.on_state(State.SERVING)
+        return runtime
+
+    async def recover(self, error: BaseException) -> None:
+        await self._member.diagnose(error)
+
+    def stop(self) -> None:
+        pass
+
+    async def close(self) -> None:
+        if not self.opening.runtime.removed.done():
+            await self.opening.runtime.hand_over()
+        await self._parts.aclose()
 
 
 class _Transport(View):

@@ -17,15 +17,17 @@ import threading
 from pathlib import Path
 from typing import IO
 
-from oarlock.errors import StorageError
+from oarlock.errors import RequestError, StorageError
 from oarlock.etcd.handlers import parsed
 from oarlock.etcd.maintenance import CLUSTER_VERSION
+from oarlock.etcd.ports import ReplicaPort
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.grpc import RpcError, Server, ServerStream, StatusCode
 from oarlock.kv import Store
 from oarlock.kv.file.environment import DATA_FILE
 from oarlock.kv.file.to_etcd import export_store
 from oarlock.machine.ports import Capture, CaptureFailed
+from oarlock.node.bootstrap import FOUNDING_INDEX
 
 PIECE_BYTES = 256 << 10
 """Size of one message: far below the 4 MiB that gRPC clients accept by default."""
@@ -45,7 +47,8 @@ PAUSE_SECONDS = 2.0
 class Backups:
     """Sends copies of one member's whole store to clients, as backups."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, replica: ReplicaPort) -> None:
+        self._replica = replica
         self._store = store
         self._sending = 0
         for left in store.path.parent.glob(f"{COPY_PREFIX}*"):
@@ -56,6 +59,7 @@ class Backups:
 
     async def snapshot(self, stream: ServerStream) -> None:
         parsed(rpc_pb2.SnapshotRequest, await stream.receive() or b"")
+        await self._check_data()
         if self._sending >= AT_ONCE:
             raise RpcError(StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many snapshots at one time")
         self._sending += 1
@@ -69,6 +73,18 @@ class Backups:
             raise RpcError(StatusCode.DEADLINE_EXCEEDED, text) from None
         finally:
             self._sending -= 1
+
+    async def _check_data(self) -> None:
+        """Refuse a backup of a member that is known to lack data. A quorum is not needed otherwise."""
+        replica = self._replica
+        is_voter = replica.committed_configuration.is_voter(replica.node_id)
+        if is_voter and FOUNDING_INDEX < replica.commit_index <= replica.applied_index:
+            return
+        try:
+            await replica.barrier()
+        except RequestError:
+            text = "etcdserver: this member does not have the cluster's data yet: back up another member"
+            raise RpcError(StatusCode.UNAVAILABLE, text) from None
 
     async def _copy(self) -> IO[bytes]:
         """Copy the store to an unnamed file, which disappears when it is closed, even after a crash."""

@@ -1,9 +1,9 @@
-"""Decides what a member does when its store is wrong: it rebuilds the store, or returns as a new member.
+"""Takes a member out of service when its store is wrong. `oarlock.node.rules.remedy` decides what follows.
 
 1. At first, the log and the snapshot are assumed to be right. The member goes out of service, rebuilds its
    store from them, and serves again.
-2. If a majority still contradicts the rebuilt store, the log or the snapshot is wrong. Then the member gives
-   up its data, and returns to its cluster as a new member, which gets the data of the others.
+2. If a majority still contradicts the rebuilt store, the log or the snapshot is wrong. Then the member is
+   replaced: it keeps its data in quarantine, and gets that of the others.
 
 As soon as the whole rebuilt store has turned out to be right, the alarm CORRUPT is ended, in case it was
 raised before a majority could tell which member was wrong.
@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from oarlock.errors import DataLost, RequestError, StorageError
+from oarlock.errors import RequestError, StorageError
 from oarlock.etcd.ports import ReplicaPort
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.kv import ALARM, Store
@@ -31,7 +31,7 @@ class Healing:
     """Takes one member out of service when its store is wrong.
 
     Args:
-        leave: takes the member out of service. Its argument is a `StoreDamaged` or a `DataLost`.
+        leave: takes the member out of service. Its argument is a `StoreDamaged`.
         after: the error for which the member went out of service before this start, if it did.
         timeout: seconds that a request may take.
     """
@@ -56,10 +56,7 @@ class Healing:
 
     def differs(self, where: str) -> None:
         """Handle the news that a majority has different data."""
-        if isinstance(self.after, StoreDamaged):
-            self._go(DataLost(f"{DIFFERS} {where}, although the store was rebuilt from the snapshot and log"))
-        else:
-            self._go(StoreDamaged(f"{DIFFERS} {where}"))
+        self._go(StoreDamaged(f"{DIFFERS} {where}"))
 
     def damaged(self, error: Exception) -> bool:
         """Handle an error that only damage in the store can cause. Return whether this member leaves."""

@@ -17,8 +17,8 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable
 
+from oarlock.node.bootstrap import FOUNDING_INDEX
 from oarlock.raft import Entry, EntryKind, Index, NodeId, Raft, Role, Term, bootstrap
-from oarlock.raft.founding import FOUNDING_INDEX
 
 
 class LogChecker:

@@ -25,6 +25,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from oarlock.node.quarantine import QUARANTINE
 from oarlock.storage.memory_files import MemoryFiles
 from oarlock.storage.record import decode_header, decode_payload
 from oarlock.storage.segment import SEGMENT_HEADER_BYTES, decode_segment_header, segment_number
@@ -42,7 +43,9 @@ def sealed(files: MemoryFiles) -> list[Sealed]:
     """Return all ranges on a disk in which damage is sure to be noticed, ordered by path."""
     there = frozenset(files.paths())
     # If the removal of a file is not durable yet, the file would only come back to be removed again.
-    durable = {path: data for path, data in files.durable().items() if path in there}
+    durable = {
+        path: data for path, data in files.durable().items() if path in there and QUARANTINE not in path.parts
+    }
     segments = [path for path in durable if segment_number(path.name) is not None]
     found = [part for path in segments for part in _of_segment(path, durable[path], path == segments[-1])]
     snapshots = [path for path in durable if path.suffix == ".snap"]

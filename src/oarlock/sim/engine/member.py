@@ -9,8 +9,8 @@ stored data from the disk, as a real member does. A process ends in one of these
 - It ends on its own when its disk fails. A simulated supervisor then restarts it.
 - It ends for good when the member was removed from the cluster.
 
-A member whose data are lost, old or damaged returns on the same machine with a new ID, as `oarlock.server`
-does. Nobody tells it that its data are lost: the other members do.
+Each process runs a `Node`, as a server does. So a member whose data is lost, stale or damaged returns on the
+same machine with a new ID. Nobody tells it that its data is lost: the other members do.
 """
 
 from __future__ import annotations
@@ -19,25 +19,27 @@ import asyncio
 import shutil
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
-from oarlock.errors import LOST_DATA, DataDirError, DataLost, DiskFailure, StorageError, UsageError
+from oarlock.errors import DataDirError, DiskFailure, Stopped, StorageError, UsageError
 from oarlock.machine import Machine
+from oarlock.node.node import Node
+from oarlock.node.ports import Application, Bootstrap, Environment, NodeSettings, OnRoundTrip
+from oarlock.node.rules import State
 from oarlock.raft import Configuration, Member, NodeId
 from oarlock.runtime import Host, OwnEntry, Runtime, RuntimeLimits
 from oarlock.sim.engine.disk import Disk, DiskWorker, Flip
-from oarlock.sim.engine.identity import Record, identify
 from oarlock.sim.engine.loop import Killed, ProcessLoop
 from oarlock.sim.engine.setting import CLUSTER_ID, Setting
 from oarlock.sim.engine.transport import SimTransport, asking, url_of
-from oarlock.storage import DataDir, DiskSnapshots, DiskSpace, DiskStorage, Incarnations
-from oarlock.storage.lost_data import give_up, mark_as_lost
+from oarlock.storage import DataDir, DiskStorage
 from oarlock.storage.memory_files import MemoryFiles
 from oarlock.storage.store_mark import STORE_FILE
-from oarlock.transport.founding import Founding
-from oarlock.transport.succession import Successions
 
-GROUP = 1
+if TYPE_CHECKING:
+    from oarlock.etcd.upkeep.store_keeper import StoreKeeper
+    from oarlock.kv import Store
+
 _RESTART_SECONDS = 0.05
 """Delay before a process that ended on its own is restarted, as by a supervisor. It doubles each time that
 the process does not get ready.
@@ -47,7 +49,7 @@ _NEXT_ID = 10_000
 """Difference between a member's ID and the one with which it returns after a loss of data."""
 
 
-class SimMember:
+class SimMember(Application):
     """One member of the simulated cluster, with its host, its disk and its current process.
 
     Args:
@@ -89,6 +91,8 @@ class SimMember:
         self.took_part = False
         self.removed = False
         self.starts = 0
+        self.openings = 0
+        """How often the member was opened: a process does that again to rebuild or replace its data."""
         self.wanted = True
         """Whether a supervisor restarts the process if it ends on its own."""
         self._setting = setting
@@ -97,16 +101,17 @@ class SimMember:
         self._addresses = addresses
         self._next_id = number + _NEXT_ID
         self._stored_id: NodeId = number
-        self._incarnations: Incarnations | None = None
-        self._waiting: Runtime | None = None
-        """Runs the member while it waits for the other founding members, until it takes part."""
+        self.node: Node | None = None
+        self._keeper: StoreKeeper | None = None
+        """Looks after the process's store, if the state machine is one."""
+        self._store: Store | None = None
         self._newest: MemoryFiles | None = None
         """The newest data, while there is an old copy on the disk that nobody has noticed yet."""
         self._on_bug = setting.on_bug
         self._mount = disk.mount()
         self._stopping: asyncio.Future[None] | None = None
         self._parts = AsyncExitStack()
-        """Parts of the process that are closed in a clean shutdown."""
+        """Parts of the open member that are closed in a clean shutdown."""
         self._failed_starts = 0
         self._boots = 0
         self._store_synced = True
@@ -228,7 +233,7 @@ class SimMember:
     def _clean_up(self) -> None:
         self.host.process = None
         self.host.ports.clear()
-        self.runtime = self._waiting = None
+        self.runtime = self.node = self._keeper = None
         self.transport = None
         self.storage = None
         self._stopping = None
@@ -268,40 +273,87 @@ class SimMember:
         self._parts.callback(asyncio.get_running_loop().create_task(chore).cancel)
 
     async def _run(self, loop: ProcessLoop) -> None:
-        """Run the process from start to end, as `oarlock.server` does."""
+        """Run the process from start to end, as `oarlock.server.serve` does."""
         self._stopping = stopping = loop.create_future()
         try:
             await asyncio.sleep(self.disk.seconds())
-            runtime = await self._open(loop)
-            self._failed_starts = 0
-            if self._incarnations is not None and self._incarnations.takes_part:
-                self._take_part(runtime)
-            else:
-                self._waiting = runtime
-            ends: list[asyncio.Future[Any]] = [runtime.failed, runtime.removed, stopping]
-            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            if runtime.failed.done():
-                # The content of the disk is unknown, so nothing more is written, except that data are lost.
-                error = runtime.failed.result()
-                reason = self._exit_reason(error)
-                if isinstance(error, DataLost):
-                    mark_as_lost(self._directory, error, self._mount.files)
-            else:
-                if runtime.removed.done():
-                    self.removed = True
-                    reason = "removed from the cluster"
-                else:
-                    await runtime.hand_over()
-                    reason = "clean shutdown"
-                await self._parts.aclose()
+            self.node = node = self._make_node(loop)
+            node.on_state = self._state_changed
+            stopping.add_done_callback(lambda _: node.stop())
+            runtime: Runtime | None = await node.start()
+            while runtime is not None:
+                self._failed_starts = 0
+                ends: list[asyncio.Future[Any]] = [runtime.failed, runtime.removed, stopping]
+                await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+                if not runtime.failed.done():
+                    self.removed = runtime.removed.done()
+                    reason = "removed from the cluster" if self.removed else "clean shutdown"
+                    await node.close()
+                    break
+                reason = _described(runtime.failed.result())
+                runtime = await node.recover(runtime.failed.result())
         except Exception as error:  # closing the coroutine of a killed process can raise, too: that is no bug
-            reason = "disposed of" if loop.dead else self._exit_reason(error)
+            reason = "disposed of" if loop.dead else self._explained(error)
         self.log("stop", reason)
         loop.call_soon(self._ended, loop)
 
+    def _make_node(self, loop: ProcessLoop) -> Node:
+        parameters, world, process = self.parameters, self.world, f"{self.name}/{self.starts}"
+        founding, own_url = self._founding, url_of(self.name)
+        settings = NodeSettings(
+            name=self.name,
+            peer_urls=(own_url,),
+            data_dir=self._directory,
+            bootstrap=None if founding is None else Bootstrap(CLUSTER_ID, self._number, founding),
+            join=tuple(url for url in self._addresses() if url != own_url and founding is None),
+            config=self._setting.core_config(1),
+            own=OwnEntry(name=self.name, priority=self._setting.priority(self._number)),
+            policy=self._setting.snapshot_policy,
+            limits=RuntimeLimits(request_timeout=parameters.request_timeout),
+        )
+        replica, storage = world.stream(f"{process}/replica"), world.stream(f"{process}/storage")
+        environment = Environment(
+            make_transport=self._make_transport,
+            ask=asking(self.network, self.name),
+            files=self._mount.files,
+            host=lambda: Host(random=replica, trace=lambda event: self.observer.traced(self, event)),
+            random=world.stream(f"{process}/node"),
+            new_id=self._new_id,
+            date=lambda: 1 + world.now,
+            boot_id=f"{world.stream(f'{self.name}/boot {self._boots}').getrandbits(128):032x}",
+            segment_bytes=parameters.segment_bytes,
+            log_options=lambda: {
+                "entries_kept": parameters.trailing_entries,
+                "worker": DiskWorker(loop, self.disk),
+                "random": storage,
+            },
+        )
+        return Node(settings, self, environment)
+
+    def _new_id(self) -> NodeId:
+        self._next_id += _NEXT_ID
+        return self._next_id - _NEXT_ID
+
+    async def _make_transport(self, cluster_id: int, member_id: NodeId, _: OnRoundTrip) -> SimTransport:
+        self.id = member_id
+        if member_id not in (self._stored_id, self._number):
+            self._returned(member_id)
+        self.transport = SimTransport(
+            self.network, self.host, member_id, lambda _: self.observer.stepped(self), cluster_id=cluster_id
+        )
+        self.transport.introductions.unlogged_renewals = self.parameters.unlogged_renewals
+        return self.transport
+
+    def _state_changed(self, state: State) -> None:
+        self.runtime = None
+        if state is State.SERVING and self.node is not None and self.node.opening is not None:
+            self.storage = cast(DiskStorage, self.node.opening.storage)
+            self._take_part(self.node.opening.runtime)
+        elif state is State.SUSPECT:
+            self.lost = True
+
     def _take_part(self, runtime: Runtime) -> None:
         """Let the checkers and clients see the member, which takes part from now on."""
-        self._waiting = None
         self._check_age(runtime)
         self._check_soundness()
         self.runtime = runtime
@@ -313,34 +365,15 @@ class SimMember:
         )
         self._setting.serve(self)
 
-    def _confirmed(self) -> None:
-        """Take part if the member had to wait for the other founding members."""
-        if self._waiting is not None:
-            self._take_part(self._waiting)
-
-    async def _open(self, loop: ProcessLoop) -> Runtime:
-        """Assemble the member. If its data are lost or damaged, give them up, and return as a new member."""
-        while True:
-            self._parts = parts = AsyncExitStack()
-            try:
-                return await self._assemble(loop, parts)
-            except LOST_DATA as error:
-                await parts.__aexit__(type(error), error, error.__traceback__)
-                self._exit_reason(error)
-                if not give_up(self._directory, error, self._others(), self._mount.files):
-                    raise
-                self.log("disk", f"given up: {error}")
-                self.lost = True
-
     def _ended(self, loop: ProcessLoop) -> None:
         self._end(loop)
         self._start_again()
 
-    def _exit_reason(self, error: BaseException) -> str:
-        """Return why the process ends, and report failures that no fault explains as bugs."""
-        reason = f"{type(error).__name__}: {error}"
-        if isinstance(error, UsageError) and self.runtime is None:
-            pass  # the members that it asked do not know it, or no longer
+    def _explained(self, error: BaseException) -> str:
+        """Describe an error, and report it as a bug if no fault explains it."""
+        reason = _described(error)
+        if isinstance(error, UsageError | Stopped) and self.runtime is None:
+            pass  # the members that it asked do not know it, or it was stopped while it waited for them
         elif not isinstance(error, StorageError):
             self._on_bug(f"{self.name}: {reason}")
         elif self.disk.errors > self._errors_before and isinstance(error, DiskFailure | DataDirError):
@@ -382,17 +415,26 @@ class SimMember:
                     f"{self.name}: starts although {flip.path.name} has rotted at offset {flip.position}"
                 )
 
-    def _open_machine(self, data_dir: DataDir) -> Machine:
-        """Open the state machine; an unreadable store is rebuilt from the log, as in `oarlock.server`."""
-        self._store_synced = False
-        try:
-            return self._setting.make_machine(data_dir.kv_dir)
-        except DataDirError as error:
-            self.log("disk", f"{error}; rebuilding it from the log")
-            from oarlock.kv import Store
+    # ── the application ────────────────────────────────────────────────────────────────────────────
 
-            Store.destroy(data_dir.kv_dir)
-            return self._setting.make_machine(data_dir.kv_dir)
+    def open(self, directory: DataDir | None, parts: AsyncExitStack) -> Machine:
+        directory = cast(DataDir, directory)
+        if directory.store_discarded:
+            self.log("disk", "the store cannot be trusted: discarded")
+        self._parts, self._store_synced = parts, False
+        self.openings += 1
+        if self._setting.has_store:
+            from oarlock.etcd.upkeep.store_keeper import StoreKeeper  # `storm` also works without LMDB
+
+            self._keeper = self._keeper or StoreKeeper()
+            open_store = cast("Callable[[Any], Store]", self._setting.make_machine)
+            machine: Machine = self._keeper.open(directory, open_store)
+            self._store = cast("Store", machine)
+        else:
+            machine = self._setting.make_machine(directory.kv_dir)
+        self.machine = watched = self.observer.watch(self, machine)
+        parts.callback(self._close_machine)
+        return watched
 
     def _close_machine(self) -> None:
         if self.machine is not None:
@@ -400,8 +442,20 @@ class SimMember:
             self.machine = None
             self._store_synced = True
 
-    def _others(self) -> list[str]:
-        return [url for url in self._addresses() if url != url_of(self.name)]
+    async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
+        if self._keeper is not None and self._store is not None:
+            check = self._keeper.watch(self._store, runtime, self.parameters.request_timeout)
+            parts.callback(runtime.run_beside(check.run()).cancel)
+
+    def has_started(self, learner: Member) -> bool:
+        return self._setting.has_store and bool(learner.name)  # as a server; otherwise, as a `Replica`
+
+    async def diagnose(self, error: BaseException) -> BaseException:
+        if not self.alive:
+            return error
+        self.log("fail", self._explained(error))
+        self.runtime = None
+        return error if self._keeper is None else await self._keeper.diagnose(error)
 
     def _returned(self, member_id: NodeId) -> None:
         """Take note of a new ID, now that it is stored. Nothing is left of the old data."""
@@ -411,90 +465,9 @@ class SimMember:
         self.disk.flips.clear()
         self._rotten_before.clear()
 
-    async def _assemble(self, loop: ProcessLoop, parts: AsyncExitStack) -> Runtime:
-        parameters = self.parameters
-        files = self._mount.files
-        successor, self._next_id = self._next_id, self._next_id + _NEXT_ID
-        identity = await identify(
-            self._directory,
-            files,
-            self._founding,
-            own=Member(self._number, self.name, (url_of(self.name),)),
-            others=self._others(),
-            successor=successor,
-            ask=asking(self.network, self.name),
-        )
-        self.id = identity.member_id
-        boot = self.world.stream(f"{self.name}/boot {self._boots}").getrandbits(128)
-        data_dir = DataDir.open(
-            self._directory, cluster_id=CLUSTER_ID, member_id=self.id, boot_id=f"{boot:032x}", files=files
-        )
-
-        if self.id not in (self._stored_id, self._number):
-            self._returned(self.id)
-
-        def release(kind: object, error: BaseException | None, traceback: object) -> None:
-            data_dir.close(clean=error is None)
-
-        parts.push(release)
-        chance = self.world.stream(f"{self.name}/{self.starts}/incarnation")
-        self._incarnations = Record(data_dir, identity.fellow_founders, chance, self._confirmed)
-        if data_dir.store_discarded:
-            self.log("disk", "the store cannot be trusted: discarded")
-        machine = self.observer.watch(self, self._open_machine(data_dir))
-        self.machine = machine
-        parts.callback(self._close_machine)
-        space = DiskSpace(files, data_dir.snapshots_dir, parameters.segment_bytes)
-        snapshots = DiskSnapshots(data_dir.snapshots_dir, files=files, space=space)
-        parts.callback(snapshots.close)
-        storage = DiskStorage(
-            data_dir.wal_dir,
-            durable_index=machine.applied_index,
-            snapshot_index=snapshots.newest_index(),
-            entries_kept=parameters.trailing_entries,
-            space=space,
-            files=files,
-            worker=DiskWorker(loop, self.disk),
-            random=self.world.stream(f"{self.name}/{self.starts}/storage"),
-        )
-        self.storage = storage
-        transport = SimTransport(
-            self.network,
-            self.host,
-            self.id,
-            lambda _: self.observer.stepped(self),
-            cluster_id=CLUSTER_ID,
-        )
-        self.transport = transport
-        transport.introductions.share_memories(GROUP)
-        transport.introductions.unlogged_renewals = parameters.unlogged_renewals
-        founding = Founding(self._incarnations, transport, patience=parameters.election_timeout)
-        await transport.start()
-        parts.push_async_callback(transport.close)
-        runtime = Runtime(
-            machine,
-            config=self._setting.core_config(self.id),
-            initial=identity.founding,
-            storage=storage,
-            transport=transport,
-            snapshots=snapshots,
-            peers=identity.peers,
-            own=OwnEntry(name=self.name, priority=self._setting.priority(self._number)),
-            policy=self._setting.snapshot_policy,
-            group=GROUP,
-            host=Host(
-                random=self.world.stream(f"{self.name}/{self.starts}/replica"),
-                trace=lambda event: self.observer.traced(self, event),
-            ),
-            limits=RuntimeLimits(request_timeout=parameters.request_timeout),
-            founding=founding,
-        )
-        parts.push_async_callback(runtime.close)
-        await runtime.start()
-        successions = Successions(CLUSTER_ID, runtime, lambda learner: bool(learner.name))
-        parts.push_async_callback(successions.close)
-        transport.answer_join = successions.answer
-        return runtime
-
     def _on_error(self, message: str, error: BaseException | None) -> None:
         self._on_bug(f"{self.name}: {message}: {type(error).__name__}: {error}")
+
+
+def _described(error: BaseException) -> str:
+    return f"{type(error).__name__}: {error}"

@@ -58,6 +58,11 @@ class Setting(NamedTuple):
     on_bug: Callable[[str], None]
     """Called with failures that no fault explains."""
 
+    @property
+    def has_store(self) -> bool:
+        """Whether the state machine is the key-value store."""
+        return self.parameters.workload in ("kv", "etcd")
+
     def core_config(self, member_id: NodeId) -> Config:
         """The settings of a member's consensus core."""
         return Config(

@@ -9,8 +9,9 @@ must tolerate that. Only a `Propose` never arrives twice: the algorithm relies o
 
 **Connections.** The transport introduces itself to every peer once a second. The peer answers as on a real
 connection (`oarlock.transport.introductions`): so a member learns that it was removed, or that it has lost
-its data. When a peer's process ends, its machine reports that, and the transport introduces itself again at
-once. If no new process runs there, the transport tells its own member that the peer is lost.
+its data. Messages are only accepted from a process whose latest introduction was, and only sent to a peer
+whose latest answer was no refusal. When a peer's process ends, its machine reports that, and the transport
+introduces itself again at once. If no new process runs there, it tells its own member that the peer is lost.
 
 **Snapshots** are fetched piece by piece, so a receiver that is slow or gone does not delay anything else.
 """
@@ -29,10 +30,8 @@ from oarlock.sim.engine.network import ENDED_PORT, Host, Network, Refused, Reply
 from oarlock.transport.addresses import Address, parse_peer_url
 from oarlock.transport.groups import Groups
 from oarlock.transport.introductions import Introductions
-from oarlock.transport.joining import Ask
-from oarlock.transport.memories import Position
+from oarlock.transport.joining import STARTING, Ask
 from oarlock.transport.status import PeerStatus
-from oarlock.transport.succession import STARTING
 from oarlock.wire import decode_messages, encode_messages
 from oarlock.wire.handshake import Hello, Invitation, Join, Refusal, RefusalCode, Welcome
 
@@ -50,13 +49,11 @@ _HEADER_BYTES = 40
 _OnDelivered = Callable[[list[Message]], None]
 
 
-_REMOVED = Refusal("it was removed from the cluster", RefusalCode.REMOVED)
-
-
 class _Frame(NamedTuple):
     """A packet between two simulated members: an introduction, its answer, or a batch of messages."""
 
-    kind: Literal["hello", "answer", "messages"]
+    kind: Literal["hello", "answer", "messages", "reset"]
+    """A reset says that messages have arrived without a connection, as in TCP."""
     sender: NodeId
     number: int
     """Number of the sender's process."""
@@ -140,9 +137,13 @@ class SimTransport:
         members."""
         self._present: dict[NodeId, int] = {}
         """Number of each peer's process that is connected, unless it is known to be gone."""
+        self._accepted: dict[NodeId, int] = {}
+        """Number of each peer's process whose introduction was accepted."""
+        self._refusing: dict[NodeId, None] = {}
+        """The peers whose latest answer counts as a refusal."""
         self._unlogged: dict[NodeId, int] = {}
         """Number of each peer's latest process that renews leases without the log."""
-        self.remembered: Position = (0, 0)
+        self.remembered = (0, 0)
         """The latest term and index that a peer has heard from this member."""
         self._number = 0
         self._running = False
@@ -224,7 +225,7 @@ class SimTransport:
             return
         by_target: dict[NodeId, list[Message]] = {}
         for message in messages:
-            if message.to in known or message.to in self._callers:
+            if (message.to in known or message.to in self._callers) and message.to not in self._refusing:
                 by_target.setdefault(message.to, []).append(message)
         for target, batch in by_target.items():
             may_double = not any(isinstance(message, Propose) for message in batch)
@@ -252,6 +253,12 @@ class SimTransport:
         self.introductions.incarnation = incarnation
         for peer in self._peers():
             self._greet(peer)
+
+    def answer_joins(self, answer: Callable[[Join], Invitation | Refusal]) -> None:
+        self.answer_join = answer
+
+    def disconnect(self, peer: NodeId) -> None:
+        self._accepted.pop(peer, None)
 
     async def fetch_snapshot(
         self, group: int, source: NodeId, index: int, offset: int
@@ -325,50 +332,60 @@ class SimTransport:
 
     def _receive(self, source: str, frame: _Frame, answer: Reply) -> None:
         sender = frame.sender
+        if frame.kind == "reset":
+            if frame.receiver == self.node_id and sender not in self._refusing:
+                self._greet(sender)
+            return
         if frame.kind == "answer":
             if (frame.receiver, frame.answers) == (self.node_id, self._number):
                 self._answered(frame)
             return
         if frame.kind == "hello" and isinstance(frame.handshake, Hello):
             told = self.introductions.answer(frame.handshake)
-        elif self._was_removed(sender):
-            told = _REMOVED
-        else:
-            told = None
-        if told is not None:
             self._answer(source, frame, told)
-        if isinstance(told, Refusal) or frame.receiver != self.node_id:
+            if isinstance(told, Refusal):
+                if frame.receiver == self.node_id:
+                    self.disconnect(sender)
+                return
+            is_new = self._accepted.get(sender) != frame.number
+            self._accepted[sender] = frame.number
+        elif self._accepted.get(sender) != frame.number or frame.receiver != self.node_id:
+            self._send(source, _Frame("reset", frame.receiver, self._number, sender))
             return
+        else:
+            is_new = False
         self._callers[sender] = source
-        if frame.number > self._present.get(sender, 0):
-            self._present[sender] = frame.number
+        if frame.number > self._present.get(sender, 0) or is_new:
+            self._present[sender] = max(frame.number, self._present.get(sender, 0))
             self._greet(sender)  # the peer may not have listened when we did so before
         if frame.kind == "messages" and not self._groups.has_removed(frame.group, sender):
             messages = [each for each in decode_messages(frame.payload) if each.to == self.node_id]
-            self.introductions.heard(frame.group, messages)
+            self.introductions.guard.observe(frame.group, messages)
             self._groups.deliver(frame.group, messages)
             self._on_delivered(messages)
 
     def _answered(self, frame: _Frame) -> None:
         """Handle the answer to our introduction."""
         peer, answer = frame.sender, frame.handshake
-        if isinstance(answer, Hello):
+        if answer is None or isinstance(answer, Hello):
             return
+        answer = self.introductions.guard.review(peer, answer)
+        self._refusing[peer] = None
         if isinstance(answer, Welcome):
+            del self._refusing[peer]
             self.remembered = max(self.remembered, (answer.seen_term, answer.seen_index))
             self._present[peer] = max(frame.number, self._present.get(peer, 0))
             if answer.unlogged_renewals:
                 self._unlogged[peer] = frame.number
-        elif answer is not None and answer.code == RefusalCode.REMOVED:
+        elif answer.code == RefusalCode.REMOVED:
             self._tell(self._groups.removed, peer)
         else:
             self._lost(peer, frame.number)
-        self.introductions.on_answer(peer, answer)
 
     def _serve(self, source: str, request: _Fetch, answer: Reply) -> None:
         """Read a piece of a snapshot for another member, in a worker thread."""
-        if self._was_removed(request.receiver):
-            answer(_Denied(f"member {request.receiver:x} was removed from the cluster"))
+        if request.receiver not in self._accepted:
+            answer(_Denied(f"member {request.receiver:x} is not accepted here"))
             return
         try:
             reader = self._groups.open_snapshot(request.group, request.snapshot)
@@ -401,7 +418,7 @@ class SimTransport:
     def _refused(self, peer: NodeId, number: int) -> None:
         """Handle a refused connection to a peer, whose last process had this number."""
         self._lost(peer, number)
-        self.introductions.on_answer(peer, None)
+        self.introductions.guard.unreachable(peer)
 
     def _lost(self, peer: NodeId, number: int) -> None:
         """Handle the end of a peer's process with this number, or an earlier one."""
@@ -427,5 +444,6 @@ class SimTransport:
         for node_id in self._groups.removed_anywhere:
             if self._was_removed(node_id):
                 host = self._callers.pop(node_id, "")
-                if number := self._present.pop(node_id, 0):
-                    self._answer(host, _Frame("hello", node_id, number, self.node_id), _REMOVED)
+                self.disconnect(node_id)
+                if self._present.pop(node_id, 0):
+                    self._send(host, _Frame("reset", self.node_id, self._number, node_id))

@@ -21,7 +21,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from oarlock.errors import OarlockError, OutcomeUnknown, RequestError
+from oarlock.errors import OarlockError, OutcomeUnknown
 from oarlock.machine import Machine
 from oarlock.runtime import Runtime
 from oarlock.sim.checks.history import Call, Judgement, Recorder
@@ -183,10 +183,7 @@ def serving(workload: Workload) -> Callable[[SimMember], None]:
             if member.runtime is None:
                 answer(Answer(error="the member is starting"))
                 return
-            try:
-                workload.serve(member, member.runtime, request, answer)
-            except RequestError as error:
-                answer(failed(error))
+            workload.serve(member, member.runtime, request, answer)
 
         member.host.ports[CLIENT_PORT] = handle
 
@@ -216,9 +213,6 @@ def read(
     Args:
         look: called when the local state may be read; returns the answer.
         max_staleness: as in `read_barrier`.
-
-    Raises:
-        RequestError: as in `read_barrier`.
     """
     served = member.observer.reading(member, max_staleness)
 

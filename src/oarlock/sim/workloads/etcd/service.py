@@ -17,12 +17,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
-from oarlock.errors import RequestError
-from oarlock.etcd.ports import ReplicaPort
 from oarlock.etcd.unlogged_renewals import UnloggedRenewals
 from oarlock.etcd.upkeep.corruption_check import Comparison
 from oarlock.etcd.upkeep.quota import Room
@@ -130,15 +128,14 @@ class Service:
         self._evidence = evidence
         self._store = store = store_of(member)
         self._hub = Hub(store)
-        replica = cast(ReplicaPort, runtime)  # it has everything that these two need
-        self._room = Room(store, replica, QUOTA_BYTES, TIMEOUT_SECONDS, member.storage or store)
-        comparison = Comparison(store, replica, COMPARE_SECONDS, TIMEOUT_SECONDS)
+        self._room = Room(store, runtime, QUOTA_BYTES, TIMEOUT_SECONDS, member.storage or store)
+        comparison = Comparison(store, runtime, COMPARE_SECONDS, TIMEOUT_SECONDS)
         for chore in (self._room.watch(), self._sweep(), comparison.look(), comparison.tell()):
             member.run_beside(chore)
         self._unlogged: UnloggedRenewals | None = None
         if member.parameters.unlogged_renewals:
             # So long that a leader's commands may outlive its term.
-            self._unlogged = UnloggedRenewals(store, replica, 3 * TIMEOUT_SECONDS)
+            self._unlogged = UnloggedRenewals(store, runtime, 3 * TIMEOUT_SECONDS)
             member.run_beside(self._unlogged.run())
 
     def serve(self, asked: Asked, answer: Callable[[Answer], None]) -> None:
@@ -191,10 +188,7 @@ class Service:
                 renewal = Renewal(request.lease, began, store.applied_index, told)
                 self._evidence.renewals.append(renewal)
                 return answer(Answer(renewal))
-            try:
-                self._propose(user, request, answer)
-            except RequestError as refused:
-                answer(failed(refused))
+            self._propose(user, request, answer)
 
         unlogged.renew((request.lease,), renewed, TIMEOUT_SECONDS)
 
@@ -231,8 +225,8 @@ class Service:
 
 
 def name_of(member: SimMember) -> str:
-    """Return the name of the member's process."""
-    return f"process {member.starts} of {member.name}"
+    """Return a name for the member that changes each time that it is opened."""
+    return f"opening {member.openings} of {member.name}"
 
 
 def store_of(member: SimMember) -> Store:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.raft.founding import RollCall
+from oarlock.node.bootstrap import RollCall
 from oarlock.raft.messages import AppendEntries, PreVote
 from oarlock.storage import Incarnations
 

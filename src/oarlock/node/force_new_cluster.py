@@ -7,8 +7,12 @@ not have been committed before. It is kept, because the lost members may have ac
 **The new cluster has a new ID**, because the lost members may come back. A majority of them can elect a
 leader and serve clients, as the old cluster. With the same ID, members of the two clusters would accept each
 other's messages, and acknowledged writes would be lost. The ID is random, because two members may both begin
-a new cluster. The new configuration names the old members as removed, so that the new cluster recognizes
-them, and makes them give up their data: see `oarlock.transport.founding`.
+a new cluster. Its history names the one that it supersedes, so that old members which reach it stop
+participating, and wait until they are added again.
+
+**`--force-new-cluster`** may stay in a unit file, or be part of a template for all members. So it only has an
+effect on a member with data whose peers do not answer, and only once: the file FORCED disarms it, until a
+start without the flag removes that file. A restore creates the file, too.
 
 **A crash** leaves the data of the old cluster or of the new one. The step between the two is the new content
 of the file IDENTITY. It also says that the rest has yet to be done, which the next start does.
@@ -17,23 +21,29 @@ of the file IDENTITY. It also says that the rest has yet to be done, which the n
 from __future__ import annotations
 
 import os
-import secrets
 import socket
-from collections.abc import Iterable
+import time
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from random import SystemRandom
+from random import Random, SystemRandom
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.errors import DataDirError, StorageError, UsageError
+from oarlock.errors import DataDirError, DataLost, StorageError, UsageError
+from oarlock.node.history import LANDMARKS, describe, read_history, write_history
+from oarlock.node.quarantine import RECORD
+from oarlock.node.rules import Position
+from oarlock.node.suspicion import LOST, PEERS, stored_suspicion
 from oarlock.raft.membership import ConfigurationHistory, encode_configuration, without_others
 from oarlock.raft.types import (
     CONFIGURATION,
     NO_SNAPSHOT,
+    NOBODY,
     Configuration,
     Entry,
     HardState,
@@ -41,15 +51,17 @@ from oarlock.raft.types import (
     Member,
     Milliseconds,
 )
-from oarlock.storage.datadir import FORMAT_VERSION, GUARDED_VERSION, DataDir, Identity, unusable
+from oarlock.runtime.status import HistoryStatus
+from oarlock.storage.datadir import FORMAT_VERSION, GUARDED_VERSION, DataDir, Identity, unusable, write_file
 from oarlock.storage.files import Files, RealFiles
-from oarlock.storage.lost_data import lost_data, use_again
 from oarlock.storage.recovery import Log, Tail
 from oarlock.storage.recovery import recover as read_log
 from oarlock.storage.snapshots import DiskSnapshots
 from oarlock.storage.space import SEGMENT_BYTES_MIN
 from oarlock.storage.writer import LogWriter
+from oarlock.wire.handshake import History, Landmark, Origin
 
+FORCED = "FORCED"
 _ANSWER_SECONDS = 2.0
 """How long to wait for a connection to another member."""
 
@@ -71,7 +83,9 @@ class Survivor(msgspec.Struct, frozen=True):
     index: int
     """The index of the last entry in its log."""
     given_up: str = ""
-    """Why this member had already given up its data; otherwise ""."""
+    """Why this member suspects its data, which may be incomplete; otherwise ""."""
+    history: HistoryStatus | None = None
+    """How and when its cluster began; None if its data is from release 0.1."""
 
 
 def recover(data_dir: Path | str, *, force: bool = False, dry_run: bool = False) -> Survivor:
@@ -94,61 +108,80 @@ def recover(data_dir: Path | str, *, force: bool = False, dry_run: bool = False)
     """
     path, files = Path(data_dir), RealFiles()
     try:
-        _check_owner(path, dry_run)
-        directory = DataDir.locked(path, files, create=False)
+        check_owner(path, dry_run)
+    except OSError as error:
+        raise unusable(path, error) from None
+    with locked(files, path) as directory:
+        survivor = examine(files, path)
+        if dry_run or not (survivor.others or survivor.given_up):
+            return survivor
+        if not force:
+            _check_silence(survivor.others)
+        return replace(survivor, cluster_id=begin_new_cluster(files, directory, SystemRandom(), time.time()))
+
+
+@contextmanager
+def locked(files: Files, path: Path, *, create: bool = False) -> Iterator[DataDir]:
+    """Lock a data directory without preparing it for use. An `OSError` becomes a `StorageError`."""
+    try:
+        directory = DataDir.locked(path, files, create)
         try:
-            identity = DataDir.identity(path, files)
-            if identity is None:
-                raise DataDirError(f"{path}: this is not a member's data directory")
-            survivor = _examine(path, files, identity)
-            if dry_run or not (survivor.others or survivor.given_up):
-                return survivor
-            if not force:
-                _check_silence(survivor.others)
-            cluster_id = secrets.randbits(64) or 1
-            identity = identity.changed(
-                cluster_id=f"{cluster_id:x}", recovering=True, format_version=GUARDED_VERSION
-            )
-            directory.write("IDENTITY", identity)
-            _complete(directory, files, identity)
-            return replace(survivor, cluster_id=cluster_id)
+            yield directory
         finally:
             directory.close(clean=False)
+    except TimeoutError:
+        raise
     except OSError as error:
         raise unusable(path, error) from None
 
 
-def complete_recovery(path: Path) -> None:
+def begin_new_cluster(files: Files, directory: DataDir, random: Random, now: float) -> int:
+    """Make a member the only one of a new cluster, and return its ID. Raises `StorageError` or OSError."""
+    identity = _identity(files, directory.path)
+    old_cluster_id, member_id = identity.ids
+    old = History(old_cluster_id)
+    with suppress(StorageError):
+        old = read_history(files, directory.path, member_id, old_cluster_id) or old
+    write_history(files, directory.path, member_id, old)  # for the parent, after a crash
+    cluster_id = random.getrandbits(64) or 1
+    identity = identity.changed(cluster_id=f"{cluster_id:x}", recovering=True, format_version=GUARDED_VERSION)
+    directory.write("IDENTITY", identity)
+    _complete(directory, files, identity, random, now)
+    return cluster_id
+
+
+def complete_recovery(files: Files, path: Path, random: Random, now: float) -> None:
     """Do the rest of a recovery that was interrupted. Call this before a member starts.
 
     Raises:
         StorageError: the log cannot be read or written.
     """
-    files = RealFiles()
     try:
         identity = DataDir.identity(path, files)
     except StorageError:
         return  # the start itself reports it
-    if identity is None or not identity.recovering:
-        return
-    try:
-        directory = DataDir.locked(path, files, create=False)
-        try:
-            _complete(directory, files, identity)
-        finally:
-            directory.close(clean=False)
-    except OSError as error:
-        raise unusable(path, error) from None
+    if identity is not None and identity.recovering:
+        with locked(files, path) as directory:
+            _complete(directory, files, identity, random, now)
 
 
-def _complete(directory: DataDir, files: Files, identity: Identity) -> None:
-    """Append the configuration of the new cluster. Everything here can be repeated after a crash."""
-    use_again(directory.path, files)
-    _, member_id = identity.ids
-    stored = _read(directory.path, files, repair=True)
-    writer = LogWriter(files, directory.wal_dir, SEGMENT_BYTES_MIN, stored.log, stored.tail, SystemRandom())
+def _complete(directory: DataDir, files: Files, identity: Identity, random: Random, now: float) -> None:
+    """Begin the new history, and append its configuration. Everything here can be repeated after a crash."""
+    path = directory.path
+    for name in files.list_dir(path):
+        if name in (LOST, PEERS, LANDMARKS, RECORD):
+            files.remove(path / name)
+    cluster_id, member_id = identity.ids
+    old = read_history(files, path, member_id, None) or History(0)
+    if old.cluster_id != cluster_id:
+        new = History(
+            cluster_id, cluster_id, Origin.RECOVERY, int(now), old.incarnations, (old.cluster_id, old.id)
+        )
+        write_history(files, path, member_id, new)
+    stored = _read(path, files, repair=True)
+    writer = LogWriter(files, directory.wal_dir, SEGMENT_BYTES_MIN, stored.log, stored.tail, random)
     try:
-        configuration = without_others(stored.configuration, member_id)
+        configuration = replace(without_others(stored.configuration, member_id), history=cluster_id)
         if configuration != stored.configuration:
             index = stored.last.index + 1
             term = max(stored.last.term, stored.log.state.hard_state.term) + 1
@@ -158,6 +191,28 @@ def _complete(directory: DataDir, files: Files, identity: Identity) -> None:
     finally:
         writer.close(clean=True)
     directory.write("IDENTITY", identity.changed(recovering=False, format_version=FORMAT_VERSION))
+
+
+class Forced(msgspec.Struct, frozen=True):
+    """The content of the file FORCED, which only has to exist."""
+
+
+def mark_as_restored(
+    files: Files, path: Path, cluster_id: int, member_id: int, random: Random, now: float
+) -> None:
+    """Begin the history of a restored data directory, and disarm `--force-new-cluster`. Raises OSError."""
+    incarnations = ((member_id, random.getrandbits(64) or 1),)
+    write_history(files, path, member_id, History(cluster_id, 0, Origin.RESTORE, int(now), incarnations))
+    write_file(files, path, FORCED, Forced())
+
+
+def remember_flag(files: Files, directory: DataDir, given: bool) -> None:
+    """Record whether this start has `--force-new-cluster`. Raises `StorageError`."""
+    try:
+        if given != (FORCED in files.list_dir(directory.path)):
+            directory.write(FORCED, Forced()) if given else files.remove(directory.path / FORCED)
+    except OSError as error:
+        raise unusable(directory.path, error, f"cannot write {FORCED}") from error
 
 
 class _Stored(NamedTuple):
@@ -171,6 +226,20 @@ class _Stored(NamedTuple):
     time: Milliseconds
     """Time on the cluster's clock at the last entry."""
     configuration: Configuration
+
+    def term_at(self, index: int) -> int | None:
+        """Return the term of an entry; None if it is not among those that were loaded."""
+        entries = self.log.recovered.entries
+        position = index - entries[0].index if entries and self.reset is None else -1
+        if 0 <= position < len(entries):
+            return entries[position].term
+        return self.last.term if index == self.last.index else None
+
+    @property
+    def committed(self) -> Landmark:
+        """The last entry that the log shows to be committed."""
+        index = self.last.index if self.reset else self.log.state.hard_state.commit_index
+        return Landmark(index, self.term_at(index) or 0)
 
 
 def _read(path: Path, files: Files, *, repair: bool) -> _Stored:
@@ -187,26 +256,59 @@ def _read(path: Path, files: Files, *, repair: bool) -> _Stored:
     return _Stored(log, tail, None, log.state.last, time, history.current)
 
 
-def _examine(path: Path, files: Files, identity: Identity) -> Survivor:
+def read_position(files: Files, path: Path) -> Position | None:
+    """Return how far the data in a directory reaches, without changing it; None if it cannot be read."""
+    try:
+        stored = _read_only(path, files)
+    except (StorageError, OSError):
+        return None
+    state = stored.log.state.hard_state
+    term = max(state.term, stored.last.term)
+    return Position(term, term == state.term and state.voted_for != NOBODY, stored.last.index, stored.term_at)
+
+
+def _read_only(path: Path, files: Files) -> _Stored:
     stored = _read(path, files, repair=False)
     if stored.tail is not None:
         stored.tail.file.close()
+    return stored
+
+
+def _identity(files: Files, path: Path) -> Identity:
+    identity = DataDir.identity(path, files)
+    if identity is None:
+        raise DataDirError(f"{path}: this is not a member's data directory")
+    return identity
+
+
+def examine(files: Files, path: Path) -> Survivor:
+    """Return whose data a directory has, and how recent it is. Raises as `recover` does, or OSError."""
+    identity, stored = _identity(files, path), _read_only(path, files)
     configuration = stored.configuration
     if not configuration.voters:
         raise UsageError(f"{path}: this member has no data yet, because it has never reached its cluster")
     cluster_id, member_id = identity.ids
-    lost = lost_data(path, files)
+    suspicion = stored_suspicion(path, files)
+    given_up = "" if suspicion is None else suspicion.reason
+    history = None
+    try:
+        history = read_history(files, path, member_id, cluster_id)
+        if history and history.landmarks and history.landmarks[-1].index > stored.last.index:
+            given_up = f"the log lacks entries up to index {history.landmarks[-1].index}"
+    except DataLost as damaged:
+        given_up = str(damaged)
     return Survivor(
         member=configuration.member(member_id) or Member(member_id, ""),
         others=tuple(member for member in configuration.members if member.id != member_id),
         cluster_id=cluster_id,
         term=stored.last.term,
         index=stored.last.index,
-        given_up="" if lost is None else str(lost),
+        given_up=given_up,
+        history=None if history is None else describe(replace(history, landmarks=(stored.committed,))),
     )
 
 
-def _check_owner(path: Path, dry_run: bool) -> None:
+def check_owner(path: Path, dry_run: bool) -> None:
     """Refuse to create files that the member cannot open later. Raises OSError if this user has no access."""
     identity = path / "IDENTITY"
     try:

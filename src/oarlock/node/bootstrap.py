@@ -37,7 +37,7 @@ FOUNDING_INDEX = 1
 class RollCall:
     """Collects the other founders' answers, which decide whether a founder without data can take part.
 
-    `oarlock.raft.founding` explains the rule.
+    `oarlock.node.bootstrap` explains the rule.
 
     Args:
         own: ID of the founder without data.

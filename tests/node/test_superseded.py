@@ -8,11 +8,22 @@ from random import Random
 import pytest
 
 from oarlock.errors import DataLost
+from oarlock.node.admission import Admission
+from oarlock.node.history import HistoryKeeper
 from oarlock.raft.types import Configuration
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
-from oarlock.transport import Founding, TcpTransport
+from oarlock.transport import TcpTransport
+from oarlock.wire.handshake import History, Origin
 from tests.transport.test_tcp import closing, member_of, until
+
+OLD = History(77, 1001, Origin.BOOTSTRAP)
+NEW = History(78, 1002, Origin.RECOVERY, parent=(77, 1001))
+
+
+def guard(transport: TcpTransport, history: History) -> Admission:
+    keeper = HistoryKeeper(transport.node_id, history)
+    return Admission(Incarnations(None, ()), transport, patience=30, history=keeper)
 
 
 async def started(cluster_id: int, node_id: int) -> TcpTransport:
@@ -25,7 +36,7 @@ async def begin(transport: TcpTransport, *, has_leader: bool) -> asyncio.Future[
     """Let a member with data take part, unless it has lost them. Return how it fails later."""
     loop = asyncio.get_running_loop()
     took_part, failure = loop.create_future(), loop.create_future()
-    await Founding(Incarnations(None, ()), transport, patience=30).begin(
+    await guard(transport, OLD).begin(
         lambda: Configuration(voters=(1, 2, 3)),
         position=lambda: (5, 50),
         has_leader=lambda: has_leader,
@@ -36,10 +47,10 @@ async def begin(transport: TcpTransport, *, has_leader: bool) -> asyncio.Future[
     return failure
 
 
-async def test_a_member_that_starts_gives_up_its_data() -> None:
+async def test_a_member_that_starts_suspects_its_data() -> None:
     old, new = await started(77, 2), await started(78, 1)
     async with closing(old, new):
-        new.set_removed(GROUP, [2, 3])
+        guard(new, NEW)
         old.set_members(GROUP, [member_of(new)])
         with pytest.raises(DataLost, match="was replaced by a new one"):
             await begin(old, has_leader=False)
@@ -49,7 +60,7 @@ async def test_a_member_that_starts_gives_up_its_data() -> None:
 async def test_a_member_that_takes_part_stays_only_if_its_cluster_has_a_leader(has_leader: bool) -> None:
     old, new = await started(77, 2), await started(78, 1)
     async with closing(old, new):
-        new.set_removed(GROUP, [2, 3])
+        guard(new, NEW)
         failure = await begin(old, has_leader=has_leader)
         old.set_members(GROUP, [member_of(new)])
         await until(lambda: "has replaced without this member" in old.peer_status()[1].last_error)

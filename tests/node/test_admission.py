@@ -1,4 +1,4 @@
-"""Members check over real connections whether they have lost their data, or have an old copy."""
+"""Members check over real connections whether they have lost their data, or have a stale copy."""
 
 from __future__ import annotations
 
@@ -10,26 +10,27 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock.errors import DataLost
+from oarlock.node.admission import Admission
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, PreVote
 from oarlock.raft.types import Configuration, Member
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
-from oarlock.transport import Founding, TcpTransport
+from oarlock.transport import TcpTransport
 from oarlock.wire.handshake import Hello
 from tests.transport.test_tcp import closing, member_of, until
 
 
-async def member(node_id: int, founders: Iterable[int] = ()) -> tuple[TcpTransport, Founding]:
+async def member(node_id: int, founders: Iterable[int] = ()) -> tuple[TcpTransport, Admission]:
     transport = TcpTransport(77, node_id, listen=[("127.0.0.1", 0)], random=Random(node_id))
-    founding = Founding(Incarnations(None, {*founders} - {node_id}), transport, patience=60)
+    admission = Admission(Incarnations(None, {*founders} - {node_id}), transport, patience=60)
     await transport.start()
-    return transport, founding
+    return transport, admission
 
 
-async def begin_without_data(founding: Founding, founders: tuple[int, ...]) -> list[object]:
+async def begin_without_data(admission: Admission, founders: tuple[int, ...]) -> list[object]:
     """Return the list that gets the founder's outcome: "takes part", or an error."""
     events: list[object] = []
-    await founding.begin(
+    await admission.begin(
         lambda: Configuration(voters=founders),
         position=lambda: (1, 1),
         take_part=lambda: events.append("takes part"),
@@ -41,11 +42,11 @@ async def begin_without_data(founding: Founding, founders: tuple[int, ...]) -> l
 async def test_a_member_that_joined_later_cannot_refuse_a_founder() -> None:
     """It was not a member when the cluster was founded, so it does not know the founders."""
     founders = (1, 2, 3)
-    (one, founding), (two, _), (three, _) = [await member(node_id, founders) for node_id in founders]
+    (one, admission), (two, _), (three, _) = [await member(node_id, founders) for node_id in founders]
     joined, _ = await member(9)
     async with closing(one, two, three, joined):
         outcome: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        await founding.begin(
+        await admission.begin(
             lambda: Configuration(voters=founders),
             position=lambda: (1, 1),
             take_part=lambda: outcome.set_result("takes part"),
@@ -66,17 +67,17 @@ async def test_a_member_that_joined_later_cannot_refuse_a_founder() -> None:
     ],
 )
 async def test_a_founder_that_has_outlived_the_others_counts_as_lost(monkeypatch, seconds, message, gives_up):
-    monkeypatch.setattr("oarlock.transport.founding.OUTLIVED_SECONDS", seconds)
-    (one, founding), (joined, _) = await member(1, (1, 2, 3)), await member(9)
+    monkeypatch.setattr("oarlock.node.admission.OUTLIVED_SECONDS", seconds)
+    (one, admission), (joined, _) = await member(1, (1, 2, 3)), await member(9)
     async with closing(one, joined):
-        events = await begin_without_data(founding, (1, 2, 3))
-        founding.heard([message])
+        events = await begin_without_data(admission, (1, 2, 3))
+        admission.heard([message])
         assert not events, "nobody has refused it yet"
         joined.set_members(GROUP, [member_of(one), member_of(joined)])
         await until(lambda: 9 in one.peer_status() and "lost its data" in one.peer_status()[9].last_error)
-        founding.heard([message])
+        admission.heard([message])
         assert [error.peer_urls for error in events] == [member_of(joined).peer_urls] * gives_up
-        await founding.close()
+        await admission.close()
 
 
 @pytest.mark.parametrize(
@@ -91,87 +92,83 @@ async def test_a_founder_that_has_outlived_the_others_counts_as_lost(monkeypatch
 async def test_a_founder_counts_as_lost_if_its_cluster_looks_for_a_later_member_at_its_address(
     monkeypatch, cluster_id, senders, looked_for, gives_up
 ):
-    monkeypatch.setattr("oarlock.transport.founding.OUTLIVED_SECONDS", 0.0)
-    one, founding = await member(1, (1, 2, 3))
+    monkeypatch.setattr("oarlock.node.admission.OUTLIVED_SECONDS", 0.0)
+    one, admission = await member(1, (1, 2, 3))
     async with closing(one):
-        events = await begin_without_data(founding, (1, 2, 3))
+        events = await begin_without_data(admission, (1, 2, 3))
         for sender in senders:
             urls = (f"http://127.0.0.1:{sender}", "no URL")
             one.introductions.answer(Hello(1, 1, cluster_id, sender, looked_for, urls))
         expected = [("http://127.0.0.1:8", "http://127.0.0.1:9")] * gives_up
         assert [error.peer_urls for error in events] == expected
-        await founding.close()
+        await admission.close()
 
 
-async def test_a_founder_does_not_take_part_if_the_last_answer_reveals_an_old_copy() -> None:
+async def test_a_founder_does_not_take_part_if_the_last_answer_reveals_a_stale_copy() -> None:
     founders = (1, 2)
-    (old, founding), (other, _) = [await member(node_id, founders) for node_id in founders]
+    (old, admission), (other, _) = [await member(node_id, founders) for node_id in founders]
     async with closing(old, other):
-        events = await begin_without_data(founding, founders)
-        other.introductions.share_memories(GROUP)
+        events = await begin_without_data(admission, founders)
         other.deliver(GROUP, [AppendEntriesReply(4, 1, 2, True, 1)])
         old.set_members(GROUP, [member_of(old), member_of(other)])
-        await asyncio.wait_for(founding._task, 30)
-        assert [type(event) for event in events] == [DataLost]
+        await asyncio.wait_for(admission._task, 30)
+        assert [isinstance(event, DataLost) for event in events] == [True]
 
 
-async def refusal(founding: Founding) -> str:
+async def refusal(admission: Admission) -> str:
     """Return why a member with data may not take part."""
     with pytest.raises(DataLost) as lost:
-        await founding.begin(
+        await admission.begin(
             Configuration, position=lambda: (5, 50), take_part=lambda: None, fail=lambda error: None
         )
     return str(lost.value)
 
 
-async def test_data_are_an_old_copy_if_their_member_has_returned_with_another_id() -> None:
-    (old, founding), (other, _) = await member(1), await member(2)
+async def test_data_are_a_stale_copy_if_their_member_has_returned_with_another_id() -> None:
+    (old, admission), (other, _) = await member(1), await member(2)
     async with closing(old, other):
         other.set_members(GROUP, [replace(member_of(old), id=3)])
         other.set_removed(GROUP, [1])
         old.set_members(GROUP, [member_of(old), member_of(other)])
-        assert "it has had another ID since" in await refusal(founding)
+        assert "it has had another ID since" in await refusal(admission)
 
 
-async def test_an_old_copy_is_noticed_if_the_other_members_have_new_ids() -> None:
-    (old, founding), (other, _) = await member(1), await member(3)
+async def test_a_stale_copy_is_noticed_if_the_other_members_have_new_ids() -> None:
+    (old, admission), (other, _) = await member(1), await member(3)
     async with closing(old, other):
-        other.introductions.share_memories(GROUP)
         other.deliver(GROUP, [AppendEntriesReply(5, 1, 3, True, 51)])
         old.set_members(GROUP, [member_of(old), replace(member_of(other), id=2)])
-        assert "remembers its index 51 in term 5" in await refusal(founding)
+        assert "has seen its index 51 in term 5" in await refusal(admission)
 
 
-async def test_an_old_copy_is_noticed_if_the_first_address_of_the_other_member_is_dead() -> None:
-    (old, founding), (other, _) = await member(1), await member(2)
+async def test_a_stale_copy_is_noticed_if_the_first_address_of_the_other_member_is_dead() -> None:
+    (old, admission), (other, _) = await member(1), await member(2)
     async with closing(old, other):
-        other.introductions.share_memories(GROUP)
         other.deliver(GROUP, [AppendEntriesReply(5, 1, 2, True, 51)])
         there = member_of(other)
         old.set_members(GROUP, [replace(there, peer_urls=("http://127.0.0.1:1", *there.peer_urls))])
-        assert "remembers its index 51 in term 5" in await refusal(founding)
+        assert "has seen its index 51 in term 5" in await refusal(admission)
 
 
-async def test_an_old_copy_is_noticed_if_the_only_member_that_remembers_has_died_meanwhile() -> None:
-    (old, founding), (other, _) = await member(1), await member(2)
+async def test_a_stale_copy_is_noticed_if_the_only_member_that_remembers_has_died_meanwhile() -> None:
+    (old, admission), (other, _) = await member(1), await member(2)
     async with closing(old):
-        other.introductions.share_memories(GROUP)
         other.deliver(GROUP, [AppendEntriesReply(5, 1, 2, True, 51)])
         old.set_members(GROUP, [member_of(old), member_of(other)])
         await until(lambda: old.peer_status()[2].connected)
         await other.close()
         await until(lambda: not old.peer_status()[2].connected and old.peer_status()[2].last_error)
-        assert "remembers its index 51 in term 5" in await refusal(founding)
+        assert "has seen its index 51 in term 5" in await refusal(admission)
 
 
 async def test_a_start_does_not_wait_for_a_member_that_has_lost_its_data() -> None:
     """Its seat has no address until its successor takes it."""
-    (one, founding), (other, _) = await member(1), await member(2)
+    (one, admission), (other, _) = await member(1), await member(2)
     async with closing(one, other):
         one.set_members(GROUP, [member_of(other), Member(3, "n3 (data lost, 3)")])
         takes_part = asyncio.Event()
         async with asyncio.timeout(30):  # half of its patience
-            await founding.begin(
+            await admission.begin(
                 Configuration, position=lambda: (5, 50), take_part=takes_part.set, fail=lambda error: None
             )
         assert takes_part.is_set()

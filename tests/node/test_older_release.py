@@ -7,9 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from oarlock.errors import DataLost
-from oarlock.storage import DataDir
-from oarlock.storage.lost_data import lost_data, mark_as_lost, remove_lost_data
+from oarlock.node.quarantine import set_aside
+from oarlock.node.suspicion import Suspicion, clear_suspicion, store_suspicion, stored_suspicion
+from oarlock.storage import DataDir, RealFiles
 from tests.older_release import extract
 
 IDENTIFY = """
@@ -31,10 +31,12 @@ def test_an_older_release_refuses_data_that_must_not_be_used(tmp_path: Path) -> 
 
     DataDir.open(directory, cluster_id=0xC, member_id=0xA).close(clean=True)
     assert "member_id='a'" in identify()
-    mark_as_lost(directory, DataLost("an old copy"))
+    store_suspicion(RealFiles(), directory, Suspicion("stale"))
     assert "use the newer version of Oarlock" in identify()
-    assert str(lost_data(directory)) == "an old copy"
+    assert stored_suspicion(directory) == Suspicion("stale")
+    clear_suspicion(RealFiles(), directory)
+    assert "member_id='a'" in identify()
 
-    remove_lost_data(directory)
+    set_aside(RealFiles(), directory, Suspicion("stale"), 0)
     DataDir.open(directory, cluster_id=0xC, member_id=0xB).close(clean=True)
     assert "member_id='b'" in identify()

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 
+from oarlock.errors import UsageError
+from oarlock.node import replacement
+from oarlock.node.replacement import Successions, keep_asking
 from oarlock.raft.membership import after_joint, planned
 from oarlock.raft.succession import succession, taking_seats
 from oarlock.raft.types import Change, Configuration, Member
-from oarlock.transport import identity
 from oarlock.transport.addresses import Address
-from oarlock.transport.succession import Successions
+from oarlock.transport.joining import ask_to_join
 from oarlock.wire.handshake import Invitation, Join, Refusal, RefusalCode
 
 ONE, TWO, THREE = [Member(number, f"n{number}", (f"http://n{number}:2380",)) for number in (1, 2, 3)]
@@ -36,6 +39,11 @@ class Answering:
         self.committed_configuration = planned(self._new, change, lambda learner: True)
 
 
+async def join_cluster(ask, urls=URLS, lost=False) -> Invitation:
+    once = partial(ask_to_join, urls, THREE.peer_urls, "n3", successor=99, lost=lost, ask=ask)
+    return await keep_asking(once, print, for_ever=False)
+
+
 def asking(successions: Successions) -> Callable[[Address, Join], asyncio.Future[Invitation | Refusal]]:
     async def ask(address: Address, join: Join) -> Invitation | Refusal:
         return successions.answer(join)
@@ -47,7 +55,7 @@ async def test_a_voter_without_data_never_gets_its_old_id_from_a_member_that_kno
     learner = Configuration(voters=(1, 2), learners=(3,), joining=(3,), members=ALL)
     member = Answering(learner, Configuration(voters=(1, 2, 3), members=ALL))
     successions = Successions(7, member)
-    returned = await identity.join_cluster(URLS, THREE.peer_urls, "n3", None, ask=asking(successions))
+    returned = await join_cluster(ask=asking(successions))
     assert returned.member_id != 3
     assert member.committed_configuration.voters == (1, 2, 3), "the lost member keeps its seat"
     await successions.close()
@@ -56,7 +64,7 @@ async def test_a_voter_without_data_never_gets_its_old_id_from_a_member_that_kno
 async def test_a_new_learner_gets_the_id_with_which_it_was_added() -> None:
     added = Configuration(voters=(1, 2), learners=(3,), joining=(3,), members=ALL)
     successions = Successions(7, Answering(added, added))
-    joined = await identity.join_cluster(URLS, THREE.peer_urls, "n3", None, ask=asking(successions))
+    joined = await join_cluster(ask=asking(successions))
     assert joined.member_id == 3
     await successions.close()
 
@@ -64,35 +72,35 @@ async def test_a_new_learner_gets_the_id_with_which_it_was_added() -> None:
 async def test_a_server_with_the_address_of_a_running_member_does_not_wait_until_that_is_restarted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(identity, "ASK_SECONDS", 0.1)
+    monkeypatch.setattr(replacement, "ASK_SECONDS", 0.1)
     voters = Configuration(voters=(1, 2, 3), members=ALL)
     successions = Successions(7, Answering(voters, voters, running=3))
-    with pytest.raises(identity.UsageError, match="does another server have the same peer URL"):
-        await identity.join_cluster(URLS, THREE.peer_urls, "n3", None, lost=True, ask=asking(successions))
+    with pytest.raises(UsageError, match="does another server have the same peer URL"):
+        await join_cluster(lost=True, ask=asking(successions))
     await successions.close()
 
 
 async def test_a_lost_learner_does_not_take_its_old_id_from_an_older_release(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(identity, "REFUSED_SECONDS", 0.05)
+    monkeypatch.setattr(replacement, "REFUSED_SECONDS", 0.05)
 
     async def ask(address: Address, join: Join) -> Invitation | Refusal:
         return Invitation(7, 3, ALL)
 
-    with pytest.raises(identity.UsageError, match="cannot replace member 3"):
-        await identity.join_cluster(URLS, THREE.peer_urls, "n3", None, lost=True, ask=ask)
+    with pytest.raises(UsageError, match="cannot replace member 3"):
+        await join_cluster(lost=True, ask=ask)
 
 
 async def test_a_single_refusal_after_a_long_wait_is_not_final(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(identity, "REFUSED_SECONDS", 0.05)
-    monkeypatch.setattr(identity, "_PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(replacement, "REFUSED_SECONDS", 0.05)
+    monkeypatch.setattr(replacement, "_PAUSE_SECONDS", 0.01)
     answers = [Refusal("wait", RefusalCode.LATER)] * 20 + [Refusal("it does not know this server yet")]
 
     async def ask(address: Address, join: Join) -> Invitation | Refusal:
         return answers.pop(0) if answers else Invitation(7, join.successor, (Member(join.successor, "n3"),))
 
-    assert (await identity.join_cluster(URLS[:1], THREE.peer_urls, "n3", None, ask=ask)).cluster_id == 7
+    assert (await join_cluster(urls=URLS[:1], ask=ask)).cluster_id == 7
 
 
 def test_a_member_returns_although_another_one_has_its_name() -> None:

@@ -1,7 +1,7 @@
-"""Answer servers that want to join, and replace those that have lost their data.
+"""Gives new members their IDs, and replaces members that cannot use their data.
 
-`oarlock.raft.succession` explains how a member returns with a new ID. The server chooses this ID itself, and
-asks until the cluster has accepted it. So it does not matter which members answer, or how often it asks.
+`oarlock.raft.succession` explains how a member returns with a new ID. It chooses this ID itself, and asks
+until the cluster has accepted it. So it does not matter which members answer, or how often it asks.
 """
 
 from __future__ import annotations
@@ -11,20 +11,61 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
-from oarlock.errors import ChangeRefused, RequestError, Stopped
+from msgspec.structs import replace
+
+from oarlock.errors import ChangeRefused, RequestError, Stopped, UsageError
+from oarlock.node import rules
 from oarlock.raft.succession import succession
 from oarlock.raft.types import Change, Configuration, Member, NodeId
-from oarlock.transport.joining import invitation_for, member_for
-from oarlock.wire.handshake import Invitation, Join, Refusal, RefusalCode
+from oarlock.transport.joining import STARTING, AddressTaken, AskLater, invitation_for, member_for
+from oarlock.wire.handshake import History, Invitation, Join, Refusal, RefusalCode
 
-_logger = logging.getLogger(__name__)
+_logger = logging.getLogger("oarlock.node")
 
-STARTING = Refusal(
-    "this member is starting and does not know the cluster yet: ask another one", RefusalCode.LATER
-)
+ASK_SECONDS = 30.0
+"""How long a new member keeps asking while nobody answers: the network may not be up yet."""
+REFUSED_SECONDS = 2.0
+"""How long it keeps asking while it is refused: the member that answers may not have applied the membership
+change yet."""
+_PAUSE_SECONDS = 0.2
 
 _CHECKS_MAX = 64
 """Number of servers that can join for the first time at once."""
+
+
+async def keep_asking(
+    ask: Callable[[], Awaitable[Invitation]], on_wait: Callable[[str], None], *, for_ever: bool
+) -> Invitation:
+    """Ask for an invitation until a member gives one.
+
+    While the cluster replaces this member's predecessor, that needs a majority, however long it takes.
+
+    Args:
+        ask: asks each known member once: see `ask_to_join`.
+        on_wait: called with the reason after each attempt that is going to be repeated without a limit.
+        for_ever: whether to continue also while the members refuse, or cannot be reached.
+
+    Raises:
+        UsageError: the members do not know this one, refuse it, or cannot be reached.
+    """
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    refused_since: float | None = None
+    while True:
+        try:
+            return await ask()
+        except (UsageError, ConnectionError) as error:
+            refused = isinstance(error, UsageError)
+            refused_since = (clock() if refused_since is None else refused_since) if refused else None
+            # The others may take a while to notice that a machine without power is gone.
+            limit = ASK_SECONDS if isinstance(error, AddressTaken) else REFUSED_SECONDS
+            if for_ever or isinstance(error, AskLater):
+                on_wait(str(error))
+            elif refused_since is not None and clock() - refused_since > limit:
+                raise
+            elif not refused and clock() - began > ASK_SECONDS:
+                raise UsageError(f"{error}. Give the peer URL of a member that is running") from error
+        await asyncio.sleep(_PAUSE_SECONDS)
 
 
 class Replacing(Protocol):
@@ -49,6 +90,7 @@ class Successions:
         member: the running member.
         has_started: returns whether a learner with this entry was started before. Then it has lost its data.
             By default, learners are never replaced: if one returns without its data, its peers notice that.
+        history: returns the member's history, which each invitation passes on.
     """
 
     def __init__(
@@ -56,7 +98,9 @@ class Successions:
         cluster_id: int,
         member: Replacing,
         has_started: Callable[[Member], bool] = lambda member: False,
+        history: Callable[[], History] | None = None,
     ) -> None:
+        self._history = history or (lambda: History(cluster_id))
         self._cluster_id = cluster_id
         self._member = member
         self._has_started = has_started
@@ -69,20 +113,27 @@ class Successions:
 
     def answer(self, join: Join) -> Invitation | Refusal:
         """Answer a server that asks to join: with its identity, or with the reason for a refusal."""
-        configuration = self._member.committed_configuration
+        configuration, history = self._member.committed_configuration, self._history()
         if not configuration.voters:
             return STARTING
+        if not rules.may_replace(history, join.history):
+            return Refusal(
+                "this cluster has another history than the server's data. To replace that data anyway, stop "
+                "the server and run `oarlock member replace`",
+                RefusalCode.HISTORY,
+            )
+        history = replace(history, landmarks=())
         if join.successor and configuration.member(join.successor) is not None:
-            return Invitation(self._cluster_id, join.successor, configuration.members)
+            return Invitation(self._cluster_id, join.successor, configuration.members, history)
         found = member_for(configuration, join)
         if isinstance(found, Refusal):
             return found
         if not (configuration.is_voter(found.id) or join.lost or self._has_started(found)):
             if not self._is_up_to_date(join):
                 return Refusal("this member asks the leader for the latest members", RefusalCode.BUSY)
-            return Invitation(self._cluster_id, found.id, configuration.members)
+            return Invitation(self._cluster_id, found.id, configuration.members, history)
         if not join.successor:
-            return self._as_in_older_releases(configuration, join, found)
+            return self._refuse_replacement(configuration, join, found)
         name = found.label or f"{found.id:x}"
         if self._member.is_connected(found.id):
             why = f"member {name} with this address is running: does another server have the same peer URL?"
@@ -121,10 +172,10 @@ class Successions:
             return False
         return True
 
-    def _as_in_older_releases(
+    def _refuse_replacement(
         self, configuration: Configuration, join: Join, found: Member
     ) -> Invitation | Refusal:
-        """Refuse a server whose release cannot return with a new ID."""
+        """Refuse a server that has lost its data, but does not ask for a new ID."""
         answer = invitation_for(configuration, self._cluster_id, join)
         if isinstance(answer, Refusal):
             return answer

@@ -8,18 +8,21 @@ import socket
 from collections.abc import Callable
 from itertools import count
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from oarlock.errors import DataDirError, DataLost, UsageError
+from oarlock.errors import DataDirError, UsageError
+from oarlock.node.force_new_cluster import complete_recovery, recover
+from oarlock.node.rules import Cause
+from oarlock.node.suspicion import Suspicion, store_suspicion, stored_suspicion
 from oarlock.raft import Configuration, Member, bootstrap
 from oarlock.raft.membership import decode_configuration, encode_configuration
 from oarlock.raft.types import Entry, EntryKind, HardState, LogBase, Recovered, Snapshot
 from oarlock.storage import DataDir, DiskSnapshots, DiskStorage
 from oarlock.storage.files import RealFile, RealFiles
-from oarlock.storage.lost_data import lost_data, mark_as_lost
-from oarlock.storage.survivor import complete_recovery, recover
 from oarlock.testing.storage_suite import store
 
 MEMBERS = tuple(Member(number, f"m{number}") for number in (1, 2, 3))
@@ -42,6 +45,10 @@ async def make(path: Path, configuration: Configuration = THREE, snapshot: Snaps
     directory.close(clean=True)
 
 
+def suspect(path: Path) -> None:
+    store_suspicion(RealFiles(), path, Suspicion("stale", cause=Cause.REPLACED))
+
+
 def log_in(path: Path) -> Recovered:
     return DiskStorage(path / "wal").load()
 
@@ -61,7 +68,7 @@ def check_new(path: Path) -> None:
     *before, last = log.entries
     assert tuple(before[1:]) == WRITES
     assert (last.index, last.term, last.kind, last.time) == (6, 3, EntryKind.CONFIGURATION, 500)
-    assert decode_configuration(last.data) == ALONE
+    assert decode_configuration(last.data) == replace(ALONE, history=cluster_in(path))
     assert log.hard_state == HardState(3, 3, 6)
 
 
@@ -117,7 +124,7 @@ async def test_a_killed_recovery_leaves_the_old_data_or_is_completed(
         for name in names:
             monkeypatch.setattr(kind, name, mortal(getattr(kind, name)))
     await make(tmp_path / "old")
-    mark_as_lost(tmp_path / "old", DataLost("an old copy"))
+    suspect(tmp_path / "old")
     outcomes = []
     for steps in count():
         path = tmp_path / "killed"
@@ -131,13 +138,13 @@ async def test_a_killed_recovery_leaves_the_old_data_or_is_completed(
             break
         finally:
             steps_left = 10**6
-        complete_recovery(path)
+        complete_recovery(RealFiles(), path, Random(steps), 0)
         outcomes.append(cluster_in(path) != 7)
         if outcomes[-1]:
             check_new(path)
-            assert lost_data(path) is None
+            assert stored_suspicion(path) is None
         else:
-            assert lost_data(path) is not None
+            assert stored_suspicion(path) is not None
             assert log_in(path).entries[-1] == WRITES[-1]
         shutil.rmtree(path)
     assert outcomes == sorted(outcomes)
@@ -152,7 +159,8 @@ async def test_a_snapshot_that_the_log_lacks_replaces_the_log(tmp_path: Path) ->
     assert (survivor.term, survivor.index, survivor.others) == (4, 9, MEMBERS[1:2])
     log = log_in(tmp_path)
     assert log.base == LogBase(9, 4)
-    assert [*log.entries] == [Entry(10, 5, EntryKind.CONFIGURATION, encode_configuration(ALONE), 900)]
+    alone = encode_configuration(replace(ALONE, history=survivor.cluster_id))
+    assert [*log.entries] == [Entry(10, 5, EntryKind.CONFIGURATION, alone, 900)]
 
 
 async def test_other_members_must_not_answer_unless_the_operator_insists(tmp_path: Path) -> None:
@@ -169,9 +177,9 @@ async def test_other_members_must_not_answer_unless_the_operator_insists(tmp_pat
 
 async def test_data_that_were_given_up_can_be_used_after_all(tmp_path: Path) -> None:
     await make(tmp_path)
-    mark_as_lost(tmp_path, DataLost("an old copy"))
-    assert recover(tmp_path).given_up == "an old copy"
-    assert lost_data(tmp_path) is None
+    suspect(tmp_path)
+    assert recover(tmp_path).given_up == "stale"
+    assert stored_suspicion(tmp_path) is None
     check_new(tmp_path)
 
 

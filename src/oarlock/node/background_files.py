@@ -1,0 +1,60 @@
+"""Works on the files of a data directory without blocking the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+
+from oarlock.machine import InThread
+from oarlock.storage.datadir import write_file
+from oarlock.storage.files import Files
+
+_log = logging.getLogger("oarlock.node")
+T = TypeVar("T")
+
+
+async def to_completion(work: Awaitable[T]) -> T:
+    """Await work in a thread even if the caller is cancelled, because that holds the directory's lock."""
+    running = asyncio.ensure_future(work)
+    try:
+        return await asyncio.shield(running)
+    except asyncio.CancelledError:
+        await asyncio.wait([running])
+        raise
+
+
+class BackgroundFiles:
+    """Writes files that a crash may leave outdated, one at a time, in a worker thread."""
+
+    def __init__(self, files: Files, directory: Path, in_thread: InThread) -> None:
+        self._files = files
+        self._directory = directory
+        self._in_thread = in_thread
+        self._pending: dict[str, msgspec.Struct] = {}
+        self._task: asyncio.Task[None] | None = None
+        self._closed = False
+
+    def write(self, name: str, content: msgspec.Struct) -> None:
+        """Replace a file soon. Of several contents that wait, only the last is written."""
+        self._pending[name] = content
+        if not self._closed and (self._task is None or self._task.done()):
+            self._task = asyncio.get_running_loop().create_task(self._write_pending())
+
+    async def close(self) -> None:
+        """Finish all writes, and begin no more."""
+        self._closed = True
+        if self._task is not None:
+            await asyncio.wait([self._task])
+
+    async def _write_pending(self) -> None:
+        while self._pending:
+            name = next(iter(self._pending))
+            try:
+                await self._in_thread(write_file, self._files, self._directory, name, self._pending.pop(name))
+            except OSError as error:
+                _log.warning("%s: cannot write %s: %s", self._directory, name, error.strerror or error)

@@ -1,0 +1,103 @@
+"""Applies `--force-new-cluster` when a member starts: see `oarlock.node.force_new_cluster`."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from oarlock.errors import StorageError, UsageError, WireError
+from oarlock.node import rules
+from oarlock.node.background_files import to_completion
+from oarlock.node.force_new_cluster import FORCED, Survivor, begin_new_cluster, examine, locked
+from oarlock.node.ports import Environment
+from oarlock.raft import Member
+from oarlock.storage import DataDir
+from oarlock.transport.addresses import parse_peer_url
+from oarlock.transport.introductions import Guard
+from oarlock.transport.joining import ask_member
+from oarlock.wire import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST
+from oarlock.wire.handshake import Hello, Join, Refusal, RefusalCode, Welcome
+
+_log = logging.getLogger("oarlock.node")
+
+PROBE_SECONDS = 3.0
+"""How long a member with the flag looks for its peers, which may be starting with it."""
+_PAUSE_SECONDS = 0.1
+
+
+async def apply_force_flag(path: Path, environment: Environment) -> None:
+    """Begin a new cluster if `rules.obeys_force_flag` says so. Otherwise, the member starts as usual."""
+    files, in_thread = environment.files, environment.host().in_thread
+    if not DataDir.in_use_before(path, files):
+        return
+    obeys = partial(rules.obeys_force_flag, has_data=True, disarmed=FORCED in files.list_dir(path))
+    if not obeys(others_answer=False):
+        _log.warning(
+            "--force-new-cluster has no effect, because the previous start had it, too, or the data was "
+            "restored. If this member still has to begin a new cluster, stop it and use `oarlock member "
+            "recover`; otherwise, remove the flag"
+        )
+        return
+    try:
+        with locked(files, path) as directory:
+            survivor = await to_completion(in_thread(examine, files, path))
+            if not (survivor.others or survivor.given_up):
+                return
+            answering = await _probe(survivor, environment)
+            if not obeys(others_answer=bool(answering)):
+                _log.error("--force-new-cluster has no effect: %s still answers", answering)
+                return
+            cluster_id = await to_completion(
+                in_thread(begin_new_cluster, files, directory, environment.random, environment.date())
+            )
+    except (StorageError, UsageError) as error:
+        _log.error("--force-new-cluster has no effect: %s", error)
+        return
+    if survivor.given_up:
+        _log.warning("this member suspected its data, which may be incomplete: %s", survivor.given_up)
+    _log.warning(
+        "--force-new-cluster: this member is now the only one of the new cluster %x, with its data up to "
+        "term %d, index %d. Add the others again with `oarlock member add`",
+        *(cluster_id, survivor.term, survivor.index),
+    )
+
+
+async def _probe(survivor: Survivor, environment: Environment) -> str:
+    """Return a member that answers within `PROBE_SECONDS`, or "".
+
+    This member answers meanwhile, so that members which all have the flag notice each other.
+    """
+    ask = environment.ask or partial(ask_member, ssl_client=environment.ssl_client)
+    question = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, (), "")
+    found = ""
+
+    async def look_for(member: Member, url: str) -> None:
+        nonlocal found
+        while not found:
+            with suppress(OSError, WireError):
+                await ask(parse_peer_url(url), question)
+                found = f"{member.label} at {url}"
+            await asyncio.sleep(_PAUSE_SECONDS)
+
+    transport = await environment.make_transport(survivor.cluster_id, survivor.member.id, lambda *_: None)
+    transport.introductions.guard = _Unavailable()
+    try:
+        await transport.start()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(PROBE_SECONDS), asyncio.TaskGroup() as looking:
+                for member in survivor.others:
+                    for url in member.peer_urls:
+                        looking.create_task(look_for(member, url))
+    finally:
+        await transport.close()
+    return found
+
+
+class _Unavailable(Guard):
+    """Refuses all peers, because this member has not opened its data."""
+
+    def answer(self, hello: Hello, usual: Welcome | Refusal) -> Welcome | Refusal:
+        return Refusal("this member is starting", RefusalCode.BUSY)

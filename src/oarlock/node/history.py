@@ -1,0 +1,302 @@
+"""Keeps track of which history a member's data belongs to, and of the peers that belong to another one.
+
+Cluster IDs and member IDs follow from flags, so unrelated logs share them. Each bootstrap, restore and forced
+recovery therefore begins a *history* with a random ID, which every handshake carries. A leader commits the ID
+as part of the configuration, once all members are connected and understand it. Until then, the incarnations
+of the initial members identify the history.
+
+One history can also *fork*, if a majority starts with stale data. *Landmarks* reveal that: a few committed
+entries of each recent term, which outlast the compaction of the log.
+
+The files HISTORY and LANDMARKS have both. Release 0.1 ignores them, so each names the IDs that it was written
+for, and is void once that release has changed those.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import TypeVar
+
+import google_crc32c
+import msgspec
+from msgspec.structs import replace
+
+from oarlock.errors import DataLost
+from oarlock.node import rules
+from oarlock.node.bootstrap import FOUNDING_INDEX
+from oarlock.node.marks import MEMBERS_MAX
+from oarlock.node.rules import Relation, Side
+from oarlock.raft import NOBODY, Index, NodeId, Raft
+from oarlock.raft.log import RaftLog
+from oarlock.runtime.status import CHOOSE_A_HISTORY, Conflict, HistoryStatus, hexadecimal
+from oarlock.storage.datadir import read_file, write_file
+from oarlock.storage.files import Files
+from oarlock.wire.handshake import History, Landmark, Origin
+
+_log = logging.getLogger("oarlock.node")
+T = TypeVar("T")
+
+HISTORY, LANDMARKS = "HISTORY", "LANDMARKS"
+CONFLICT_SECONDS = 5.0
+"""How long a conflict is reported after its latest handshake. Peers dial at least once a second."""
+_ORIGINS = {origin.value: origin.name.lower() for origin in Origin}
+
+
+class HistoryFile(msgspec.Struct, frozen=True):
+    """The content of the file HISTORY, which has no landmarks, or of LANDMARKS, which has nothing else."""
+
+    member_id: int
+    history: History
+    checksum: int
+    """CRC-32C of the other fields, because a flipped bit would separate this member from its cluster."""
+
+    @classmethod
+    def of(cls, member_id: NodeId, history: History) -> HistoryFile:
+        return cls(member_id, history, _checksum(member_id, history))
+
+
+def _checksum(member_id: NodeId, history: History) -> int:
+    fields = history.cluster_id, history.id, history.origin, history.incarnations, history.parent
+    return int(google_crc32c.value(msgspec.json.encode((member_id, *fields, history.landmarks))))
+
+
+def read_history(files: Files, directory: Path, member_id: NodeId, cluster_id: int | None) -> History | None:
+    """Return a member's stored history, with its landmarks; None if there is none for these IDs.
+
+    Args:
+        cluster_id: None for any.
+
+    Raises:
+        DataLost: a file is damaged.
+        OSError: a file cannot be read.
+    """
+
+    def read(name: str) -> History | None:
+        found = read_file(files, directory / name, HistoryFile)
+        if found is not None and found.checksum != _checksum(found.member_id, found.history):
+            raise DataLost(f"{directory / name}: damaged: the checksum is wrong")
+        if (
+            found is None
+            or found.member_id != member_id
+            or cluster_id not in (None, found.history.cluster_id)
+        ):
+            return None
+        return found.history
+
+    history, landmarks = read(HISTORY), read(LANDMARKS)
+    return (
+        history if history is None or landmarks is None else replace(history, landmarks=landmarks.landmarks)
+    )
+
+
+def write_history(files: Files, directory: Path, member_id: NodeId, history: History) -> None:
+    """Store a member's history, except for its landmarks. Raises OSError."""
+    write_file(files, directory, HISTORY, HistoryFile.of(member_id, replace(history, landmarks=())))
+
+
+def describe(history: History) -> HistoryStatus:
+    """Return a history as a status report shows it."""
+    last = history.landmarks[-1] if history.landmarks else Landmark(0, 0)
+    return HistoryStatus(
+        cluster_id=hexadecimal(history.cluster_id),
+        id=hexadecimal(history.id),
+        origin=_ORIGINS.get(history.origin, "unknown origin"),
+        began=history.began,
+        term=last.term,
+        index=last.index,
+    )
+
+
+def landmark_at(log: RaftLog, index: Index) -> Landmark | None:
+    """Return the landmark of an entry; None if the log does not have it."""
+    term = log.term_at(index)
+    if term is None or index <= FOUNDING_INDEX:  # initial members may know each other by different addresses
+        return None
+    if index == log.base_index:
+        return Landmark(index, term)
+    entry = log.entry(index)
+    return Landmark(index, term, google_crc32c.extend(entry.time & 0xFFFFFFFF, bytes(entry.data)) or 1)
+
+
+def _term_boundaries(log: RaftLog, last: Index) -> Iterator[Index]:
+    """Yield the last and the first index of each term in memory, from `last` backwards."""
+    while last >= log.base_index:
+        indexes, term = range(log.base_index, last + 1), log.term_at(last) or 0
+        first = indexes[bisect_left(indexes, term, key=lambda index: log.term_at(index) or 0)]
+        yield from (last, first)
+        last = first - 1
+
+
+class HistoryKeeper:
+    """One member's history, and what it has heard of its peers' histories.
+
+    Args:
+        history: the stored history, or a new one.
+        store: writes the history durably, except for its landmarks. Raises OSError.
+        store_landmarks: writes the content of LANDMARKS in the background.
+
+    Attributes:
+        on_conflict: called with a connected peer that turns out to belong to another history, or to a fork.
+    """
+
+    def __init__(
+        self,
+        member_id: NodeId,
+        history: History,
+        store: Callable[[History], None] = lambda history: None,
+        store_landmarks: Callable[[HistoryFile], None] = lambda content: None,
+    ) -> None:
+        self.on_conflict: Callable[[NodeId], None] = lambda peer: None
+        self._member_id = member_id
+        self._history = self._stored = history
+        self._store = store
+        self._store_landmarks = store_landmarks
+        self._raft: Raft | None = None
+        self._peers: dict[NodeId, History] = {}
+        """The history of each accepted peer, as of its latest handshake."""
+        self._conflicts: dict[NodeId, tuple[History, Relation, float]] = {}
+        """The history of each refused peer, and until when it is reported."""
+
+    @property
+    def id(self) -> int:
+        """The history ID; 0 if there is none yet."""
+        return self._history.id
+
+    def current(self) -> History:
+        """Return this member's history, with landmarks up to its last committed entry."""
+        if self._raft is None:
+            return self._history
+        log = self._raft.log
+        found = self._committed(_term_boundaries(log, min(log.commit_index, log.stored_index)))
+        return replace(self._history, landmarks=rules.thinned((*self._history.landmarks, *found)))
+
+    def _committed(self, indexes: Iterator[Index]) -> list[Landmark]:
+        """Return the landmarks of those entries that are committed and in memory."""
+        if self._raft is None:
+            return []
+        log = self._raft.log
+        found = (landmark_at(log, index) for index in indexes if index <= log.commit_index)
+        return [landmark for landmark in found if landmark is not None]
+
+    def side(self) -> Side:
+        """Return this member's side of a handshake."""
+        return Side(
+            self._member_id, self.current(), self._raft is not None and self._raft.leader_id != NOBODY
+        )
+
+    def attach(self, raft: Raft) -> None:
+        """Follow the member's core, which has loaded its log.
+
+        Raises:
+            DataLost: the log does not belong to the stored history, for example because `wal/` is another
+                volume than before.
+        """
+        log, stored = raft.log, self._history
+        logged = raft.committed_configuration.history
+        if logged and stored.id and logged != stored.id:
+            raise DataLost(f"the log belongs to history {logged:x}, but the other files to {stored.id:x}")
+        found = [landmark_at(log, each.index) for each in stored.landmarks]
+        ends_early = stored.landmarks and stored.landmarks[-1].index > log.last_index
+        if ends_early or rules.has_forked(stored.landmarks, filter(None, found)):
+            raise DataLost(
+                f"the log lacks entries up to index {stored.landmarks[-1].index}, which this member has "
+                "committed: is another volume mounted than before?"
+            )
+        self._raft = raft
+        self.update()
+
+    def meet(self, peer: NodeId, theirs: History, *, learn: bool = True) -> Relation:
+        """Compare a peer's history with this member's, in a handshake.
+
+        Args:
+            learn: whether to adopt what a peer of the same history knows.
+        """
+        own, raft = self.side(), self._raft
+        # Entries in memory allow an exact comparison, whichever landmarks the peer has chosen.
+        exact = self._committed(each.index for each in theirs.landmarks)
+        own = own._replace(history=replace(own.history, landmarks=(*own.history.landmarks, *exact)))
+        known = raft is None or peer in (*raft.configuration.ids, *raft.configuration.removed)
+        relation = rules.relation(own, Side(peer, theirs), known=known)
+        if relation is not Relation.SAME:
+            self.refuse(peer, theirs, relation)
+        elif learn:
+            self._conflicts.pop(peer, None)
+            _remember(self._peers, peer, theirs)
+            self._history = rules.merged(Side(self._member_id, self._history), theirs)
+            self._save()
+        return relation
+
+    def refuse(self, peer: NodeId, theirs: History, relation: Relation) -> None:
+        """Record that a peer belongs to another history or to a fork, and end its connection."""
+        now = asyncio.get_running_loop().time()
+        is_news = peer not in self._conflicts or self._conflicts[peer][2] < now
+        _remember(self._conflicts, peer, (theirs, relation, now + CONFLICT_SECONDS))
+        if is_news:
+            _log.error("%s: %s", self._conflict(peer).text, CHOOSE_A_HISTORY)
+        self._peers.pop(peer, None)
+        self.on_conflict(peer)
+
+    def of(self, peer: NodeId) -> History | None:
+        """Return the history of an accepted peer; None if it is unknown, or if the peer runs release 0.1."""
+        return self._peers.get(peer)
+
+    def forget(self, peer: NodeId) -> None:
+        """Handle a handshake without a history: the peer has gone back to release 0.1."""
+        self._peers.pop(peer, None)
+
+    def update(self) -> None:
+        """Record what the log has committed, and compare the peers with it again."""
+        raft = self._raft
+        if raft is None:
+            return
+        self._history = self.current()
+        if logged := raft.committed_configuration.history:
+            self._history = replace(self._history, id=logged)
+        last = self._history.landmarks[-1].index if self._history.landmarks else 0
+        for peer, theirs in list(self._peers.items()):
+            if self.meet(peer, theirs) is Relation.SAME:
+                # A member that has installed a snapshot has never seen the terms before it.
+                more = [each for each in theirs.landmarks if each.index <= last]
+                self._history = replace(
+                    self._history, landmarks=rules.thinned((*self._history.landmarks, *more))
+                )
+        self._save()
+
+    def _save(self) -> None:
+        history, stored = self._history, self._stored
+        if history.landmarks != stored.landmarks:
+            only = History(history.cluster_id, landmarks=history.landmarks)
+            self._store_landmarks(HistoryFile.of(self._member_id, only))
+            self._stored = stored = replace(stored, landmarks=history.landmarks)
+        if history != stored:
+            try:
+                self._store(history)
+            except OSError as error:  # the next handshake or term tries again
+                _log.warning("cannot write %s: %s", HISTORY, error.strerror or error)
+            else:
+                self._stored = history
+
+    def conflicts(self) -> tuple[Conflict, ...]:
+        """Return the peers that were refused lately."""
+        now = asyncio.get_running_loop().time()
+        return tuple(self._conflict(peer) for peer, (*_, until) in self._conflicts.items() if until >= now)
+
+    def _conflict(self, peer: NodeId) -> Conflict:
+        theirs, relation, _ = self._conflicts[peer]
+        return Conflict(
+            member=hexadecimal(peer),
+            forked=relation is Relation.FORKED,
+            own=describe(self.current()),
+            theirs=describe(theirs),
+        )
+
+
+def _remember(known: dict[NodeId, T], peer: NodeId, value: T) -> None:
+    """Add a peer to a bounded dictionary, because anybody can connect."""
+    if peer not in known and len(known) >= MEMBERS_MAX:
+        del known[next(iter(known))]
+    known[peer] = value

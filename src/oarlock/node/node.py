@@ -1,0 +1,454 @@
+"""`Node`: takes one member through its life cycle.
+
+A member that must not use its data is closed again, and asks its cluster for a new ID. It examines its data
+again between two rounds of asking, because the right volume may have been mounted. Only when the cluster has
+accepted the new ID is the data moved into quarantine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from oarlock.errors import LOST_DATA, DataDirError, DataLost, Stopped, StorageError, invariant
+from oarlock.node import force_new_cluster, quarantine, rules
+from oarlock.node.background_files import to_completion
+from oarlock.node.force_flag import apply_force_flag
+from oarlock.node.force_new_cluster import locked
+from oarlock.node.history import describe, read_history
+from oarlock.node.opening import Identity, Opening
+from oarlock.node.ports import GROUP, Application, Environment, Halt, NodeSettings, Reopen
+from oarlock.node.replacement import keep_asking
+from oarlock.node.rules import Cause, State
+from oarlock.node.suspicion import (
+    PEERS,
+    Suspicion,
+    clear_suspicion,
+    remembered_peers,
+    store_suspicion,
+    stored_suspicion,
+    suspicion_of,
+)
+from oarlock.raft import Member, NodeId
+from oarlock.runtime import Runtime
+from oarlock.runtime.status import Quarantined, Status, status_without_core
+from oarlock.runtime.turning_points import History as TurningPoints
+from oarlock.storage import DataDir
+from oarlock.transport.joining import ask_to_join
+from oarlock.wire.handshake import History, Invitation
+
+_log = logging.getLogger("oarlock.node")
+
+ROUND_SECONDS = 3.0
+"""How long a member asks for a new ID before it examines its data again. This doubles with each round."""
+ROUND_SECONDS_MAX = 30.0
+TELL_SECONDS = 2.0
+"""After this time, the log says what a member waits for."""
+_OBSTACLE_SECONDS = 1.0
+_TOLD_MAX = 16
+_SURVIVABLE = (*LOST_DATA, Reopen, Halt)
+"""After these errors, the disk is in order, and the process continues."""
+
+
+class Node:
+    """One member, from its first start to its end, with whichever IDs it has meanwhile.
+
+    Call `start`, then `recover` whenever `runtime.failed` is done, and finally `close`.
+
+    Attributes:
+        state: where the member is in its life cycle.
+        on_state: called when that has changed.
+        runtime: runs the member. None until it has loaded its log, and while it is closed.
+        opening: the member's parts, as of the last time that it was opened.
+    """
+
+    def __init__(self, settings: NodeSettings, application: Application, environment: Environment) -> None:
+        self.state = State.STARTING
+        self.on_state: Callable[[State], object] = lambda state: None
+        self.identity = Identity()
+        self.runtime: Runtime | None = None
+        self.opening: Opening | None = None
+        self._settings = settings
+        self._application = application
+        self._environment = environment
+        self._files = environment.files
+        self._quarantines: dict[Path, quarantine.Record] = {}
+        self._new_id = 0
+        """The ID with which this member is to be replaced. It is the same in all rounds of asking."""
+        self._waiting = ""
+        self._told: dict[str, None] = {}
+        """What the log has said since this member last participated."""
+        self._deadline: asyncio.Timeout | None = None
+        self._stopping = False
+
+    # ── start, recovery and end ────────────────────────────────────────────────────────────────────
+
+    async def start(self) -> Runtime:
+        """Open the member. If it cannot use its data, wait until it can, or until it is replaced.
+
+        Raises:
+            UsageError: an address cannot be listened on, or the cluster to join does not know this member.
+            StorageError: the data directory cannot be used. Data that is only lost or damaged is replaced,
+                unless no other member is known.
+            Stopped: `stop` was called.
+        """
+        if (path := self._settings.data_dir) is not None:
+            self._quarantines = quarantine.quarantines(self._files, path)
+            if self._settings.force_new_cluster:
+                await apply_force_flag(path, self._environment)
+        return await self._open_eventually(None)
+
+    async def recover(self, error: BaseException) -> Runtime | None:
+        """Open the member again after it has failed. Raises as `start` does.
+
+        Returns:
+            None if the process has to end. The state of the disk is then unknown, so nothing is closed.
+        """
+        error = await self._application.diagnose(error)
+        if not isinstance(error, _SURVIVABLE):
+            if not isinstance(error, DataDirError):
+                return None
+            await self._close(error)
+            raise error
+        await self._close(error)
+        return await self._open_eventually(error)
+
+    def stop(self) -> None:
+        """Let `start` and `recover` raise `Stopped` instead of waiting for other members or an operator."""
+        self._stopping = True
+        if self._deadline is not None and not self._deadline.expired():
+            self._deadline.reschedule(asyncio.get_running_loop().time())
+
+    async def close(self) -> None:
+        """Hand leadership over, then close everything. Idempotent. Raises `StorageError`."""
+        runtime = self.runtime
+        is_running = runtime is not None and not (runtime.failed.done() or runtime.removed.done())
+        if runtime is not None and is_running and (successor := await runtime.hand_over()):
+            _log.info("handed leadership over to %x", successor)
+        if self.opening is not None:
+            await self.opening.parts.aclose()
+
+    async def _close(self, error: BaseException) -> None:
+        """Close the member because of an error. Only one that leaves the disk in doubt is passed on."""
+        self.runtime = None
+        self._enter(State.STARTING, self._waiting)
+        if self.opening is not None and isinstance(error, _SURVIVABLE):
+            await self.opening.parts.aclose()
+        elif self.opening is not None:
+            await self.opening.parts.__aexit__(type(error), error, error.__traceback__)
+
+    async def _open_eventually(self, error: BaseException | None) -> Runtime:
+        """Open the member, as often as it takes.
+
+        Args:
+            error: why it was closed, if it was open before.
+        """
+        seconds = ROUND_SECONDS
+        while True:
+            suspicion = None if error is None else await self._handle(error)
+            invitation = error = None
+            if self._stopping:
+                raise Stopped("the member was stopped while it started")
+            if (path := self._settings.data_dir) is not None:
+                is_fresh = suspicion is not None
+                suspicion = suspicion or await self._examine(path)
+                if suspicion is not None:
+                    # Its peers may be down for a moment, which must not bring an ended cluster back.
+                    limit = None if is_fresh and suspicion.cause is Cause.SUPERSEDED else seconds
+                    invitation = await self._seek_replacement(path, suspicion, limit)
+                    if invitation is None:
+                        seconds = min(2 * seconds, ROUND_SECONDS_MAX)
+                        continue
+            try:
+                return await self._open(invitation)
+            except (Exception, asyncio.CancelledError) as failure:
+                error = (
+                    await self._application.diagnose(failure) if isinstance(failure, Exception) else failure
+                )
+                await self._close(error)
+                if not isinstance(error, _SURVIVABLE):
+                    raise
+
+    async def _handle(self, error: BaseException) -> Suspicion | None:
+        """Return what a closed member suspects after this error. If it cannot continue, wait or raise."""
+        if isinstance(error, Reopen):
+            _log.error("%s", error)
+            return None
+        if isinstance(error, Halt):
+            _log.error("%s", error)
+            self._enter(State.HALTED, str(error))
+            async with self._waiting_for(None):
+                await asyncio.Event().wait()
+        suspicion, path = self._suspicion_of(error), self._settings.data_dir
+        if path is None or not self._others(path, suspicion):
+            raise error
+        if rules.is_proven(suspicion.cause) or not self._application.can_reopen:
+            store_suspicion(self._files, path, suspicion)
+        if not self._application.can_reopen:
+            raise DataLost(
+                f"{error}. Start this member again, with a new state machine: it then returns to its "
+                "cluster, and gets the data from the others"
+            ) from error
+        return suspicion
+
+    def _suspicion_of(self, error: BaseException) -> Suspicion:
+        machine = None if self.opening is None else self.opening.machine
+        return replace(suspicion_of(error), applied_index=0 if machine is None else machine.applied_index)
+
+    def _enter(self, state: State, waiting: str = "") -> None:
+        self._waiting = waiting
+        if state is State.SERVING:
+            self._told.clear()
+        if state is not self.state:
+            invariant(state in rules.TRANSITIONS[self.state], f"no transition from {self.state} to {state}")
+            self.state = state
+            self.on_state(state)
+
+    @asynccontextmanager
+    async def _waiting_for(self, seconds: float | None) -> AsyncIterator[None]:
+        """End the block after some seconds, if any are given. Raises `Stopped` when `stop` is called."""
+        with suppress(TimeoutError):
+            try:
+                async with asyncio.timeout(0 if self._stopping else seconds) as self._deadline:
+                    yield
+            finally:
+                self._deadline = None
+        if self._stopping:
+            raise Stopped("the member was stopped while it waited")
+
+    def _tell(self, level: int, text: str) -> None:
+        """Log a line, unless an earlier round has."""
+        if text not in self._told:
+            _log.log(level, "%s", text)
+            self._told[text] = None
+            if len(self._told) > _TOLD_MAX:
+                del self._told[next(iter(self._told))]
+
+    # ── suspicion and replacement ──────────────────────────────────────────────────────────────────
+
+    async def _examine(self, path: Path) -> Suspicion | None:
+        """Return why the data must not be opened, as far as earlier starts have found that out."""
+        files, environment = self._files, self._environment
+        force_new_cluster.complete_recovery(files, path, environment.random, environment.date())
+        suspicion = stored_suspicion(path, files)
+        if suspicion is not None and suspicion.quarantine:
+            with locked(files, path):
+                await self._set_aside(path, suspicion)
+            suspicion = None
+        if suspicion is None:
+            names = self._names(path)
+            if PEERS in names and "IDENTITY" not in names:
+                return Suspicion(f"{path}: this member was in a cluster, but has no data", cause=Cause.EMPTY)
+            return None
+        if not rules.is_proven(suspicion.cause):
+            if suspicion.cause is Cause.UNREADABLE and suspicion.applied_index == 0:
+                clear_suspicion(files, path)  # opening the data shows whether it is still true
+                return None
+            return suspicion  # the process that found it had to end: ask for one round
+        position = None
+        if suspicion.cause is Cause.STALE:
+            position = await environment.host().in_thread(force_new_cluster.read_position, files, path)
+        if rules.still_stands(suspicion.cause, suspicion.mark, position):
+            return suspicion
+        _log.warning("%s has other data now, so this no longer holds: %s", path, suspicion.reason)
+        clear_suspicion(files, path)
+        return None
+
+    def _names(self, path: Path) -> list[str]:
+        try:
+            return self._files.list_dir(path)
+        except OSError:
+            return []  # opening the directory reports that
+
+    def _others(self, path: Path, suspicion: Suspicion) -> tuple[str, ...]:
+        """Return the peer URLs of all other members that this one knows."""
+        settings = self._settings
+        initial = () if settings.bootstrap is None else settings.bootstrap.configuration.members
+        named = [url for member in initial for url in member.peer_urls]
+        known = (*named, *settings.join, *suspicion.peer_urls, *remembered_peers(path, self._files))
+        return tuple(url for url in dict.fromkeys(known) if url not in settings.peer_urls)
+
+    async def _seek_replacement(
+        self, path: Path, suspicion: Suspicion, seconds: float | None
+    ) -> Invitation | None:
+        """Ask for a new ID, and then move the data into quarantine. Return None if the time is over."""
+        others = self._others(path, suspicion)
+        if not others:
+            raise DataLost(suspicion.reason)
+        self._tell(logging.ERROR, f"{suspicion.reason}. This member does not use its data, and keeps it")
+        self._enter(State.SUSPECT, suspicion.reason)
+        invitation = None
+        # The lock keeps `oarlock member recover` from using the data while the cluster may accept a new ID.
+        with locked(self._files, path, create=True):
+            wanted = rules.history_to_return_to(suspicion.cause, self._stored_history(path))
+            async with self._waiting_for(seconds):
+                while obstacle := self._obstacle(path, suspicion):
+                    self._waiting = f"{suspicion.reason}. {obstacle}"
+                    self._tell(logging.WARNING, obstacle)
+                    await asyncio.sleep(_OBSTACLE_SECONDS)
+                invitation = await self._ask(others, f"{suspicion.reason}. ", lost=True, history=wanted)
+            if invitation is not None:
+                await self._set_aside(path, suspicion)
+                _log.warning(
+                    "this member returns as %x, and gets its data from the others", invitation.member_id
+                )
+            elif not rules.is_proven(suspicion.cause):
+                clear_suspicion(self._files, path)
+        self._enter(State.STARTING, "" if invitation else self._waiting)
+        return invitation
+
+    def _stored_history(self, path: Path) -> History | None:
+        with suppress(StorageError):
+            if (identity := DataDir.identity(path, self._files)) is not None:
+                self.identity = Identity(*identity.ids)
+                return read_history(self._files, path, self.identity.member_id, self.identity.cluster_id)
+        return None
+
+    def _obstacle(self, path: Path, suspicion: Suspicion) -> str:
+        """Return why this member does not ask for a new ID yet, or ""."""
+        if not self._settings.auto_replace and suspicion.cause is not Cause.ORDERED:
+            return (
+                "Automatic replacement is off. To replace this member, stop it, run `oarlock member replace "
+                f"--data-dir {path}`, and start it again"
+            )
+        return quarantine.lack_of_space(self._files, path)
+
+    async def _ask(
+        self,
+        addresses: tuple[str, ...],
+        why: str,
+        *,
+        lost: bool,
+        history: History | None = None,
+        own: int = 0,
+    ) -> Invitation:
+        """Ask members for an invitation: see `keep_asking`.
+
+        Args:
+            why: begins the text that says what this member waits for.
+            lost: whether this member knows that it needs a new ID.
+            own: the ID that this member has already, if it only has to find the others.
+        """
+        settings, environment = self._settings, self._environment
+        self._tell(logging.INFO, f"asking {', '.join(addresses)} to join their cluster")
+        if not self._new_id:
+            self._new_id = (
+                environment.new_id() if environment.new_id else environment.random.getrandbits(64) or 1
+            )
+        ask = partial(
+            ask_to_join,
+            *(addresses, settings.peer_urls, settings.name, environment.ssl_client),
+            successor=own or (self._new_id if lost or settings.auto_replace else 0),
+            lost=lost,
+            ask=environment.ask,
+            history=history,
+        )
+        clock = asyncio.get_running_loop().time
+        tell_at = clock() + TELL_SECONDS
+
+        def on_wait(reason: str) -> None:
+            self._waiting = f"{why}This member waits, and keeps asking: {reason}"
+            if clock() > tell_at:
+                self._tell(logging.WARNING, f"{reason}. This member waits, and keeps asking")
+
+        invitation = await keep_asking(ask, on_wait, for_ever=lost)
+        self._new_id = 0
+        return invitation
+
+    async def _set_aside(self, path: Path, suspicion: Suspicion) -> None:
+        in_thread, now = self._environment.host().in_thread, int(self._environment.date())
+        target = await to_completion(in_thread(quarantine.set_aside, self._files, path, suspicion, now))
+        self._quarantines = quarantine.quarantines(self._files, path)
+        if target is not None:
+            _log.warning("this member's earlier data is in quarantine: %s", target)
+
+    # ── opening ────────────────────────────────────────────────────────────────────────────────────
+
+    async def _open(self, invitation: Invitation | None) -> Runtime:
+        """Determine the member's identity, and open it.
+
+        Args:
+            invitation: the member's new ID, if it was just replaced.
+        """
+        settings = self._settings
+        self.opening = None
+        stored = None if settings.data_dir is None else DataDir.identity(settings.data_dir, self._files)
+        if invitation is None and stored is not None:
+            self.identity = Identity(*stored.ids)
+        elif invitation is None and settings.bootstrap is not None:
+            self.identity = Identity(settings.bootstrap.cluster_id, settings.bootstrap.member_id)
+        else:
+            invitation = invitation or await self._join()
+            self.identity = Identity(invitation.cluster_id, invitation.member_id)
+        self.opening = opening = Opening(settings, self._environment, self.identity, self._quarantines)
+        await opening.open(self._application, invitation)
+        runtime = opening.runtime
+        runtime.describe = self._describe
+        runtime.failed.add_done_callback(self._remember_failure)
+        if invitation is None and not runtime.configuration.voters:
+            # It crashed after it got its identity but before it had a log, so it does not know the others.
+            opening.transport.set_members(GROUP, await self._find_others(runtime.node_id))
+        self.runtime = runtime
+        await self._application.serve(runtime, opening.parts)
+        opening.admission.on_admitted = partial(self._enter, State.SERVING)
+        self._enter(State.SERVING if opening.admission.admitted else State.BOOTSTRAPPING)
+        return runtime
+
+    async def _find_others(self, own: NodeId) -> Sequence[Member]:
+        bootstrap = self._settings.bootstrap
+        if bootstrap is None:
+            return (await self._join(own)).members
+        urls = set(self._settings.peer_urls)
+        return [member for member in bootstrap.configuration.members if urls.isdisjoint(member.peer_urls)]
+
+    async def _join(self, own: NodeId = 0) -> Invitation:
+        self._enter(State.JOINING, f"this member asks {', '.join(self._settings.join)} to join their cluster")
+        async with self._waiting_for(None):
+            invitation = await self._ask(self._settings.join, "", lost=False, own=own)
+        self._enter(State.STARTING)
+        return invitation
+
+    def _remember_failure(self, failed: asyncio.Future[BaseException]) -> None:
+        """Store a suspicion at once, because the process may end instead of calling `recover`."""
+        path = self._settings.data_dir
+        if path is not None and not failed.cancelled() and isinstance(failed.result(), DataLost):
+            with suppress(StorageError):  # the peers are asked again
+                store_suspicion(self._files, path, self._suspicion_of(failed.result()))
+
+    # ── status ─────────────────────────────────────────────────────────────────────────────────────
+
+    def status(self) -> Status:
+        """Return the member's status, in any state."""
+        if self.runtime is not None:
+            return self.runtime.status()
+        settings, (cluster_id, member_id) = self._settings, self.identity
+        bare = status_without_core(member_id, cluster_id, settings.name, settings.config.election_timeout)
+        return self._describe(bare)
+
+    def turning_points(self, since: str = "") -> TurningPoints:
+        """Return what has happened to the member since it was last opened."""
+        if self.runtime is None:
+            return TurningPoints(id="", now=0.0, mark="", points=())
+        return self.runtime.turning_points(since)
+
+    def _describe(self, status: Status) -> Status:
+        quarantined = tuple(
+            Quarantined(path=str(path), reason=record.reason, bytes=record.bytes, since=record.since)
+            for path, record in self._quarantines.items()
+        )
+        status = replace(status, state=self.state.value, quarantined=quarantined)
+        if self.opening is None or self.runtime is None:
+            return replace(status, waiting=self._waiting or "this member is starting")
+        admission, history = self.opening.admission, self.opening.history
+        return replace(
+            status,
+            waiting=admission.fork or admission.waiting_for(),
+            history=describe(history.current()),
+            conflicts=history.conflicts(),
+        )

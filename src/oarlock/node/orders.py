@@ -1,0 +1,66 @@
+"""`oarlock member replace`: an operator's order that a stopped member is to be replaced."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from oarlock.errors import DataDirError, UsageError
+from oarlock.node.force_new_cluster import check_owner, locked
+from oarlock.node.rules import Cause
+from oarlock.node.suspicion import (
+    PEERS,
+    Suspicion,
+    clear_suspicion,
+    remembered_peers,
+    store_suspicion,
+    stored_suspicion,
+)
+from oarlock.storage import RealFiles
+from oarlock.storage.datadir import unusable
+
+
+def order_replacement(path: Path) -> None:
+    """Let a member ask for a new ID at its next start, in whichever cluster runs at its peers' addresses.
+
+    Raises:
+        UsageError: the member knows no other one, or the data belongs to another user.
+        StorageError: the directory is in use, or is not that of a member.
+    """
+    files = RealFiles()
+    _check(path)
+    with locked(files, path, create=True):
+        before = stored_suspicion(path, files)
+        if before is not None and (before.cause is Cause.ORDERED or before.quarantine):
+            return
+        urls = () if before is None else before.peer_urls
+        if not urls and not remembered_peers(path, files) and (path / "IDENTITY").exists():
+            raise UsageError(
+                f"{path}: this member knows no other one that could replace its data. To let it join a "
+                "cluster, add it there, and start it with --join and another data directory"
+            )
+        order = Suspicion("an operator has run `oarlock member replace`", urls, Cause.ORDERED, earlier=before)
+        store_suspicion(files, path, order)
+
+
+def cancel_replacement(path: Path) -> bool:
+    """Withdraw the order, and return whether there was one. Raises as `order_replacement` does."""
+    files = RealFiles()
+    _check(path)
+    with locked(files, path, create=True):
+        order = stored_suspicion(path, files)
+        if order is None or order.cause is not Cause.ORDERED or order.quarantine:
+            return False
+        if order.earlier is None:
+            clear_suspicion(files, path)
+        else:
+            store_suspicion(files, path, order.earlier)
+    return True
+
+
+def _check(path: Path) -> None:
+    try:
+        check_owner(path, False)
+        if not any((path / name).exists() for name in ("IDENTITY", PEERS, "wal")):
+            raise DataDirError(f"{path}: this is not a member's data directory")
+    except OSError as error:
+        raise unusable(path, error) from None

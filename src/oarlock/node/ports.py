@@ -1,0 +1,146 @@
+"""What a `Node` needs from the program around it: settings, an environment, and an application."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import AsyncExitStack
+from pathlib import Path
+from random import Random, SystemRandom
+from ssl import SSLContext
+from typing import Any, Protocol
+
+import msgspec
+
+from oarlock.errors import StorageError
+from oarlock.machine import Machine
+from oarlock.raft import Config, Configuration, Member, NodeId
+from oarlock.runtime import Host, OwnEntry, Runtime, RuntimeLimits, SnapshotPolicy, Transport
+from oarlock.storage import DataDir, Files, RealFiles
+from oarlock.transport.introductions import Introductions
+from oarlock.transport.joining import Ask
+from oarlock.transport.status import PeerStatus
+from oarlock.wire.handshake import Invitation, Join, Refusal
+
+GROUP = 1
+"""The ID of a member's only Raft group."""
+
+
+class Bootstrap(msgspec.Struct, frozen=True):
+    """The cluster that a member without data begins, as its settings name it."""
+
+    cluster_id: int
+    member_id: NodeId
+    configuration: Configuration
+
+
+class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of one member."""
+
+    name: str
+    peer_urls: tuple[str, ...]
+    """Where the other members reach this one."""
+    data_dir: Path | None
+    """None: keep everything in memory."""
+    bootstrap: Bootstrap | None
+    """None: without data, this member joins a cluster."""
+    join: tuple[str, ...] = ()
+    """Peer URLs of members of the cluster to join."""
+    peers: tuple[Member, ...] = ()
+    """Members with addresses to try in addition to those in the log."""
+    token: str = ""
+    """The name that the initial members gave the cluster, to be stored."""
+    config: Config
+    """The core's settings. Its `id` is ignored."""
+    own: OwnEntry
+    policy: SnapshotPolicy | None = None
+    limits: RuntimeLimits = RuntimeLimits()
+    refuse_when_full: bool = False
+    """See `Runtime`."""
+    skip_bootstrap_check: bool = False
+    auto_replace: bool = True
+    """Whether a member that cannot use its data asks for a new ID without an operator's order."""
+    force_new_cluster: bool = False
+
+
+class NodeTransport(Transport, Protocol):
+    """A transport with handshakes, such as `TcpTransport`."""
+
+    introductions: Introductions
+
+    @property
+    def node_id(self) -> NodeId: ...
+
+    def peer_status(self) -> Mapping[NodeId, PeerStatus]: ...
+
+    def set_members(self, group: int, members: Iterable[Member]) -> None: ...
+
+    def ask_founders(self, incarnation: int) -> None:
+        """Introduce this member with this incarnation from now on."""
+
+    def answer_joins(self, answer: Callable[[Join], Invitation | Refusal]) -> None:
+        """Answer servers that want to join with this function."""
+
+    def disconnect(self, peer: NodeId) -> None:
+        """Accept nothing from a peer until it has introduced itself again."""
+
+
+OnRoundTrip = Callable[[NodeId, float], None]
+
+
+class Environment(msgspec.Struct, frozen=True, kw_only=True):
+    """A member's network, disk, clocks and randomness. The defaults are the real ones."""
+
+    make_transport: Callable[[int, NodeId, OnRoundTrip], Awaitable[NodeTransport]]
+    """Creates a transport, given the cluster's ID, the member's ID, and a receiver of round-trip times."""
+    ssl_client: SSLContext | None = None
+    """For requests to members with https addresses, before there is a transport."""
+    ask: Ask | None = None
+    """Makes such a request. None: over TCP."""
+    files: Files = msgspec.field(default_factory=RealFiles)
+    host: Callable[[], Host] = Host
+    random: Random = msgspec.field(default_factory=SystemRandom)
+    new_id: Callable[[], NodeId] | None = None
+    """Chooses the ID with which the member is replaced. None: at random."""
+    date: Callable[[], float] = time.time
+    """Returns the seconds since 1970, which are only shown to people."""
+    boot_id: str | None = None
+    """See `DataDir.open`."""
+    segment_bytes: int | None = None
+    log_options: Callable[[], dict[str, Any]] = dict
+    """Returns more arguments for `DiskStorage`."""
+
+
+class Reopen(StorageError):
+    """The member can continue in this process, once it was closed and opened again."""
+
+
+class Halt(StorageError):
+    """The member cannot continue with this software. It keeps its data, and only reports its status."""
+
+
+class Application:
+    """What runs on a member: a state machine, and the services around it.
+
+    Its methods are called each time that the member is opened. `parts` receives whatever has to be closed.
+    """
+
+    @property
+    def can_reopen(self) -> bool:
+        """Whether `open` can provide a state machine again, after the member was closed."""
+        return True
+
+    def open(self, directory: DataDir | None, parts: AsyncExitStack) -> Machine:
+        """Open the state machine. The directory is None if everything is kept in memory."""
+        raise NotImplementedError
+
+    async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
+        """Start the services of a member that has loaded its log."""
+
+    def has_started(self, learner: Member) -> bool:
+        """Return whether a learner's entry shows that it ran before. Otherwise, its peers notice a loss."""
+        return False
+
+    async def diagnose(self, error: BaseException) -> BaseException:
+        """Return what an error means, before the member is closed: `Reopen`, `Halt`, `DataLost` or itself."""
+        return error

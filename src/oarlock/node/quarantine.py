@@ -1,0 +1,213 @@
+"""Sets a replaced member's data aside, and deletes it once it is proven to be redundant.
+
+That a majority works without some data does not show that the majority has it. So the data is moved to
+`quarantine/NAME` in the data directory. That is a data directory itself, which `oarlock inspect` reads and
+`oarlock member recover` can use. Its file QUARANTINE says why it is there, and how far it reaches.
+"""
+
+from __future__ import annotations
+
+import errno
+import shutil
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from oarlock.errors import StorageError, WireError
+from oarlock.node.bootstrap import FOUNDING_INDEX
+from oarlock.node.history import HISTORY, LANDMARKS, read_history
+from oarlock.node.rules import Cause, Extent
+from oarlock.node.suspicion import Suspicion, clear_suspicion, store_suspicion
+from oarlock.storage import DataDir, DiskSnapshots, RealFiles
+from oarlock.storage.datadir import read_file, unusable, write_file
+from oarlock.storage.files import Files
+from oarlock.storage.recovery import find_end
+from oarlock.storage.segment import PREPARED_NAME
+from oarlock.storage.space import RESERVE_NAME
+from oarlock.wire.handshake import History, Landmark
+
+QUARANTINE = "quarantine"
+RECORD = "QUARANTINE"
+_FILES = (LANDMARKS, HISTORY, "FOUNDING", "LAST_USE", "IDENTITY")
+"""The small files that belong to the data, in the order in which they are moved."""
+_PARTS = ("wal", "snapshots", "kv")
+"""These directories stay where they are, because each may be a volume."""
+_NO_DATA = (RESERVE_NAME, PREPARED_NAME)
+_COPY_BYTES = 1 << 20
+
+
+class Record(msgspec.Struct, frozen=True):
+    """The content of the file QUARANTINE."""
+
+    cause: Cause
+    reason: str
+    since: int
+    """Seconds since 1970."""
+    bytes: int
+    extent: Extent | None
+    """None if the data cannot be read far enough to tell."""
+
+
+def lack_of_space(files: Files, directory: Path) -> str:
+    """Return why the disk cannot hold both the data and its replacement, or "". Raises `StorageError`."""
+    try:
+        size = _size(files, directory)
+        # Data on other volumes is copied to this one, and its replacement needs the space that this frees.
+        free = files.space(directory).free
+    except OSError as error:
+        raise unusable(directory, error) from None
+    if free >= size:
+        return ""
+    return (
+        f"{directory} has no space to keep {size >> 20} MiB of data in quarantine beside its replacement: "
+        "enlarge the disk, delete earlier quarantines, or move the data elsewhere"
+    )
+
+
+def set_aside(files: Files, directory: Path, suspicion: Suspicion, now: int) -> Path | None:
+    """Move a member's data into quarantine, or finish an interrupted move. The caller holds the lock.
+
+    Args:
+        now: seconds since 1970.
+
+    Returns:
+        The quarantine; None if there was nothing but the first entry of a bootstrap.
+
+    Raises:
+        StorageError: the disk failed. The next start continues.
+    """
+    try:
+        # What an interrupted move has left is never deleted: volumes may have been exchanged since.
+        extent = None if suspicion.quarantine else _extent(files, directory, suspicion.applied_index)
+        is_empty = extent is not None and max(extent.last.index, extent.commit_index) <= FOUNDING_INDEX
+        name = suspicion.quarantine or _new_name(files, directory, now)
+        target = directory / QUARANTINE / name
+        store_suspicion(files, directory, replace(suspicion, quarantine=name))
+        files.make_dir(target)
+        size = _size(files, directory) + _size(files, target)
+        write_file(files, target, RECORD, Record(suspicion.cause, suspicion.reason, now, size, extent))
+        for owner, path in _data(files, directory):
+            if path.name in _NO_DATA:
+                owner.remove(path)
+            else:
+                _move(owner, path, target / path.relative_to(directory))
+        clear_suspicion(files, directory)
+        if is_empty or not _size(files, target, _PARTS):
+            delete(files, target)
+            return None
+    except OSError as error:
+        raise unusable(directory, error, "cannot move the data into quarantine") from error
+    return target
+
+
+def quarantines(files: Files, directory: Path) -> dict[Path, Record]:
+    """Return the quarantines in a data directory, oldest first."""
+    found = {}
+    for name in _names(files, directory / QUARANTINE):
+        path = directory / QUARANTINE / name
+        try:
+            record = read_file(files, path / RECORD, Record)
+        except (StorageError, OSError) as error:
+            record = Record(Cause.UNREADABLE, str(error), 0, 0, None)
+        if record is not None:
+            found[path] = record
+    return found
+
+
+def delete(files: Files, quarantine: Path) -> None:
+    """Delete a quarantine. Its record goes last, so that an interrupted deletion is repeated.
+
+    Raises:
+        StorageError: somebody uses the quarantine.
+        OSError: the disk failed.
+    """
+    held = DataDir.locked(quarantine, files, create=True)
+    try:
+        for owner, path in _data(files, quarantine):
+            owner.remove(path)
+        for name in (RECORD, "LOCK"):
+            files.remove(quarantine / name)
+        shutil.rmtree(quarantine, ignore_errors=True)
+    finally:
+        held.close(clean=False)
+
+
+def _extent(files: Files, directory: Path, applied_index: int) -> Extent | None:
+    try:
+        end = find_end(files, directory / "wal")
+    except (FileNotFoundError, WireError):
+        return None
+    if end is None:
+        return None
+    last, commit_index = end
+    history = History(0)
+    with suppress(StorageError):
+        if (identity := DataDir.identity(directory, files)) is not None:
+            cluster_id, member_id = identity.ids
+            history = read_history(files, directory, member_id, cluster_id) or history
+    snapshot_index = DiskSnapshots(directory / "snapshots", files=files).newest_index()
+    known = (commit_index, applied_index, snapshot_index, *(each.index for each in history.landmarks))
+    return Extent(history, Landmark(last.index, last.term), max(known))
+
+
+def _new_name(files: Files, directory: Path, now: int) -> str:
+    name = first = f"{datetime.fromtimestamp(now, UTC):%Y%m%d-%H%M%S}"
+    taken = _names(files, directory / QUARANTINE)
+    for number in range(2, len(taken) + 2):
+        name = f"{first}-{number}" if name in taken else name
+    return name
+
+
+def _names(files: Files, directory: Path) -> list[str]:
+    try:
+        return files.list_dir(directory)
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+
+
+def _data(
+    files: Files, directory: Path, parts: tuple[str, ...] = (*_PARTS, "")
+) -> Iterator[tuple[Files, Path]]:
+    """Yield each file of the data, with its file system: the store is always on the real one."""
+    for part in parts:
+        owner = RealFiles() if part == "kv" else files
+        names = _names(owner, directory / part)
+        for name in names if part else [name for name in _FILES if name in names]:
+            if not (directory / part / name).is_dir():
+                yield owner, directory / part / name
+
+
+def _size(files: Files, directory: Path, parts: tuple[str, ...] = _PARTS) -> int:
+    """Return the bytes of the log, the snapshots and the store."""
+    size = 0
+    for owner, path in _data(files, directory, parts):
+        if path.name not in _NO_DATA and (owner is files or isinstance(files, RealFiles)):
+            with closing(owner.open(path)) as file:
+                size += file.size()
+    return size
+
+
+def _move(files: Files, source: Path, target: Path) -> None:
+    """Move a file durably, also to another volume, and without replacing one."""
+    files.make_dir(target.parent)
+    while target.name in files.list_dir(target.parent):
+        target = target.with_name(f"{target.name}.later")
+    try:
+        files.rename(source, target)
+        files.sync_dir(target.parent)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        unfinished = target.with_name(f"{target.name}.tmp")
+        with closing(files.open(source)) as original, closing(files.create(unfinished)) as copy:
+            for offset in range(0, original.size(), _COPY_BYTES):
+                copy.pwrite(original.read(offset, _COPY_BYTES), offset)
+            copy.fdatasync()
+        files.rename(unfinished, target)
+        files.sync_dir(target.parent)
+        files.remove(source)
+    files.sync_dir(source.parent)

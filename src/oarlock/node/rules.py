@@ -1,0 +1,328 @@
+"""The decisions in a member's life cycle, as pure functions.
+
+`docs/internals/life-cycle.md` explains them. `oarlock.node.node` and `oarlock.node.admission` act on them,
+and the model check in `tests/model` explores them exhaustively.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterable
+from itertools import groupby, pairwise
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from oarlock.node.marks import Mark
+from oarlock.raft.types import Index, NodeId, Term
+from oarlock.wire.handshake import History, Landmark, Origin
+
+LANDMARKS_MAX = 64
+INCARNATIONS_MAX = 16
+"""With these limits, a `History` fits into a handshake."""
+
+
+class State(enum.StrEnum):
+    """A state in a member's life cycle."""
+
+    STARTING = "starting"
+    """It reads its data, and asks its peers whether that is stale."""
+    JOINING = "joining"
+    """It has no data, and asks a cluster for its ID."""
+    BOOTSTRAPPING = "bootstrapping"
+    """It has no data, and waits until the other initial members confirm that it never had any."""
+    SERVING = "serving"
+    """It votes and acknowledges entries."""
+    SUSPECT = "suspect"
+    """It does not use its data, and asks its cluster for a new ID."""
+    HALTED = "halted"
+    """It cannot apply an entry, and waits for other software."""
+
+
+TRANSITIONS = {
+    State.STARTING: (State.JOINING, State.BOOTSTRAPPING, State.SERVING, State.SUSPECT, State.HALTED),
+    State.JOINING: (State.STARTING,),
+    State.BOOTSTRAPPING: (State.SERVING, State.STARTING),
+    State.SERVING: (State.STARTING,),
+    State.SUSPECT: (State.STARTING,),
+    State.HALTED: (),
+}
+"""The states that may follow each state, within one process."""
+
+
+# ── do two members belong together? ──────────────────────────────────────────────────────────────────────
+
+
+class Side(NamedTuple):
+    """One side of a handshake."""
+
+    member: NodeId
+    history: History
+    has_leader: bool = False
+
+
+class Relation(enum.Enum):
+    """How the logs of two members relate. They exchange messages only if it is `SAME`."""
+
+    SAME = "same"
+    OTHER = "other"
+    """They began separately."""
+    FORKED = "forked"
+    """They began together, but have different committed entries."""
+
+
+def relation(own: Side, peer: Side, *, known: bool) -> Relation:
+    """Compare two members' histories.
+
+    Args:
+        known: whether the peer is, or was, in this member's configuration.
+    """
+    if not _same_history(own, peer, known):
+        return Relation.OTHER
+    return Relation.FORKED if has_forked(own.history.landmarks, peer.history.landmarks) else Relation.SAME
+
+
+def _same_history(own: Side, peer: Side, known: bool) -> bool:
+    one, other = own.history, peer.history
+    if one.cluster_id != other.cluster_id:
+        return False
+    if one.id and other.id:
+        return one.id == other.id
+    ours, theirs = dict(one.incarnations), dict(other.incarnations)
+    if peer.member in ours.keys() - theirs.keys() or own.member in theirs.keys() - ours.keys():
+        return False  # an initial member knows its own incarnation, so this data is from before
+    agreements = [ours[member] == theirs[member] for member in ours if member in theirs]
+    if agreements:
+        # A bootstrap confirms only one incarnation of each member, so the others that were heard of do not
+        # count. Restored members wait for no confirmation.
+        return any(agreements) if one.origin == other.origin == Origin.BOOTSTRAP else all(agreements)
+    if one.id or other.id:
+        # All members were connected when the ID was chosen. So only one from release 0.1 knows none of them.
+        return not (theirs if one.id else ours) and (known or not one.id)
+    return True
+
+
+def has_forked(one: Iterable[Landmark], other: Iterable[Landmark]) -> bool:
+    """Return whether no single log can contain all of these entries."""
+    for first, second in pairwise(sorted((*one, *other))):
+        if first.term > second.term:
+            return True
+        if first.index == second.index and (
+            first.term != second.term or 0 != first.checksum != second.checksum
+        ):
+            return True
+    return False
+
+
+def merged(own: Side, peer: History) -> History:
+    """Return a member's history with what it learns from a peer of the same one, except for landmarks."""
+    history = own.history
+    known = dict(peer.incarnations) | dict(history.incarnations)
+    if peer.id and not history.id:
+        history = replace(history, id=peer.id, began=peer.began)
+    return with_incarnations(history, own.member, known)
+
+
+def with_incarnations(history: History, member: NodeId, known: dict[NodeId, int]) -> History:
+    """Return the history with as many of these incarnations as it can have, and always the member's own."""
+    kept = sorted(known.items(), key=lambda item: (item[0] != member, item[0]))[:INCARNATIONS_MAX]
+    return replace(history, incarnations=tuple(sorted(kept)))
+
+
+def thinned(landmarks: Iterable[Landmark]) -> tuple[Landmark, ...]:
+    """Keep the first and the last landmark of the most recent terms."""
+    by_index = {landmark.index: landmark for landmark in sorted(landmarks)}  # preferably with a checksum
+    kept: list[Landmark] = []
+    for _, of_term in groupby(by_index.values(), key=lambda landmark: landmark.term):
+        first, *later = of_term
+        kept += (first, *later[-1:])
+    return tuple(kept[-LANDMARKS_MAX:])
+
+
+def supersedes(new: History, old: History) -> bool:
+    """Return whether an operator has ended the old history, by a forced recovery that began the new one."""
+    cluster_id, history_id = new.parent
+    return (
+        new.origin == Origin.RECOVERY
+        and cluster_id == old.cluster_id
+        and (history_id == old.id or not (history_id and old.id))
+    )
+
+
+# ── may a member use its data? ───────────────────────────────────────────────────────────────────────────
+
+
+class Cause(enum.StrEnum):
+    """Why a member does not use its data. The values are stored, and never change."""
+
+    EMPTY = "empty"
+    """It has none, but its cluster knew it with data."""
+    UNREADABLE = "unreadable"
+    """A part is damaged or missing."""
+    STALE = "stale"
+    """It lacks a vote or an entry that a peer has seen."""
+    REPLACED = "replaced"
+    """It belongs to an ID that the cluster has replaced since."""
+    SPLIT = "split"
+    """It is a cluster of its own, although another cluster has a member at its address."""
+    SUPERSEDED = "superseded"
+    """A forced recovery has ended its cluster."""
+    DIVERGED = "diverged"
+    """Its state differs from the majority's, or is damaged, although it was rebuilt."""
+    ORDERED = "ordered"
+    """An operator has asked for its replacement."""
+
+
+class Position(NamedTuple):
+    """How far a member's data reaches."""
+
+    term: Term
+    voted: bool
+    """Whether it has voted in this term."""
+    last_index: Index
+    term_at: Callable[[Index], Term | None]
+    """Returns the term of an entry; None if it was compacted."""
+
+
+def is_stale(own: Position, mark: Mark) -> bool:
+    """Return whether a member's data lacks something that a peer has seen of it.
+
+    A leader of a later term may have replaced acknowledged entries, so the log only counts within the mark's
+    term. The length is not enough: the data may be from before a longer tail was truncated.
+    """
+    if own.term != mark.term:
+        return own.term < mark.term
+    if mark.voted and not own.voted:
+        return True
+    if own.last_index < mark.index:
+        return True
+    return bool(mark.entry_term) and own.term_at(mark.index) not in (None, mark.entry_term)
+
+
+def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool, called: bool) -> Cause | None:
+    """Return why a member gives way to a peer of another history. None: both continue, and report it.
+
+    Only histories that began without anybody's decision give way, or those that an operator has ended.
+
+    Args:
+        has_data: whether the member has anything but the first entry of a bootstrap.
+        alone: whether its cluster has never had another member.
+        called: whether the peer has called, so that its cluster has a member at this one's address.
+    """
+    ours, theirs = own.history, peer.history
+    if supersedes(theirs, ours):
+        return None if own.has_leader else Cause.SUPERSEDED
+    if ours.origin != Origin.BOOTSTRAP:
+        return None
+    same_name = ours.cluster_id == theirs.cluster_id
+    incarnation = dict(theirs.incarnations).get(own.member)
+    # A restore or a recovery changes the cluster ID, but the flags stay as they are.
+    renamed = incarnation is not None and theirs.origin in (Origin.RESTORE, Origin.RECOVERY)
+    if alone:
+        return Cause.SPLIT if called and (same_name or (incarnation and peer.has_leader)) else None
+    remembered = theirs.id or incarnation not in (None, dict(ours.incarnations).get(own.member))
+    return Cause.EMPTY if not has_data and remembered and (same_name or renamed) else None
+
+
+def is_proven(cause: Cause) -> bool:
+    """Return whether a suspicion rests on a fact that the peers may forget, so that it has to be stored.
+
+    Every other one is found again at the next start, if it is still true.
+    """
+    return cause in (Cause.STALE, Cause.REPLACED, Cause.SPLIT, Cause.ORDERED)
+
+
+def still_stands(cause: Cause, mark: Mark, own: Position | None) -> bool:
+    """Examine a stored suspicion again, because other data may have been mounted since.
+
+    Args:
+        own: how far the data reaches now; None if it cannot be read.
+    """
+    if cause is Cause.STALE:
+        return own is None or is_stale(own, mark)
+    return is_proven(cause)
+
+
+def history_to_return_to(cause: Cause, own: History | None) -> History | None:
+    """Return the only history in which a member may be replaced; None for any."""
+    if own is None or cause in (Cause.EMPTY, Cause.SPLIT, Cause.SUPERSEDED, Cause.ORDERED):
+        return None
+    return replace(own, landmarks=())
+
+
+def may_replace(own: History, wanted: History | None) -> bool:
+    """Return whether a cluster may give a new ID to a member that wants to return to a history."""
+    return wanted is None or supersedes(own, wanted) or _same_history(Side(0, own), Side(0, wanted), True)
+
+
+def obeys_force_flag(*, has_data: bool, disarmed: bool, others_answer: bool) -> bool:
+    """Return whether `--force-new-cluster` has an effect.
+
+    Args:
+        disarmed: whether there was no start without the flag since it was last given, or since a restore.
+    """
+    return has_data and not disarmed and not others_answer
+
+
+# ── what follows a failure of the state machine? ─────────────────────────────────────────────────────────
+
+
+class Remedy(enum.Enum):
+    """What a member does when its state is damaged, or when an entry fails."""
+
+    REBUILD = "rebuild"
+    """Build the state again, from the snapshot and the log."""
+    REPLACE = "replace"
+    HALT = "halt"
+
+
+def remedy(*, rebuilt: bool, damaged: bool, entry: Index, failed_before: Index) -> Remedy:
+    """Decide what follows a failure of the state machine.
+
+    Args:
+        rebuilt: whether the state was rebuilt, and no majority has confirmed it since.
+        damaged: whether the state is unreadable or contradicted, whatever is applied to it.
+        entry: the entry that failed; 0 if none did.
+        failed_before: the entry that failed before the state was rebuilt; 0 if none did.
+    """
+    if rebuilt and damaged:
+        return Remedy.REPLACE
+    if entry and entry == failed_before:
+        return Remedy.HALT  # a bug: it would fail on a replacement, too
+    return Remedy.REBUILD
+
+
+# ── may quarantined data be deleted? ─────────────────────────────────────────────────────────────────────
+
+
+class Extent(msgspec.Struct, frozen=True):
+    """What a data directory contains at most."""
+
+    history: History
+    last: Landmark
+    """The last entry of its log."""
+    commit_index: Index
+    """The last entry that its log, a snapshot or its state shows to be committed."""
+
+
+def is_redundant(cause: Cause, extent: Extent | None, current: History) -> bool:
+    """Return whether the cluster is proven to have committed everything that quarantined data has.
+
+    Two logs with an entry of the same term are equal up to it (dissertation 3.5). An uncommitted tail does
+    not count once a later term has replaced it, as it would have on any follower.
+
+    Args:
+        extent: None if the data cannot be read far enough to tell.
+        current: the history of the member that has replaced the data, and votes again.
+    """
+    if extent is None or cause in (Cause.DIVERGED, Cause.ORDERED):
+        return False  # the majority's state may be the wrong one, or the operator's choice
+    last, landmarks = extent.last, current.landmarks
+    if not current.id or extent.history.id != current.id or extent.commit_index > last.index:
+        return False
+    if has_forked(extent.history.landmarks, landmarks):
+        return False
+    shared = max((each.index for each in landmarks if each.term == last.term), default=0)
+    term_is_over = any(each.term > last.term for each in landmarks)
+    return shared >= last.index or (term_is_over and shared >= max(extent.commit_index, 1))

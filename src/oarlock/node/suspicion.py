@@ -1,0 +1,111 @@
+"""Says why a member does not use its data, and stores what it has to remember of that.
+
+The file LOST has a suspicion whose evidence is not in the data itself, such as a peer's high-water mark. Each
+start examines it again (`oarlock.node.rules.still_stands`). The file PEERS has the addresses of the other
+members, because the log that lists them may be lost, and the settings may be out of date.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from oarlock.errors import DataDirError, DataLost
+from oarlock.node.marks import Mark
+from oarlock.node.rules import Cause
+from oarlock.storage.datadir import FORMAT_VERSION, GUARDED_VERSION, DataDir, read_file, unusable, write_file
+from oarlock.storage.files import Files, RealFiles
+
+LOST, PEERS = "LOST", "PEERS"
+_WAS_PROVEN = ("old copy", "data names no other")
+"""compat: 0.1. That release stored no cause, but these words in the reason show a stale copy."""
+
+
+class Suspicion(msgspec.Struct, frozen=True):
+    """Why a member does not use its data: the content of the file LOST."""
+
+    reason: str
+    peer_urls: tuple[str, ...] = ()
+    """Members that are known to run, in addition to those in the settings."""
+    cause: Cause = Cause.UNREADABLE
+    mark: Mark = Mark()
+    """What stale data lacks."""
+    applied_index: int = 0
+    """The last entry in the state machine, which is committed although the log may not say so."""
+    quarantine: str = ""
+    """The name of the quarantine to which the data is being moved, once the member has a new ID."""
+    earlier: Suspicion | None = None
+    """The suspicion that an operator's order has taken the place of."""
+
+
+class Suspected(DataLost):
+    """A member must not use its data, for a known cause."""
+
+    def __init__(self, suspicion: Suspicion) -> None:
+        super().__init__(suspicion.reason, suspicion.peer_urls)
+        self.suspicion = suspicion
+
+
+class Peers(msgspec.Struct, frozen=True):
+    """The content of the file PEERS: the peer URLs of the other members."""
+
+    peer_urls: tuple[str, ...]
+
+
+def suspicion_of(error: BaseException) -> Suspicion:
+    """Return the suspicion that one of the errors in `oarlock.errors.LOST_DATA` means."""
+    return error.suspicion if isinstance(error, Suspected) else Suspicion(str(error))
+
+
+def store_suspicion(files: Files, directory: Path, suspicion: Suspicion) -> None:
+    """Record that the data in this directory must not be used. Raises `StorageError`."""
+    try:
+        write_file(files, directory, LOST, suspicion)
+        _set_format(files, directory, GUARDED_VERSION)
+    except OSError as error:
+        raise unusable(directory, error, f"cannot write {LOST}") from error
+
+
+def clear_suspicion(files: Files, directory: Path) -> None:
+    """Remove the stored suspicion, if there is one. Raises `StorageError`."""
+    try:
+        if LOST in files.list_dir(directory):
+            files.remove(directory / LOST)
+            files.sync_dir(directory)
+            _set_format(files, directory, FORMAT_VERSION)
+    except OSError as error:
+        raise unusable(directory, error, f"cannot remove {LOST}") from error
+
+
+def _set_format(files: Files, directory: Path, version: int) -> None:
+    """Keep releases that do not know LOST from using the data, or allow that again."""
+    with suppress(DataDirError):  # they refuse a damaged file, too
+        identity = DataDir.identity(directory, files)
+        if identity is not None and identity.format_version != version and not identity.recovering:
+            write_file(files, directory, "IDENTITY", identity.changed(format_version=version))
+
+
+def stored_suspicion(directory: Path, files: Files | None = None) -> Suspicion | None:
+    """Return the stored suspicion, or None. Raises `StorageError` if it cannot be read."""
+    try:
+        found = read_file(files or RealFiles(), directory / LOST, Suspicion)
+    except DataLost as damaged:
+        return Suspicion(str(damaged), cause=Cause.REPLACED)  # it may have been proven
+    except NotADirectoryError:
+        return None
+    except OSError as error:
+        raise unusable(directory, error) from None
+    if found is not None and found.cause is Cause.UNREADABLE and any(w in found.reason for w in _WAS_PROVEN):
+        return msgspec.structs.replace(found, cause=Cause.REPLACED)
+    return found
+
+
+def remembered_peers(directory: Path, files: Files | None = None) -> tuple[str, ...]:
+    """Return the addresses in the file PEERS, or none."""
+    try:
+        found = read_file(files or RealFiles(), directory / PEERS, Peers)
+    except (DataLost, OSError):
+        return ()
+    return () if found is None else found.peer_urls

@@ -1,0 +1,1 @@
+"""Tests of a member's life cycle."""

@@ -1,0 +1,41 @@
+"""What a test needs to run a `Node` without a server or a `Replica`."""
+
+from __future__ import annotations
+
+from random import Random
+
+from oarlock.machine import MachineAdapter, StateMachine
+from oarlock.node.node import Node
+from oarlock.node.ports import Application, Environment, NodeSettings
+from oarlock.raft import Config
+from oarlock.runtime import OwnEntry
+from oarlock.transport import TcpTransport
+
+NOWHERE = ("http://127.0.0.1:1", "http://127.0.0.1:2")
+"""Nobody listens at these addresses."""
+
+
+async def make_transport(cluster_id, member_id, on_round_trip):
+    return TcpTransport(cluster_id, member_id, listen=[("127.0.0.1", 0)], random=Random(member_id))
+
+
+ENVIRONMENT = Environment(make_transport=make_transport)
+
+
+class Nothing(StateMachine):
+    """A state machine without a state."""
+
+
+class Plain(Application):
+    def open(self, directory, parts):
+        return MachineAdapter(Nothing())
+
+
+def node_in(path, **settings):
+    """Return a member that knows one other member, which does not run."""
+    defaults = {"name": "m3", "peer_urls": NOWHERE[:1], "join": NOWHERE[1:], "bootstrap": None}
+    return Node(
+        NodeSettings(data_dir=path, config=Config(id=1), own=OwnEntry(), **defaults | settings),
+        Plain(),
+        ENVIRONMENT,
+    )

@@ -1,0 +1,75 @@
+"""A member keeps the data that it suspects, and examines it again."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from contextlib import asynccontextmanager
+
+import pytest
+
+from oarlock.errors import DataDirError, DataLost, Stopped
+from oarlock.node.force_new_cluster import recover
+from oarlock.node.marks import Mark
+from oarlock.node.rules import Cause, State
+from oarlock.node.suspicion import PEERS, Peers, Suspicion, store_suspicion, stored_suspicion
+from oarlock.storage import DataDir, RealFiles
+from oarlock.storage.datadir import write_file
+from tests.node.parts import NOWHERE, node_in
+from tests.node.test_force_new_cluster import make, suspect
+from tests.polling import PATIENCE
+
+
+@asynccontextmanager
+async def suspecting(path):
+    """Start a member, wait until it asks for a new ID, and stop it at the end of the block."""
+    node, entered = node_in(path), asyncio.Event()
+    node.on_state = lambda state: entered.set()
+    starting = asyncio.create_task(node.start())
+    await asyncio.wait_for(entered.wait(), PATIENCE)
+    assert node.state is State.SUSPECT
+    yield node
+    node.stop()
+    with pytest.raises(Stopped):
+        await asyncio.wait_for(starting, PATIENCE)
+
+
+async def test_nobody_can_use_the_data_while_its_member_asks_for_a_new_id(tmp_path):
+    await make(tmp_path)
+    suspect(tmp_path)
+    async with suspecting(tmp_path) as node:
+        assert node.status().waiting.startswith("stale")
+        with pytest.raises(DataDirError, match="in use by process"):
+            recover(tmp_path, force=True)
+    assert recover(tmp_path, force=True).given_up == "stale"
+
+
+async def test_a_suspicion_stands_while_the_data_lacks_what_a_peer_has_seen(tmp_path):
+    await make(tmp_path)
+    store_suspicion(RealFiles(), tmp_path, Suspicion("stale", cause=Cause.STALE, mark=Mark(2, 6, 2)))
+    async with suspecting(tmp_path):
+        assert stored_suspicion(tmp_path) is not None
+
+
+@pytest.mark.parametrize(
+    "suspicion", [Suspicion("stale", cause=Cause.STALE, mark=Mark(2, 5, 2)), Suspicion("the log is missing")]
+)
+async def test_a_suspicion_ends_when_the_right_volume_is_mounted(tmp_path, suspicion):
+    await make(tmp_path)
+    store_suspicion(RealFiles(), tmp_path, suspicion)
+    node = node_in(tmp_path)
+    try:
+        assert (await asyncio.wait_for(node.start(), PATIENCE)).node_id == 3
+    finally:
+        await node.close()
+    assert stored_suspicion(tmp_path) is None
+
+
+async def test_a_member_that_knows_the_others_has_had_a_log(tmp_path):
+    """The log may be on a volume of its own, which is replaced by an empty one."""
+    await make(tmp_path)
+    write_file(RealFiles(), tmp_path, PEERS, Peers(NOWHERE))
+    shutil.rmtree(tmp_path / "wal")
+    (tmp_path / "wal" / "lost+found").mkdir(parents=True)
+    with pytest.raises(DataLost, match="the log is missing"):
+        DataDir.open(tmp_path, cluster_id=7, member_id=3)
