@@ -349,7 +349,7 @@ class Admission(Guard):
         """Suspect this member's data if a peer of another history shows that it must not be used."""
         if self._history is None or self._skip:
             return
-        own = self._history.side()
+        own = Side(self._transport.node_id, self._history.current(), self._has_leader())
         if rules.relation(own, peer, known=True) is Relation.OTHER:
             cause = rules.yields_to(
                 own, peer, has_data=self._has_data(), alone=self._is_alone(), called=called

@@ -30,7 +30,7 @@ from oarlock.node import rules
 from oarlock.node.bootstrap import FOUNDING_INDEX
 from oarlock.node.marks import MEMBERS_MAX
 from oarlock.node.rules import Relation, Side
-from oarlock.raft import NOBODY, Index, NodeId, Raft
+from oarlock.raft import Index, NodeId, Raft
 from oarlock.raft.log import RaftLog
 from oarlock.runtime.status import CHOOSE_A_HISTORY, Conflict, HistoryStatus, hexadecimal
 from oarlock.storage.datadir import read_file, write_file
@@ -182,12 +182,6 @@ class HistoryKeeper:
         found = (landmark_at(log, index) for index in indexes if index <= log.commit_index)
         return [landmark for landmark in found if landmark is not None]
 
-    def side(self) -> Side:
-        """Return this member's side of a handshake."""
-        return Side(
-            self._member_id, self.current(), self._raft is not None and self._raft.leader_id != NOBODY
-        )
-
     def attach(self, raft: Raft) -> None:
         """Follow the member's core, which has loaded its log.
 
@@ -215,7 +209,7 @@ class HistoryKeeper:
         Args:
             learn: whether to adopt what a peer of the same history knows.
         """
-        own, raft = self.side(), self._raft
+        own, raft = Side(self._member_id, self.current()), self._raft
         # Entries in memory allow an exact comparison, whichever landmarks the peer has chosen.
         exact = self._committed(each.index for each in theirs.landmarks)
         own = own._replace(history=replace(own.history, landmarks=(*own.history.landmarks, *exact)))
