@@ -123,7 +123,7 @@ class DataDirError(StorageError):
 
 
 class DataLost(DataDirError):
-    """This member has lost its data, or has an old copy of them. It can return as a new member.
+    """This member has lost its data, or has a stale copy. It can return as a new member.
 
     Attributes:
         peer_urls: Peer URLs of members that are known to run, in addition to those in the settings.

@@ -190,6 +190,7 @@ async def test_a_fatal_error_other_than_a_full_disk_causes_a_rebuild_of_the_stor
             await client.put("a", "1")
         server.replica._on_failure(error)
         await asyncio.wait([server.replica.failed])
+        await server.diagnose(error)
         await server.node._close(error)  # as if the process had ended immediately
         await server.close()
         caplog.clear()

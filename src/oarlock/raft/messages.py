@@ -77,7 +77,7 @@ class AppendEntries(_Message, frozen=True, tag=5):
     """The leader's latest confirmation round. Once a quorum has repeated it, the leader is known to have led
     when the round began (see `oarlock.raft.reads`)."""
     stored_index: Index = 0
-    """The leader's own log is durable up to this index. So the others notice if it returns with an old copy:
+    """The leader's own log is durable up to this index. So the others notice if it returns with a stale copy:
     see `oarlock.node.marks`. 0 in older releases."""
     early_after: Index = 0
     """If not 0, the follower needs a snapshot first, and should keep the entries after this index until then:

@@ -141,7 +141,7 @@ class Runtime(RunningMember):
 
         Raises:
             StorageError: the stored data cannot be used. The message names the file and the problem.
-            DataLost: this member has lost its data, or has an old copy. Nothing was applied.
+            DataLost: this member has lost its data, or has a stale copy. Nothing was applied.
             UsageError: the storage does not belong to a founding member.
         """
         snapshots = self._snapshot_storage
