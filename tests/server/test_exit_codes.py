@@ -13,10 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.errors import UsageError
+from oarlock.errors import DataDirError, UsageError
 from oarlock.node import replacement
 from oarlock.server.processes import HOST, PortReservation
 from oarlock.server.transient import is_transient
+from oarlock.storage import DataDir
 from oarlock.transport.joining import ask_to_join
 from tests.polling import PATIENCE
 
@@ -84,4 +85,11 @@ def test_a_cluster_that_cannot_be_reached_may_be_reached_later(monkeypatch: pyte
             asyncio.run(replacement.keep_asking(ask, print, for_ever=False))
     finally:
         ports.close()
+    assert is_transient(raised.value)
+
+
+def test_a_disk_that_is_not_mounted_may_be_mounted_later(tmp_path: Path) -> None:
+    (tmp_path / "data").symlink_to(tmp_path / "disk" / "data")
+    with pytest.raises(DataDirError, match="is its disk mounted") as raised:
+        DataDir.open(tmp_path / "data", cluster_id=1, member_id=1)
     assert is_transient(raised.value)

@@ -11,12 +11,15 @@ from pathlib import Path
 import pytest
 
 from oarlock.bbolt import write_database
+from oarlock.client import Client
 from oarlock.errors import DataDirError
 from oarlock.etcd_pb import kv_pb2
 from oarlock.server import importing
 from oarlock.server.importing import IMPORTED, import_from_etcd
+from oarlock.server.processes import ProcessCluster
 from oarlock.server.settings import Settings, load_settings
 from oarlock.storage import DataDir
+from tests.polling import PATIENCE
 
 pytestmark = pytest.mark.processes
 
@@ -93,3 +96,39 @@ def test_an_interrupted_import_continues(
         import_from_etcd(restored)
     import_from_etcd(restored)
     assert DataDir.identity(restored.data_dir) is not None
+
+
+async def test_a_cluster_starts_from_etcds_restore_whatever_its_flags_say(
+    tmp_path: Path, etcd_binary: str
+) -> None:
+    saved = backup(tmp_path / "saved")
+    cluster = ProcessCluster(tmp_path, flags=("--unsafe-no-fsync",))
+    for member in cluster.members:
+        flags = dict(zip(member.command, member.command[1:], strict=False))
+        names = ("--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls")
+        given = [f"{name}={flags[name]}" for name in names]
+        etcdutl_restore(etcd_binary, saved, *given, "--initial-cluster-token=only-for-the-restore")
+        start = member.command.index("--initial-cluster")
+        del member.command[start : start + 4]  # as in etcd's manual
+    with (tmp_path / "m2/member/snap/db").open("ab") as file:
+        file.write(bytes(4096))  # the files of two members need not be equal
+    before = etcds_files(tmp_path / "m1")
+    async with cluster, Client(cluster.endpoints, timeout=PATIENCE) as client:
+        assert (await client.get("k")).kvs[0].value == b"saved"
+        await client.put("k", "later")
+        cluster.kill()
+        cluster.start()
+        await cluster.wait_ready()
+        assert (await client.get("k")).kvs[0].value == b"later"
+        assert len((await client.members()).members) == 3
+    assert etcds_files(tmp_path / "m1") == before
+
+
+async def test_a_directory_in_which_etcd_has_run_is_refused(restored: Settings, etcd_binary: str) -> None:
+    async with ProcessCluster(
+        restored.data_dir.parent, 1, program=[etcd_binary], flags=(f"--data-dir={restored.data_dir}",)
+    ):
+        pass
+    with pytest.raises(DataDirError, match="only imports directly after a restore"):
+        import_from_etcd(restored)
+    assert [path.name for path in restored.data_dir.iterdir()] == ["member"]

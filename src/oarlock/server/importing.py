@@ -21,6 +21,8 @@ from msgspec.structs import replace
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, DataDirError, StorageError
 from oarlock.kv.file.etcd_log import Restoration, restoration
+from oarlock.node.quarantine import QUARANTINE
+from oarlock.node.suspicion import LOST
 from oarlock.server.restoring import restore
 from oarlock.server.settings import Settings
 from oarlock.storage import RealFiles
@@ -90,6 +92,8 @@ def _import(settings: Settings, theirs: Path) -> None:
             f"member's data, remove {theirs}. To use the restore, move everything else out of {directory}"
         )
     if not has_data and before == done:
+        if any((directory / name).exists() for name in (LOST, QUARANTINE)):
+            return  # the member is being replaced
         raise DataDirError(
             f"{directory}: the data that was imported from etcd is gone, with all later writes. To get it "
             f"from the other members, remove {theirs}. To go back to the restore, remove "

@@ -14,14 +14,13 @@ import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from pathlib import Path
 from random import Random
 from typing import Any, cast
 
 from msgspec.structs import replace
 
 from oarlock import etcd, grpc
-from oarlock.errors import DataDirError, UsageError
+from oarlock.errors import UsageError
 from oarlock.etcd.upkeep.store_keeper import StoreKeeper
 from oarlock.etcd_pb import rpc_pb2
 from oarlock.kv import Store
@@ -47,6 +46,7 @@ from oarlock.server.addresses import check_free, listen, places_of
 from oarlock.server.discovery import with_members
 from oarlock.server.http_router import HttpRouter
 from oarlock.server.identity import bootstrap_of, warn_of_others
+from oarlock.server.importing import import_from_etcd
 from oarlock.server.latencies import Latencies
 from oarlock.server.metrics import Metrics
 from oarlock.server.operations import CountedStore
@@ -123,7 +123,7 @@ class Server(Application):
 
     async def start(self) -> None:
         """Recover, connect to the other members, and serve clients. Raises as `Node.start` does."""
-        refuse_data_of_etcd(self.settings.data_dir)
+        await asyncio.to_thread(import_from_etcd, self.settings)
         self.settings = settings = await with_members(self.settings)
         self._contexts = certificates.contexts(settings)
         if not DataDir.in_use_before(settings.data_dir):
@@ -332,17 +332,6 @@ def node_settings(settings: Settings) -> NodeSettings:
         auto_replace=settings.auto_replace,
         force_new_cluster=settings.force_new_cluster,
     )
-
-
-def refuse_data_of_etcd(directory: Path) -> None:
-    """Raise `DataDirError` for a data directory of etcd, where a member would serve an empty store."""
-    parts = [directory / "member" / name for name in ("snap", "wal")]
-    if any(part.is_dir() for part in parts) and DataDir.identity(directory) is None:
-        raise DataDirError(
-            f"{directory}: this is a data directory of etcd, which Oarlock cannot read. Give this member "
-            "another --data-dir, and create that from etcd's data with `oarlock snapshot restore "
-            f"{directory / 'member' / 'snap' / 'db'}` (docs/guide/space.md#coming-from-etcd)"
-        )
 
 
 def service_limits(settings: Settings) -> etcd.Limits:

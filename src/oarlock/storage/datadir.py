@@ -39,7 +39,7 @@ import google_crc32c
 import msgspec
 
 from oarlock.decoders import json_decoder
-from oarlock.errors import DECODE_ERRORS, DataDirError, DataLost, DiskFailure, StorageError
+from oarlock.errors import DECODE_ERRORS, DataDirError, DataLost, DiskFailure, NotAvailable, StorageError
 from oarlock.storage import space
 from oarlock.storage.disk import disk_failure
 from oarlock.storage.files import FULL, Files, Lock, RealFiles
@@ -426,7 +426,7 @@ def _check_link(path: Path) -> None:
     if path.is_symlink() and not path.exists():
         raise DataDirError(
             f"{path}: is a link to {path.readlink()}, which does not exist: is its disk mounted?"
-        )
+        ) from NotAvailable(path)
 
 
 def unusable(path: Path, error: OSError, problem: str = "cannot use this data directory") -> StorageError:
