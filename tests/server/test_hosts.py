@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import resource
+import select
 import socket
 import subprocess
 import time
@@ -15,6 +16,7 @@ from types import SimpleNamespace
 import pytest
 
 from oarlock.client import Client
+from oarlock.kv.errors import StoreDamaged
 from oarlock.server import serve
 from oarlock.server.processes import HOST, OARLOCK, ProcessCluster
 from oarlock.server.server import Server
@@ -124,14 +126,22 @@ async def test_the_watchdog_hears_of_a_member_that_recovers_and_has_no_leader(
             times -= systemd.recv(100) == wanted
         assert not times
 
+    def hear_new_pings() -> None:
+        while select.select([systemd], [], [], 0)[0]:
+            systemd.recv(100)
+        hear(b"WATCHDOG=1", 10)
+
     class Recovering(Server):
         async def start(self) -> None:
-            if started:
-                hear(b"WATCHDOG=1", 20)  # while the event loop is blocked
-            await super().start()
-            if started:
-                self.replica.barrier = asyncio.Event().wait
             started.append(self)
+            await super().start()
+
+        async def recover(self, error: BaseException) -> bool:
+            hear_new_pings()  # while the event loop is blocked
+            serves = await super().recover(error)
+            self.replica.barrier = asyncio.Event().wait
+            started.append(self)
+            return serves
 
     monkeypatch.setattr(serve, "Server", Recovering)
     monkeypatch.setattr(serve.signal, "signal", lambda *_: None)
@@ -144,11 +154,11 @@ async def test_the_watchdog_hears_of_a_member_that_recovers_and_has_no_leader(
         serving = asyncio.create_task(serve.serve(settings))
         try:
             await asyncio.to_thread(hear, b"READY=1", 1)
-            started[0].replica.leave(serve.StoreDamaged("a page is damaged"))
+            started[0].replica.leave(StoreDamaged("a page is damaged"))
 
             await eventually(lambda: asyncio.sleep(0, len(started) == 2 or serving.done()))
             assert not serving.done()
-            await asyncio.to_thread(hear, b"WATCHDOG=1", 20)
+            await asyncio.to_thread(hear_new_pings)
         finally:
             serving.cancel()
             await asyncio.wait([serving])
