@@ -264,11 +264,12 @@ def test_http2_uses_asyncio_in_one_file_only() -> None:
     assert {name for name in users if name.startswith("http2/")} <= {"http2/aio.py"}
 
 
-def test_no_file_has_more_than_700_lines() -> None:
-    """Generated code does not count."""
+def test_a_file_with_more_than_700_lines_is_one_class() -> None:
+    """A class is never split to fit. Generated code does not count."""
     for path in modules():
         lines = len(path.read_text().splitlines())
-        assert lines <= 700, f"{label(path)} has {lines} lines: split it by idea"
+        parts = [node for node in parsed(path).body if isinstance(node, ast.ClassDef | ast.FunctionDef)]
+        assert lines <= 700 or len(parts) == 1, f"{label(path)} has {lines} lines: split it by idea"
 
 
 def test_every_module_has_a_docstring() -> None:

@@ -13,7 +13,7 @@ import msgspec
 
 from oarlock.errors import Busy, NoRoom, OarlockError, RequestError, Stopped, StorageError, UsageError
 from oarlock.machine import Machine
-from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft
+from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
 from oarlock.runtime.addresses import Addresses
 from oarlock.runtime.applying import Applier
@@ -27,18 +27,18 @@ from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.recovery import StartingPoint, recover
-from oarlock.runtime.running_member import RunningMember
 from oarlock.runtime.settings import Host, OwnEntry, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.snapshot_fetching import Fetching
 from oarlock.runtime.snapshot_writing import Snapshots
-from oarlock.runtime.turning_points import TurningPoints
+from oarlock.runtime.status import Difference, MachineStatus, Status, ended, member_status
+from oarlock.runtime.turning_points import History, TurningPoints
 
 _log = logging.getLogger("oarlock.runtime")
 
 _POLL_SECONDS = 0.005
 
 
-class Runtime(RunningMember):
+class Runtime:
     """Runs one member: connects its consensus core to storage, transport and state machine, on asyncio.
 
     The caller starts the transport first, then the runtime. At the end, the caller closes the runtime first,
@@ -63,10 +63,10 @@ class Runtime(RunningMember):
     Attributes:
         cluster_id: the ID of the cluster, for the status; 0 if it is not known.
         difference: the first difference between the replicas of the state machine, if one was found.
+        machine_status: returns the versions of a program's own state machine, for the status.
+        describe: adds what the member's life cycle knows to its status.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing.
     """
-
-    snapshot_at_close = False
 
     def __init__(
         self,
@@ -86,6 +86,11 @@ class Runtime(RunningMember):
         founding: Founding | None = None,
         refuse_when_full: bool = False,
     ) -> None:
+        self.cluster_id = 0
+        self.difference: Difference | None = None
+        self.machine_status: Callable[[], MachineStatus] | None = None
+        self.describe: Callable[[Status], Status] = lambda status: status
+        self.snapshot_at_close = False
         self._loop = loop = asyncio.get_running_loop()
         self._machine = machine
         self._config = config
@@ -598,3 +603,130 @@ class Runtime(RunningMember):
         self._proposals.close()
         self._reads.close()
         self._conditions.close()
+
+    # ── status ────────────────────────────────────────────────────────────────────────────────────────────
+
+    def status(self) -> Status:
+        """Return how this member sees itself and the others. Raises `Stopped` before `start`."""
+        raft = self.raft
+        status = member_status(
+            raft,
+            now=self._clock(),
+            observations=self.observations,
+            snapshots=self._snapshots,
+            fetching=self._fetching,
+            connections=self._transport.peer_status(),
+            oldest_write=None if self._ready_loop is None else self._ready_loop.oldest_write,
+            storage=self._storage,
+            proposals=self._proposals,
+            reads=self._reads,
+            removed=self.removed.done(),
+            cluster_id=self.cluster_id,
+            difference=self.difference,
+            machine=None if self.machine_status is None else self.machine_status(),
+        )
+        status = self.describe(status)
+        failure = self._failure()
+        return ended(status, failure) if failure else status
+
+    def _failure(self) -> str:
+        """Return why this member has stopped, or ""."""
+        if self._closed:
+            return "it was closed"
+        if not self.failed.done() or self.failed.cancelled():
+            return ""
+        error = self.failed.result()
+        return str(error) if isinstance(error, OarlockError) else f"{type(error).__name__}, see its log"
+
+    def turning_points(self, since: str = "") -> History:
+        """Return the turning points that this member remembers, or only those since a `History.mark`."""
+        return self._turning_points.since(since)
+
+    @property
+    def raft(self) -> Raft:
+        """The core, for reading only. Raises `Stopped` before `start`."""
+        if self._ready_loop is None:
+            raise Stopped("the member was not started")
+        return self._ready_loop.raft
+
+    @property
+    def node_id(self) -> NodeId:
+        return self._config.id
+
+    @property
+    def term(self) -> Term:
+        # Every answer asks for it, so a started member skips the property `raft`.
+        return (self._ready_loop or self).raft.term
+
+    @property
+    def role(self) -> Role:
+        return self.raft.role
+
+    def leads(self, term: Term) -> bool:
+        """Whether this member leads in this term, and is not about to lose or hand over its leadership."""
+        return self.raft.term == term and self.raft.leads(self._clock())
+
+    def _disconnected(self) -> list[NodeId]:
+        """Return the members without a connection. The core notices them only after an election timeout."""
+        return [peer for peer, status in self._transport.peer_status().items() if not status.connected]
+
+    def is_connected(self, member: NodeId) -> bool:
+        """Return whether there is a connection to another member."""
+        status = self._transport.peer_status().get(member)
+        return status is not None and status.connected
+
+    @property
+    def others(self) -> list[NodeId]:
+        """The other members, including learners."""
+        return [member for member in self.raft.configuration.ids if member != self._config.id]
+
+    @property
+    def halted(self) -> OarlockError | None:
+        """Why this member applies nothing although it runs, or None."""
+        return None if self._ready_loop is None else self._applier.halted
+
+    @property
+    def fetching(self) -> bool:
+        """Whether a snapshot is being fetched."""
+        return self._fetching.offer is not None
+
+    @property
+    def all_renew_unlogged(self) -> bool:
+        """Whether all other members are connected, and renew leases without the log."""
+        status, own = self._transport.peer_status(), self._config.id
+        return all(
+            member == own or (member in status and getattr(status[member], "unlogged_renewals", False))
+            for member in self.raft.configuration.ids
+        )
+
+    @property
+    def leader_id(self) -> NodeId:
+        """The leader as far as this member knows, or 0."""
+        return self.raft.leader_id
+
+    @property
+    def commit_index(self) -> Index:
+        return self.raft.commit_index
+
+    @property
+    def applied_index(self) -> Index:
+        return self.raft.applied_index
+
+    @property
+    def cluster_time(self) -> int:
+        """The cluster's clock in milliseconds: about the time that the next command will get."""
+        return self.raft.clock.read(self._clock())
+
+    @property
+    def configuration(self) -> Configuration:
+        """The configuration in effect, which may still be reverted."""
+        return self.raft.configuration
+
+    @property
+    def configuration_index(self) -> Index:
+        return self.raft.configuration_index
+
+    @property
+    def committed_configuration(self) -> Configuration:
+        """The last committed configuration."""
+        return self.raft.committed_configuration
