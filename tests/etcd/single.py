@@ -56,6 +56,10 @@ class LocalReplica:
         self.proposed: list[tuple[bytes, Any, float | None]] = []
         self._store = store
 
+    @property
+    def committed_configuration(self) -> Configuration:
+        return self.configuration
+
     def propose(
         self,
         data: bytes,
