@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from oarlock.library.changes import StateChange
     from oarlock.library.leadership import ReplicaLeadership
     from oarlock.library.members import MemberInfo
+    from oarlock.library.replaying import replay
     from oarlock.library.replica import Replica
     from oarlock.library.session import Session
     from oarlock.machine import StateMachine, command, machine_version, now, query, upgrade
@@ -91,6 +92,7 @@ __all__ = [
     "now",
     "query",
     "recover",
+    "replay",
     "upgrade",
 ]
 
@@ -112,6 +114,7 @@ _HOMES = {
     "now": "oarlock.machine",
     "query": "oarlock.machine",
     "recover": "oarlock.node.force_new_cluster",
+    "replay": "oarlock.library.replaying",
     "upgrade": "oarlock.machine",
 }
 """The modules of the names that are not from `oarlock.errors`."""

@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from pathlib import Path
 from types import MethodType
 from typing import Any, TypeVar, cast
 
@@ -18,12 +19,13 @@ import msgspec
 from oarlock.errors import Busy, DataLost, IncompatibleCode, RequestTimeout, Stopped, UsageError, WrongVersion
 from oarlock.host import OwnLoop
 from oarlock.library.assembly import Assembly
+from oarlock.library.backups import back_up
 from oarlock.library.changes import StateChange, change_since
 from oarlock.library.checked_machine import CheckedMachine
 from oarlock.library.members import disconnected_peers
 from oarlock.library.safeguards import Safeguards
 from oarlock.library.source_code import code_of, source_files
-from oarlock.machine import MachineAdapter, StateMachine, prepare_query, run_query
+from oarlock.machine import MachineAdapter, prepare_query, run_query
 from oarlock.machine.commands import Commands
 from oarlock.raft import Configuration, NodeId, Role
 from oarlock.raft.types import Change
@@ -36,6 +38,8 @@ NOT_STARTED = "the replica was not started: use `async with`"
 CLOSED = "the replica was closed"
 ONE_LOOP = "start, use and close a Replica within one asyncio.run, in one process"
 _DOUBTED = "a majority has contradicted this member, and its state is being compared"
+WRITE_SECONDS = 3600.0
+"""The default time limit for a snapshot or a backup."""
 _SWITCH_SECONDS = 2.0
 """How long a command that needs a new version waits for announcements and for the switch."""
 
@@ -53,7 +57,7 @@ class View(msgspec.Struct, frozen=True):
 class Question(msgspec.Struct, frozen=True):
     """A call of a query: its method, such as `Counter.read`, and its arguments."""
 
-    machine: StateMachine
+    machine: object
     """The state machine, or the part of it that has the method."""
     prefix: str
     """The part's name and a dot, or "" for the whole machine."""
@@ -140,6 +144,10 @@ class Access(ABC):
         """Switch the cluster to the version of the member's code, and return the cluster's version."""
 
     @abstractmethod
+    async def snapshot(self, backup: Path | None, timeout: float) -> int:
+        """Write a snapshot for the member, or into a backup file, and return its index."""
+
+    @abstractmethod
     def view(self) -> View | None:
         """Return what the member knows of the cluster, or None before the start. Works in any thread."""
 
@@ -196,6 +204,7 @@ class LocalAccess(Access):
 
     async def _start(self) -> None:
         async with AsyncExitStack() as parts:
+            parts.callback(self._machine.close)
             self._machine.guard()
             parts.callback(self._machine.unguard)
             data_dir = self._assembly.data_dir
@@ -207,7 +216,7 @@ class LocalAccess(Access):
                 self._machine.reset()  # it has loaded a snapshot of the data that it now gives up
                 runtime, checked = await self._open(parts)
             self._safeguards = Safeguards(runtime, checked, data_dir, auto_upgrade=True)
-            await self._safeguards.start(parts)
+            await self._safeguards.start(parts, self._orders())
             self._own_loop = OwnLoop("this Replica", "replica.submit(…)", ONE_LOOP)
             self._runtime = runtime
             self._parts = parts.pop_all()
@@ -368,6 +377,25 @@ class LocalAccess(Access):
     async def upgrade(self, timeout: float) -> int:
         self.running()
         return await self._safeguards.rollout.switch(timeout)
+
+    async def snapshot(self, backup: Path | None, timeout: float) -> int:
+        runtime = self.running()
+        await self.barrier(min(timeout, self._assembly.limits.request_timeout), 0.0)
+        if not self.read(lambda: self._machine.can_snapshot):
+            raise UsageError(f"{self.commands.label} needs the methods `snapshot` and `restore` for this")
+        writing = self._safeguards.snapshot() if backup is None else back_up(runtime, self._machine, backup)
+        try:
+            return await asyncio.wait_for(writing, timeout)
+        except TimeoutError:
+            raise RequestTimeout(timeout, False) from None
+
+    def _orders(self) -> dict[str, Callable[[], Awaitable[int]]]:
+        """Return what the command line may ask for."""
+        seconds = self._assembly.limits.request_timeout
+        return {
+            "snapshot": partial(self.snapshot, None, WRITE_SECONDS),
+            "upgrade": partial(self.upgrade, seconds),
+        }
 
     # ---- State
 

@@ -2,16 +2,41 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import tempfile
-from collections.abc import Iterable
-from contextlib import suppress
+
+from collections.abc import Iterable, Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 
-from oarlock.errors import StorageError
+from oarlock.errors import CorruptSnapshot, StorageError
+from oarlock.host.clock import monotonic
+from oarlock.machine import CaptureFailed, MachineAdapter
 from oarlock.raft.types import Snapshot
-from oarlock.storage.files import RealFiles
-from oarlock.storage.snapshot_file import BLOCK_BYTES, BlockWriter
+from oarlock.runtime import Runtime
+from oarlock.runtime.pacing import unhurried
+from oarlock.storage.files import RealFile, RealFiles
+from oarlock.storage.snapshot_file import BLOCK_BYTES, BlockReader, BlockWriter, read_footer
+
+
+async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path) -> int:
+    """Write the current state to a backup, and return its index. Raises `StorageError`."""
+    snapshot = runtime.describe_applied()
+    try:
+        with closing(machine.capture()) as capture:
+            await asyncio.to_thread(write_backup, path, snapshot, _paced(capture.chunks()))
+    except CaptureFailed as error:
+        raise StorageError(f"{path}: cannot write the backup: {error}") from error
+    return snapshot.index
+
+
+def _paced(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    while True:
+        with unhurried(monotonic):
+            if (chunk := next(chunks, None)) is None:
+                return
+            yield chunk
 
 
 def write_backup(path: Path, snapshot: Snapshot, chunks: Iterable[bytes]) -> None:
@@ -39,3 +64,48 @@ def write_backup(path: Path, snapshot: Snapshot, chunks: Iterable[bytes]) -> Non
         if temporary is not None:
             with suppress(OSError):
                 temporary.unlink(missing_ok=True)
+
+
+def read_backup(path: Path) -> tuple[Snapshot, Iterator[bytes]]:
+    """Return the description and the data of a backup or snapshot file, whose blocks are checked on the way.
+
+    Raises:
+        StorageError: The file cannot be read, or is not a backup. The iterator raises it, too.
+    """
+    try:
+        file = ReadOnlyFiles().open(path)
+        try:
+            footer = read_footer(file, path)
+        finally:
+            file.close()
+    except OSError as error:
+        raise StorageError(f"{path}: cannot read the backup: {error.strerror or error}") from None
+    except CorruptSnapshot as error:
+        raise StorageError(f"{path}: this is no complete backup of a Replica: {error.reason}") from None
+
+    def chunks() -> Iterator[bytes]:
+        try:
+            with closing(ReadOnlyFiles().open(path)) as file:
+                yield from BlockReader(file, path, footer.stored.size, footer.block_bytes).pieces()
+        except OSError as error:
+            raise StorageError(f"{path}: cannot read the backup: {error.strerror or error}") from None
+        except CorruptSnapshot as error:
+            raise StorageError(f"{path}: the backup is damaged: {error.reason}") from None
+
+    return footer.stored.snapshot, chunks()
+
+
+def is_backup(path: Path) -> bool:
+    """Return whether a file is a backup of a `Replica`, as far as its end tells."""
+    try:
+        read_backup(path)
+    except StorageError:
+        return False
+    return True
+
+
+class ReadOnlyFiles(RealFiles):
+    """Opens files without the right to write, which a copy or a backup may lack."""
+
+    def open(self, path: Path) -> RealFile:
+        return RealFile(os.open(path, os.O_RDONLY))

@@ -10,24 +10,30 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.host.clock import monotonic
+from oarlock.library.backups import read_backup, write_backup
 from oarlock.library.checksum_files import DIRECTORY, ChecksumFiles, Recorded, read_checksums
-from oarlock.machine import Capture, CaptureFailed, Command, MachineAdapter
+from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
+from oarlock.machine.bytes_adapter import BytesAdapter, ChunkSource
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, first_conflict
 from oarlock.machine.snapshot import StateSums
+from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.datadir import DataDir, unusable
 
 _STATES_MAX = 16
 """Number of recorded states that a replay checks. More of them narrow down the guilty commands."""
 _STATE_SECONDS = 1.0
 """Time for that. The last state is checked in any case."""
+_INITIAL = "INITIAL"
+"""The file with the initial state of a `Machine`."""
+_BEGINNING = Snapshot(1, 1, Configuration(voters=(1,)), 1)
+"""A valid description for that file, which nothing reads."""
 NAMES_MAX = 5
 """Number of commands that are named if a state differs."""
 
@@ -37,19 +43,12 @@ class ReplayDiffers(IncompatibleCode):
 
     Attributes:
         difference: The command and its index, without advice.
+        index: The index of that command; 0 if only the state differs.
     """
 
-    def __init__(self, difference: str, advice: str = "") -> None:
-        self.difference = difference
+    def __init__(self, difference: str, advice: str = "", index: int = 0) -> None:
+        self.difference, self.index = difference, index
         super().__init__(f"{difference}. {advice}" if advice else difference)
-
-
-@dataclass
-class _Chunks:
-    """A `Capture` that consists of two functions."""
-
-    chunks: Callable[[], Iterator[bytes]]
-    close: Callable[[], None]
 
 
 class CheckedMachine:
@@ -71,7 +70,8 @@ class CheckedMachine:
         self.halted: Callable[[], OarlockError | None] = lambda: None
         self.closing = False
         self.snapshot_problem = ""
-        self._unopened = data_dir
+        self._data_dir = data_dir
+        self._opened = False
         self._advice = ""
         self._recorded = Recorded()
         self._stops: dict[int, list[Callable[[], None]]] = {}
@@ -100,8 +100,8 @@ class CheckedMachine:
         recorded.states = {}
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
-        if self._unopened is not None:
-            self._open(self._unopened)
+        if not self._opened:
+            self._open()
         if not self._stops and applied_index - self.adapter.applied_index < REMEMBERED:
             return self._apply(commands, applied_index)
         results: list[Any] = []
@@ -119,7 +119,7 @@ class CheckedMachine:
             raise OarlockError(f"this member applies nothing: {error}")
         with self._noting_failure():
             capture = self.adapter.capture(whole=self.closing)
-        return _Chunks(partial(self._chunks, capture), capture.close)
+        return ChunkSource(partial(self._chunks, capture), capture.close)
 
     def _chunks(self, capture: Capture) -> Iterator[bytes]:
         with self._noting_failure():
@@ -146,8 +146,30 @@ class CheckedMachine:
         if self.files is not None:
             self.files.close()
 
-    def _open(self, data_dir: Path) -> None:
-        self._unopened, directory = None, data_dir / DIRECTORY
+    def _open(self) -> None:
+        if isinstance(self.adapter, BytesAdapter) and not self.applied_index:
+            self._rewind(self.adapter.inner)
+        self._opened = True
+        if self._data_dir is not None:
+            self._read_checksums(self._data_dir)
+
+    def _rewind(self, machine: Machine) -> None:
+        """Bring a `Machine` that has kept its state back to the beginning, because there is no snapshot."""
+        path = None if self._data_dir is None else self._data_dir / _INITIAL
+        if not machine.applied_index:
+            if path is not None and machine.can_snapshot:
+                with closing(machine.capture()) as capture:
+                    write_backup(path, _BEGINNING, capture.chunks())
+        elif path is not None and path.exists():
+            machine.install(machine.prepare(read_backup(path)[1]), 0)
+        else:
+            raise IncompatibleCode(
+                f"the {type(machine).__name__} has a state up to index {machine.applied_index}, but this "
+                "member has to apply its log from the beginning: give it a Machine in its initial state"
+            )
+
+    def _read_checksums(self, data_dir: Path) -> None:
+        directory = data_dir / DIRECTORY
         identity = DataDir.identity(data_dir)
         owner = 0 if identity is None else identity.ids[1]
         try:
@@ -189,6 +211,7 @@ class CheckedMachine:
                 raise ReplayDiffers(
                     f"the command {name} at index {index} has another result than when it was first applied",
                     self._advice,
+                    index,
                 )
             if start + len(expected) // SUM_BYTES > end:
                 break

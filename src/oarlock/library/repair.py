@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, OarlockError
-from oarlock.library.backups import write_backup
+from oarlock.library.backups import back_up
 from oarlock.machine import MachineAdapter, encode_close
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
@@ -99,13 +99,9 @@ class Repair:
             return
         if len(await asyncio.to_thread(self.quarantined)) >= KEPT_MAX:
             raise OarlockError(f"{self._directory} has {KEPT_MAX} states: correct the code, and remove them")
-        snapshot, capture = self._runtime.describe_applied(), self._machine.capture()
-        path = self._directory / f"{snapshot.index}.backup"
-        try:
-            await asyncio.to_thread(self._directory.mkdir, exist_ok=True)
-            await asyncio.to_thread(write_backup, path, snapshot, capture.chunks())
-        finally:
-            capture.close()
+        await asyncio.to_thread(self._directory.mkdir, exist_ok=True)
+        path = self._directory / f"{self._runtime.applied_index}.backup"
+        await back_up(self._runtime, self._machine, path)
         _log.warning("this member's own state is kept in %s", path)
 
     async def _fetch_from(self, source: NodeId) -> None:

@@ -28,7 +28,8 @@ from oarlock.library.members import (
 from oarlock.library.monitoring import check_health, make_collector, page_address, page_urls
 from oarlock.library.requests import Requests
 from oarlock.library.session import Session, check_session_numbers
-from oarlock.machine import MachineAdapter, StateMachine, encode_open
+from oarlock.machine import Machine, MachineAdapter, StateMachine, encode_open
+from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for
 from oarlock.monitoring.health import Health
 from oarlock.raft import Config
 from oarlock.raft.types import NOBODY, Change
@@ -47,11 +48,11 @@ from oarlock.transport import parse_peer_url
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
 
-M = TypeVar("M", bound=StateMachine)
+M = TypeVar("M", bound=StateMachine | Machine)
 
 _CHANGE_SECONDS = 300.0
 """Enough time to start new members, which then have to catch up."""
-_in_use: WeakValueDictionary[int, StateMachine] = WeakValueDictionary()
+_in_use: WeakValueDictionary[int, StateMachine | Machine] = WeakValueDictionary()
 """State machines that have a replica, by `id`. A second replica would apply every command again."""
 
 
@@ -72,7 +73,7 @@ class Replica(Requests[M]):
 
     Args:
         machine: The state machine, in its initial state. The snapshot and the log restore its state. After
-            that, only commands may change it.
+            that, only commands may change it. An `oarlock.machine.Machine` may keep its state on disk.
         name: The name of this member, which cannot be changed.
         data_dir: The directory for this member's data, created if it does not exist. None keeps everything in
             memory, which is only for tests: such a member must not be restarted, because it forgets its
@@ -146,7 +147,7 @@ class Replica(Requests[M]):
             raise UsageError(
                 "this state machine was already given to a Replica: create a new one, in its initial state"
             )
-        self._adapter = MachineAdapter(machine)
+        self._adapter = adapter_for(machine)
         self._name = name
         origin = Origin.of(name, token, initial_cluster, join, peer_url)
         pages = page_address(monitor)
@@ -481,6 +482,8 @@ class Replica(Requests[M]):
 def _access(machine: MachineAdapter, assembly: Assembly, shared: bool) -> Access:
     if not shared:
         return LocalAccess(machine, assembly)
+    if isinstance(machine, BytesAdapter):
+        raise UsageError("a shared Replica needs a StateMachine: run a Machine in one process")
     from oarlock.library.shared.access import SharedAccess  # on first use, because it needs Unix
 
     return SharedAccess(machine, assembly)

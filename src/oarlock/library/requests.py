@@ -7,10 +7,11 @@ from typing import Concatenate, Generic, ParamSpec, TypeVar, cast
 
 from oarlock.errors import UsageError
 from oarlock.library.access import Access, Question
-from oarlock.machine import StateMachine, check_method, name_of_part
+from oarlock.machine import Machine, StateMachine, check_method, name_of_part
+from oarlock.machine.bytes_adapter import encode_bytes
 from oarlock.machine.calls import Spec, spec_of_command
 
-M = TypeVar("M", bound=StateMachine)
+M = TypeVar("M", bound=StateMachine | Machine)
 Part = TypeVar("Part", bound=StateMachine)
 R = TypeVar("R")
 P = ParamSpec("P")
@@ -64,7 +65,7 @@ class Requests(Generic[M]):
         return Requests(self._access, part, self._timeout, self._max_staleness, prefix)
 
     async def submit(
-        self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+        self, command: Callable[Concatenate[M, P], R] | bytes, /, *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Replicate a command and return its result: ``await replica.submit(Counter.add, 5)``.
 
@@ -72,7 +73,7 @@ class Requests(Generic[M]):
         and this member has applied it. If the caller is cancelled, the command may still be applied.
 
         Args:
-            command: The method, taken from the class.
+            command: The method, taken from the class; for a `Machine`, bytes.
             args, kwargs: The arguments of the method.
 
         Raises:
@@ -87,6 +88,9 @@ class Requests(Generic[M]):
         """
         checked = self._checked
         if checked is None or checked[0] is not command:
+            if isinstance(command, bytes):
+                data = encode_bytes(self.machine, command, args, kwargs)
+                return cast(R, await self._access.submit(data, self._timeout))
             check_method(self.machine, command)
             spec_of_command(command, self.machine)
             # That of the method that will run, which may override this one.

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any
 
-from oarlock.errors import IncompatibleCode, RequestError, Stopped
+from oarlock.errors import IncompatibleCode, RequestError, Stopped, StorageError
 from oarlock.library.checked_machine import CheckedMachine
 from oarlock.library.comparison import Comparison
+from oarlock.library.orders import take_orders
 from oarlock.library.repair import Repair
 from oarlock.library.watchdog import Watchdog
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.status import MachineStatus
-
-_log = logging.getLogger("oarlock.library")
 
 _TIDY_SECONDS = 2.0
 
@@ -38,17 +36,18 @@ class Safeguards:
         self._machine = machine
         self._repair = Repair(runtime, machine.adapter, data_dir)
         self._quarantined: tuple[str, ...] = ()
-        self._stored = data_dir is not None
+        self._data_dir = data_dir
         self.rollout = Rollout(runtime, machine.adapter, automatic=auto_upgrade)
         self.check = Comparison(runtime, machine, self._repair)
         machine.halted = lambda: runtime.halted
         runtime.machine_status = self._status
 
-    async def start(self, parts: AsyncExitStack) -> None:
+    async def start(self, parts: AsyncExitStack, orders: Mapping[str, Callable[[], Awaitable[int]]]) -> None:
         """Replay the log as far as it is known to be committed, and begin the checks.
 
         Args:
             parts: Receives a callback for each part that has to be closed before the runtime.
+            orders: See `oarlock.library.orders`.
 
         Raises:
             IncompatibleCode: The replay has failed.
@@ -60,27 +59,42 @@ class Safeguards:
             await runtime.until(lambda: runtime.applied_index >= committed or runtime.halted is not None)
         if isinstance(runtime.halted, IncompatibleCode):
             raise runtime.halted
-        for chore in (self.rollout.run(), self.check.run(), self._repair.serve(), self._tidy()):
+        chores = [self.rollout.run, self.check.run, self._repair.serve]
+        if self._data_dir is not None:
+            chores += [self._tidy, partial(take_orders, self._data_dir, orders)]
+        for chore in [*chores, self._catch_up]:
             parts.push_async_callback(_cancel, asyncio.create_task(self._run(chore)))
-        runtime.snapshot_at_close = self._stored and self._machine.can_snapshot
+        runtime.snapshot_at_close = self._data_dir is not None and self._machine.can_snapshot
         parts.callback(setattr, self._machine, "closing", True)
 
-    async def _run(self, chore: Coroutine[Any, Any, None]) -> None:
+    async def _run(self, chore: Callable[[], Awaitable[None]]) -> None:
         try:
-            await chore
+            await chore()
         except Exception as error:  # a member without its checks would be wrong in silence
             self._runtime.fail(error)
 
-    async def _tidy(self) -> None:
-        runtime = self._runtime
-        while True:
-            if self._stored:
-                newest = runtime.raft.snapshots.newest
-                await asyncio.to_thread(self._tidy_files, 0 if newest is None else newest.snapshot.index)
+    async def snapshot(self) -> int:
+        """Write a snapshot, and return its index. Raises `StorageError`."""
+        try:
+            return (await self._runtime.write_snapshot()).snapshot.index
+        except StorageError:
+            if problem := self._machine.snapshot_problem:
+                raise StorageError(f"cannot write a snapshot: {problem}") from None
+            raise
+
+    async def _catch_up(self) -> None:
+        """Let the status say that the member has caught up, even if it was repaired before it had."""
+        while not self._runtime.status().caught_up:
             await asyncio.sleep(_TIDY_SECONDS)
-            if runtime.difference is not None and not runtime.status().caught_up:
-                with suppress(RequestError):  # it was being repaired when it first tried
-                    await runtime.barrier()
+            if self._runtime.difference is not None:
+                with suppress(RequestError):
+                    await self._runtime.barrier()
+
+    async def _tidy(self) -> None:
+        while True:
+            newest = self._runtime.raft.snapshots.newest
+            await asyncio.to_thread(self._tidy_files, 0 if newest is None else newest.snapshot.index)
+            await asyncio.sleep(_TIDY_SECONDS)
 
     def _tidy_files(self, covered: int) -> None:
         if self._machine.files is not None:

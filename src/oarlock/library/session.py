@@ -29,6 +29,7 @@ from oarlock.errors import (
 from oarlock.host import OwnLoop
 from oarlock.machine import (
     OUTSTANDING_MAX,
+    Machine,
     Refused,
     StateMachine,
     check_method,
@@ -38,8 +39,9 @@ from oarlock.machine import (
     encode_keep_alive,
     name_of_part,
 )
+from oarlock.machine.bytes_adapter import encode_bytes
 
-M = TypeVar("M", bound=StateMachine)
+M = TypeVar("M", bound=StateMachine | Machine)
 Part = TypeVar("Part", bound=StateMachine)
 R = TypeVar("R")
 P = ParamSpec("P")
@@ -96,7 +98,7 @@ class Session(Generic[M]):
         self._keeping_alive = asyncio.get_running_loop().create_task(self._keep_alive(timeout / 3))
 
     async def submit(
-        self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+        self, command: Callable[Concatenate[M, P], R] | bytes, /, *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Run a command exactly once: ``await session.submit(Counter.add, 5)``.
 
@@ -122,16 +124,19 @@ class Session(Generic[M]):
 
     async def _submit(
         self,
-        machine: StateMachine,
+        machine: StateMachine | Machine,
         prefix: str,
-        command: Callable[..., Any],
+        command: Callable[..., Any] | bytes,
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
     ) -> Any:
         self._own_loop.check()
-        check_method(machine, command)
         # Before the command gets a serial number, so that wrong arguments use up none.
-        call = encode_call(command, args, kwargs, machine, prefix=prefix)
+        if isinstance(command, bytes):
+            call = encode_bytes(machine, command, args, kwargs)
+        else:
+            check_method(machine, command)
+            call = encode_call(command, args, kwargs, machine, prefix=prefix)
         deadline = asyncio.get_running_loop().time() + self._patience
         return await self._run(call, self._patience, deadline)
 

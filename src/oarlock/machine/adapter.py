@@ -27,7 +27,7 @@ from oarlock.machine.parts import parts_of
 from oarlock.machine.ports import Capture, CaptureFailed, Command
 from oarlock.machine.sessions import CLOSE, FAILED, MANAGEMENT, OPEN, VALUE, WRONG_RESULT, Outcome, Sessions
 from oarlock.machine.snapshot import Restored, SnapshotMethods, StateCapture
-from oarlock.machine.versions import SWITCH, ClusterVersion, current_version, mark_of
+from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
 T = TypeVar("T")
 _number = msgspec.msgpack.Decoder(int)
@@ -163,6 +163,11 @@ class MachineAdapter:
         """Whether `capture_state` returns the state."""
         return self._methods is not None
 
+    @property
+    def state_keys(self) -> list[str]:
+        """The keys of the state's checksums: see `StateSums`."""
+        return [] if self._methods is None else self._methods.all_keys()
+
     def capture(self, *, whole: bool = False) -> Capture:
         """Capture the current state: see `SnapshotMethods.capture`. Raises `CaptureFailed`."""
         return self._as_machine(
@@ -210,6 +215,9 @@ class MachineAdapter:
         """Replace the state. Raises `StorageError` if `restore` fails: this member cannot continue."""
         self._version.number = prepared.version
         self._restore(prepared, applied_index)
+        self._replace(prepared, applied_index)
+
+    def _replace(self, prepared: Restored, applied_index: int) -> None:
         self._sessions = prepared.sessions
         self._wanted = 0  # the snapshot may have skipped that index
         self.fingerprints.restart(applied_index)
@@ -276,7 +284,7 @@ class MachineAdapter:
         except Exception as error:
             # The same on every member, because it depends only on the command and the state.
             self.fingerprints.add(index, name, type(error).__qualname__)
-            raise _failure(error) from error
+            raise failure_of(error) from error
         shown = spec.comparable(result) if spec.converts_result else result
         self.fingerprints.add(index, name, shown, spec.result_shape)
         return spec, result
@@ -292,7 +300,7 @@ class MachineAdapter:
                 raise Skipped(f"the class skips the entry at index {command.index}")
         except (WrongVersion, Skipped) as error:
             self.fingerprints.add(command.index, call.name, type(error).__qualname__)
-            raise _failure(error) from error
+            raise failure_of(error) from error
 
     def _switch(self, call: Call, command: Command) -> int:
         """Switch to a version, and run the upgrades up to it. Raises `IncompatibleCode`."""
@@ -302,7 +310,7 @@ class MachineAdapter:
             raise self._incompatible(command, f"it is not a valid switch of the version: {error}") from None
         label = self.commands.label
         if wanted > self.code_version:
-            raise IncompatibleCode(
+            raise NewerVersion(
                 f"the cluster has switched to version {wanted} of {label} at index {command.index}, but this "
                 f"code has version {self.code_version}. It cannot go back: run the newer code"
             )
@@ -382,7 +390,8 @@ def way_past(command: Command) -> str:
     )
 
 
-def _failure(error: Exception) -> CommandFailed:
+def failure_of(error: Exception) -> CommandFailed:
+    """Return the exception for the caller of a command that has failed."""
     failure = CommandFailed(f"{type(error).__name__}: {error}")
     failure.__cause__ = error
     return failure

@@ -19,7 +19,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
-from oarlock.machine.declare import StateMachine, kind_of, options_of
+from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.fingerprints import shape_bits
 from oarlock.machine.generics import Typed, hints_of
 from oarlock.machine.models import fields_of, from_fields
@@ -310,7 +310,7 @@ def encode_call(
     function: Callable[..., Any],
     args: tuple[Any, ...],
     kwargs: dict[str, Any],
-    machine: StateMachine | None = None,
+    machine: object = None,
     *,
     prefix: str = "",
     session: int = 0,
@@ -332,7 +332,7 @@ def encode_call(
 
 
 def encode_query(
-    machine: StateMachine,
+    machine: object,
     function: Callable[..., Any],
     args: tuple[Any, ...],
     kwargs: dict[str, Any],
@@ -352,7 +352,7 @@ def encode_in_session(call: bytes, session: int, serial: int, lowest: int) -> by
 
 
 def prepare_query(
-    machine: StateMachine, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    machine: object, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Callable[[], Any]:
     """Check a query and its arguments, and return a function that runs it on the local state.
 
@@ -368,7 +368,7 @@ def prepare_query(
 
 
 def run_query(
-    machine: StateMachine, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    machine: object, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Any:
     """Check a query and run it: see `prepare_query`."""
     return prepare_query(machine, function, args, kwargs)()

@@ -159,7 +159,7 @@ def options_of(function: object) -> Options:
     return getattr(function, _OPTIONS, Options())
 
 
-def check_method(machine: StateMachine, function: Callable[..., Any]) -> None:
+def check_method(machine: object, function: Callable[..., Any]) -> None:
     """Raise `UsageError` unless the function is a method of the state machine, taken from its class."""
     name = getattr(function, "__name__", "")
     function = original_function(function)

@@ -57,7 +57,7 @@ def _has_snapshots(value: object) -> bool:
     return isinstance(value, StateMachine) and hasattr(value, "snapshot") and hasattr(value, "restore")
 
 
-def parts_of(machine: StateMachine) -> dict[str, StateMachine]:
+def parts_of(machine: object) -> dict[str, StateMachine]:
     """Return the parts of a state machine by name.
 
     These are the attributes of `Parts`, and batteries that are attributes of any other state machine.
@@ -69,7 +69,7 @@ def parts_of(machine: StateMachine) -> dict[str, StateMachine]:
     }
 
 
-def name_of_part(machine: StateMachine, part: StateMachine) -> str:
+def name_of_part(machine: object, part: StateMachine) -> str:
     """Return the name of a part. Raises `UsageError` if it is not a part of this state machine."""
     parts = parts_of(machine)
     for name, each in parts.items():

@@ -35,7 +35,7 @@ from oarlock.machine.round_trip import (
 from oarlock.machine.schema import Defaults, Schema, checksum
 from oarlock.machine.sessions import SessionRecord, Sessions
 from oarlock.machine.unordered import in_order, unordered
-from oarlock.machine.versions import Declared, declared_by
+from oarlock.machine.versions import Declared, NewerVersion, declared_by
 
 FORMAT = 1
 """The format of `Stored` while the cluster is at version 1 of its state machine."""
@@ -91,6 +91,7 @@ class StateCapture:
     def chunks(self) -> Iterator[bytes]:
         for piece in self._open():
             for data in [piece] if isinstance(piece, bytes) else piece.methods.encoded(piece.state):
+                self._open()  # once it is released, commands may change what is being encoded
                 for start in range(0, len(data), CHUNK_BYTES):
                     yield data[start : start + CHUNK_BYTES]
 
@@ -178,6 +179,12 @@ class SnapshotMethods:
                 f"{type(machine).__qualname__} has only {there[0]}: it needs both snapshot and restore"
             )
         return SnapshotMethods(machine) if there else None
+
+    def all_keys(self) -> list[str]:
+        """Return the `key` of each state without parts."""
+        return (
+            [key for part in self._parts.values() for key in part.all_keys()] if self._parts else [self.key]
+        )
 
     # ---- Encoding
 
@@ -418,7 +425,7 @@ def check_header(stored: Stored, name: str, declared: Declared) -> None:
     if stored.format != (FORMAT if stored.version == 1 else VERSIONED_FORMAT):
         raise IncompatibleCode(f"the snapshot has format {stored.format}, which needs a newer Oarlock")
     if stored.version > declared.version:
-        raise IncompatibleCode(
+        raise NewerVersion(
             f"the snapshot is of version {stored.version} of {name}, but this code has version "
             f"{declared.version}. The cluster has switched, and cannot go back: run the newer code"
         )

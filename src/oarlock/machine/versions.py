@@ -14,12 +14,16 @@ from zlib import crc32
 
 import msgspec
 
-from oarlock.errors import UsageError
+from oarlock.errors import IncompatibleCode, UsageError
 
 SWITCH = "machine/switch"
 """The command that switches the version. Its name cannot be the name of a method."""
 _DECLARED = "__oarlock_declared__"
 _VERSION_MAX = 2**31
+
+
+class NewerVersion(IncompatibleCode):
+    """The cluster has switched to a version that this code does not have."""
 
 
 class Declared(msgspec.Struct, frozen=True):

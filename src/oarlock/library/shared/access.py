@@ -10,6 +10,7 @@ import asyncio
 import os
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Any, NoReturn
 
 import msgspec
@@ -34,6 +35,7 @@ from oarlock.library.shared.messages import (
     TransferLeadership,
     Upgrade,
     WaitForLeader,
+    WriteSnapshot,
     decode_change,
 )
 from oarlock.library.shared.methods import Methods
@@ -246,6 +248,10 @@ class SharedAccess(Access):
 
     async def upgrade(self, timeout: float) -> int:
         return int.from_bytes(await self._here().ask(Upgrade, timeout, repeat=True))
+
+    async def snapshot(self, backup: Path | None, timeout: float) -> int:
+        request = partial(WriteSnapshot, os.fsencode(backup or ""))
+        return int.from_bytes(await self._here().ask(request, timeout, repeat=True))
 
     # ---- State
 

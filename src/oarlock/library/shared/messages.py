@@ -120,7 +120,23 @@ class Upgrade(msgspec.Struct, frozen=True, array_like=True, tag=7):
     timeout: float
 
 
-Request = Submit | Query | WaitForLeader | ChangeMembership | TransferLeadership | NextChange | Upgrade
+class WriteSnapshot(msgspec.Struct, frozen=True, array_like=True, tag=8):
+    """Write a snapshot, or a backup if there is an absolute path."""
+
+    backup: bytes
+    timeout: float
+
+
+Request = (
+    Submit
+    | Query
+    | WaitForLeader
+    | ChangeMembership
+    | TransferLeadership
+    | NextChange
+    | Upgrade
+    | WriteSnapshot
+)
 
 
 class Result(msgspec.Struct, frozen=True, tag="result"):

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import signal
 import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import cast
 
 from oarlock.errors import DECODE_ERRORS, Stopped, UsageError, WireError
@@ -30,6 +32,7 @@ from oarlock.library.shared.messages import (
     TransferLeadership,
     Upgrade,
     WaitForLeader,
+    WriteSnapshot,
     decode_greeting,
     decode_request,
     encode,
@@ -261,6 +264,9 @@ class Talk:
                 return partial(access.read, ask)
             case Upgrade(timeout):
                 return partial((await access.upgrade(timeout)).to_bytes, 8)
+            case WriteSnapshot(backup, timeout):
+                index = await access.snapshot(Path(os.fsdecode(backup)) if backup else None, timeout)
+                return partial(index.to_bytes, 8)
             case WaitForLeader(timeout):
                 await access.wait_for_leader(timeout)
             case ChangeMembership(change, timeout):

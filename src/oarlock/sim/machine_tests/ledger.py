@@ -15,6 +15,7 @@ from oarlock.errors import OarlockError
 from oarlock.machine import Command
 from oarlock.machine.calls import Call
 from oarlock.machine.sessions import MANAGEMENT
+from oarlock.machine.versions import SWITCH
 from oarlock.sim.machine_tests.portrait import Portrait, differences, digest, show
 
 _STATES_KEPT = 20_000
@@ -99,7 +100,7 @@ class Ledger:
         self._first[command.data] = min(index, self._first.get(command.data, index))
         known = self._done.get(index)
         if known is None:
-            users = name_of(command.data) not in MANAGEMENT
+            users = name_of(command.data) not in (*MANAGEMENT, SWITCH)
             kept = state if len(self._done) < _STATES_KEPT else None
             self._done[index] = Done(index, users, command.time, command.data, result, kept, mark, [replica])
         elif known.digest == mark:
@@ -142,6 +143,8 @@ class Ledger:
         number = sum(1 for done in self._done.values() if done.users and done.index <= index)
         # Users do not know the commands that manage sessions, because they never call them.
         what = describe(known.data) if known.users else "and a client opened its session"
+        if name_of(known.data) == SWITCH:
+            what = "and the cluster switched its version"
         return f"{number}, {what}, at log index {index}"
 
 

@@ -27,13 +27,18 @@ them.
 _QUERY_SHARE = 0.3
 
 
+def apply(data: bytes) -> None:
+    """Stand for the command of a `Machine`, which has no method."""
+
+
 class Operations:
     """Draws random commands and queries to test a user's state machine.
 
     Args:
         commands, queries: the machine's methods to call. None: all commands, or all queries.
         drawn: a function that draws a whole call, and returns it as ``(method, argument, …)``. With this
-            function, `commands` and `queries` must be None.
+            function, `commands` and `queries` must be None. For a `Machine`, it may return bytes.
+        old: the class before an upgrade, whose commands are called, too.
 
     Raises:
         UsageError: the machine has no such command or query, or it does not take these arguments.
@@ -41,23 +46,26 @@ class Operations:
 
     def __init__(
         self,
-        machine: StateMachine,
+        machine: object,
         commands: Sequence[Asked] | None = None,
         queries: Sequence[Asked] | None = None,
         drawn: Draw | None = None,
+        old: StateMachine | None = None,
     ) -> None:
         self._machine = machine
         kind = type(machine)
         self._drawn = drawn
         if drawn is not None and (commands is not None or queries is not None):
             raise UsageError("give operations, or commands and queries, not both")
-        named = list(commands_of(kind).values()) if commands is None else commands
+        kinds = [kind] if old is None else [kind, type(old)]
+        every = dict.fromkeys(method for each in kinds for method in commands_of(each).values())
+        named: Sequence[Asked] = list(every) if commands is None else commands
         self._commands = [self._operation(each, "command") for each in named]
         named = queries_of(kind) if queries is None else queries
         self._queries = [self._operation(each, "query") for each in named]
         if drawn is None:
             if not self._commands:
-                raise UsageError(f"{kind.__name__} has no command to test")
+                raise UsageError(f"{kind.__name__} has no command to test: give operations")
             for method, draw in self._commands + self._queries:
                 self._arguments(method, draw, random.Random(0))  # find errors now, not during the simulation
 
@@ -73,6 +81,8 @@ class Operations:
             method, draw = chance.choice(self._queries if queries else self._commands)
             return method, self._arguments(method, draw, chance)
         drawn = self._drawn(chance)
+        if isinstance(drawn, bytes):
+            return apply, (drawn,)
         if not isinstance(drawn, tuple) or not drawn or kind_of(drawn[0]) is None:
             raise UsageError(
                 f"operations returned {drawn!r}: return a tuple of a command or query and arguments, as in "
@@ -100,7 +110,7 @@ class Operations:
         return arguments
 
 
-def _from_types(method: Method, machine: StateMachine) -> Draw:
+def _from_types(method: Method, machine: object) -> Draw:
     hints = hints_of(method, machine)
     parameters = list(inspect.signature(method).parameters.values())[1:]
 

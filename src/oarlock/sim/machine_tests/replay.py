@@ -19,7 +19,7 @@ import random
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +27,7 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.machine import Command, StateMachine
+from oarlock.machine.bytes_adapter import adapter_for
 from oarlock.sim.machine_tests.ledger import CAUSES, Done, Finding, Ledger, compare, hints
 from oarlock.sim.machine_tests.portrait import Portrait, digest
 from oarlock.sim.machine_tests.trial import Trial, modules_of
@@ -91,10 +92,12 @@ def step_of(done: Done) -> Step:
 # ── in this process ────────────────────────────────────────────────────────────────────────────────────
 
 
-def restoring(make: Callable[[], StateMachine], modules: tuple[str, ...], ledger: Ledger, seed: int) -> None:
+def restoring(
+    make: Callable[[], StateMachine], modules: tuple[str, ...], ledger: Ledger, seed: int, **options: Any
+) -> None:
     """Execute a run's commands on machines that are stored and restored; raises `Finding`."""
     steps = [step_of(done) for done in ledger.commands()]
-    found = _restored(make, modules, steps, seed)
+    found = _restored(make, modules, steps, seed, **options)
     if found is None:
         return
     done = next(done for done in ledger.commands() if done.index == found.index)
@@ -117,31 +120,35 @@ def _execute_all(
     make: Callable[[], StateMachine], modules: tuple[str, ...], steps: Sequence[Step]
 ) -> Mismatch | None:
     trial = Trial(make, replica="replay", number=_FIRST_NUMBER, modules=modules)
-    for step in steps:
-        found = _execute(trial, step)
-        if found is not None:
-            return found
-    return None
+    with closing(trial):
+        return next(filter(None, (_execute(trial, step) for step in steps)), None)
 
 
 def _restored(
-    make: Callable[[], StateMachine], modules: tuple[str, ...], steps: Sequence[Step], seed: int
+    make: Callable[[], StateMachine],
+    modules: tuple[str, ...],
+    steps: Sequence[Step],
+    seed: int,
+    **options: Any,
 ) -> Mismatch | None:
     chance = random.Random(f"{seed}/restored")
     number = _FIRST_NUMBER + 1
-    trial = Trial(make, replica="restored", number=number, modules=modules)
+    trial = Trial(make, replica="restored", number=number, modules=modules, **options)
     if not trial.can_snapshot:
+        trial.close()
         return None
     stored = 0
     for step in steps:
         if chance.random() < 0.3 and trial.applied_index:
             number += 1
-            fresh = Trial(make, replica="restored", number=number, modules=modules)
+            fresh = Trial(make, replica="restored", number=number, modules=modules, **options)
             fresh.take_over(trial)
+            trial.close()
             trial, stored = fresh, trial.applied_index
         found = _execute(trial, step)
         if found is not None:
             return msgspec.structs.replace(found, restored=stored)
+    trial.close()
     return None
 
 
@@ -244,7 +251,8 @@ def main() -> None:
 
 
 def _mismatches(make: Callable[[], StateMachine], runs: list[list[Step]]) -> Iterator[Mismatch]:
-    modules = modules_of(type(make()))
+    adapter_for(example := make()).close()
+    modules = modules_of(type(example))
     for number, steps in enumerate(runs):
         # Use the same random numbers for each run, so that a seed that fails among many also fails alone.
         found = _execute_all(make, modules, steps) or _restored(make, modules, steps, 0)

@@ -5,7 +5,7 @@ recover. The storm checks that
 
 - all replicas return the same results and are in the same state, after every command;
 - fresh processes with other hash seeds, and machines restored from a snapshot at any time, behave the same;
-- queries change nothing;
+- queries change nothing, and neither do commands that raise;
 - the clients' answers are linearizable: they fit one machine that executes one command after the other;
 - your own `check` holds after every command.
 
@@ -17,11 +17,13 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Any
 
 import msgspec
 
 from oarlock.errors import OarlockError, UsageError
-from oarlock.machine import MachineAdapter, StateMachine
+from oarlock.machine import Machine, StateMachine
+from oarlock.machine.bytes_adapter import adapter_for
 from oarlock.sim.engine.event_log import EventLog
 from oarlock.sim.machine_tests.ledger import Finding, Ledger
 from oarlock.sim.machine_tests.operations import Asked, Draw, Operations
@@ -29,11 +31,13 @@ from oarlock.sim.machine_tests.portrait import show
 from oarlock.sim.machine_tests.replay import elsewhere, origin_of
 from oarlock.sim.machine_tests.trial import Check
 from oarlock.sim.machine_tests.workload import MachineWorkload
-from oarlock.sim.plan import KINDS, Plan, draw
+from oarlock.sim.plan import KINDS, Fault, Plan, draw
 from oarlock.sim.simulation import Report, Simulation
 
 _LINES = 15
 _MEMBERS_MAX = 7
+_UPGRADE_CHANGES = 2
+"""Additional membership changes in an upgrade, because the switch depends on who is a member."""
 
 
 class StormFailed(OarlockError, AssertionError):
@@ -69,8 +73,9 @@ class Storm(msgspec.Struct, frozen=True):
 
 
 def storm(
-    machine: Callable[[], StateMachine],
+    machine: Callable[[], StateMachine | Machine],
     *,
+    upgrade_to: Callable[[], StateMachine] | None = None,
     commands: Sequence[Asked] | None = None,
     queries: Sequence[Asked] | None = None,
     operations: Draw | None = None,
@@ -82,16 +87,19 @@ def storm(
     sessions: bool = True,
     faults: Collection[str] | None = None,
     fresh_processes: bool | None = None,
+    atomic: bool = True,
 ) -> Storm:
     """Test a state machine under faults; prints the seeds, and raises if something is wrong.
 
     Args:
         machine: the class, or a function that makes an instance.
+        upgrade_to: a new class, which replaces the other member by member, with rollbacks. Commands are those
+            of both; queries and `check` are those of the new one.
         commands: which commands to call: methods, whose arguments are drawn from their annotations, or pairs
             of a method and a function of a `random.Random` that returns its arguments as a tuple. None: all.
         queries: which queries to call, in the same form.
         operations: replaces both: a function of a `random.Random` that returns an operation as a tuple:
-            ``(Counter.add, 5)``.
+            ``(Counter.add, 5)``. The command of a `Machine` is bytes.
         check: called with the machine after every command on every member. It fails if it returns False or
             raises.
         seeds: how many, or a list of them.
@@ -103,33 +111,37 @@ def storm(
         faults: use only these kinds of the faults that a seed draws; see `oarlock.sim.engine.faults`. None:
             all.
         fresh_processes: execute all commands again in processes with other hash seeds. None: if they can
-            import the class, which is impossible if it is created inside a function.
+            import the class, which is impossible if it is created inside a function. Never in an upgrade.
+        atomic: whether a command that raises must leave the state as it was.
 
     Raises:
         StormFailed: the machine has a problem; an `AssertionError`.
         UsageError: the machine cannot be tested with these arguments.
     """
     chosen = _seeds(seeds, first_seed)
-    origin = None if fresh_processes is False else origin_of(machine)
+    old: Any = None if upgrade_to is None else machine
+    make: Any = upgrade_to or machine
+    if old is not None and (fresh_processes or old is make):
+        raise UsageError(
+            "an upgrade needs two classes, and no fresh_processes: test the new class alone for those"
+        )
+    origin = None if fresh_processes is False or old is not None else origin_of(make)
     if fresh_processes and origin is None:
         raise UsageError(
             f"a fresh process cannot import {machine!r}: define it at the top level of a module, or omit "
             "fresh_processes"
         )
-    made = machine() if callable(machine) else machine
-    if not callable(machine) or not isinstance(made, StateMachine):
-        raise UsageError(
-            f"give storm a class of state machines, or a function that makes one, not {show(machine)}"
-        )
-    MachineAdapter(made)  # reports what cannot be stored
+    made, before = _example(make), None if old is None else _example(old)
     name = type(made).__name__
-    asked = Operations(made, commands, queries, operations)
+    asked = Operations(made, commands, queries, operations, before)
     print(f"storm: {name}, {_name_seeds(chosen)}")
     reports: list[Report] = []
     ledgers: list[Ledger] = []
     for seed in chosen:
-        plan = _plan(seed, members, seconds, faults)
-        workload = MachineWorkload(machine, asked, sessions=sessions, check=check, seed=seed)
+        plan = _plan(seed, members, seconds, faults, changes=0 if old is None else _UPGRADE_CHANGES)
+        workload = MachineWorkload(
+            make, asked, sessions=sessions, check=check, seed=seed, atomic=atomic, old=old
+        )
         reports.append(_run(name, plan, workload))
         ledgers.append(workload.ledger)
     found = None if origin is None else elsewhere(origin, ledgers)
@@ -147,6 +159,17 @@ def storm(
     )
     print(done)
     return done
+
+
+def _example(make: Any) -> Any:
+    """Return an instance of the tested class. Raises `UsageError`, also for what cannot be stored."""
+    made: Any = make() if callable(make) else None
+    if not isinstance(made, StateMachine) and not hasattr(made, "apply"):
+        raise UsageError(
+            f"give storm a class of state machines, or a function that makes one, not {show(make)}"
+        )
+    adapter_for(made).close()
+    return made
 
 
 def _seeds(seeds: int | Iterable[int], first: int | None) -> list[int]:
@@ -170,7 +193,9 @@ def _name_seeds(seeds: Sequence[int]) -> str:
     return f"seeds {', '.join(map(str, seeds))}"
 
 
-def _plan(seed: int, members: int | None, seconds: float, faults: Collection[str] | None) -> Plan:
+def _plan(
+    seed: int, members: int | None, seconds: float, faults: Collection[str] | None, changes: int = 0
+) -> Plan:
     if members is not None and not 1 <= members <= _MEMBERS_MAX:
         raise UsageError(f"members must be 1 to {_MEMBERS_MAX}, not {members}")
     if not seconds > 0:
@@ -182,9 +207,13 @@ def _plan(seed: int, members: int | None, seconds: float, faults: Collection[str
     parameters = msgspec.structs.replace(
         plan.parameters, members=members or plan.parameters.members, safety_seconds=seconds
     )
-    kept = tuple(
-        fault for fault in plan.faults if fault.at < seconds and (faults is None or fault.kind in faults)
-    )
+    chance = random.Random(f"{seed}/changes")
+    more = [
+        Fault(at=chance.uniform(0.1, 0.7) * seconds, kind="change", amount=chance.random())
+        for _ in range(changes)
+    ]
+    drawn = sorted([*plan.faults, *more], key=lambda fault: fault.at) if more else plan.faults
+    kept = tuple(fault for fault in drawn if fault.at < seconds and (faults is None or fault.kind in faults))
     return msgspec.structs.replace(plan, parameters=parameters, faults=kept)
 
 

@@ -6,19 +6,27 @@ different results. Apart from that, the machine runs in a `MachineAdapter`, as i
 
 from __future__ import annotations
 
+import inspect
 import sys
 import traceback
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from oarlock.errors import CommandFailed, OarlockError
-from oarlock.machine import Capture, CaptureFailed, Command, MachineAdapter, StateMachine, run_query
+from oarlock.machine import Capture, CaptureFailed, Command, StateMachine, run_query
+from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for
+from oarlock.machine.declare import queries_of
 from oarlock.machine.round_trip import changed_type
-from oarlock.sim.machine_tests.ledger import CAUSES, Finding, Ledger, describe, hints
+from oarlock.sim.machine_tests.ledger import CAUSES, Finding, Ledger, describe, hints, name_of
 from oarlock.sim.machine_tests.portrait import Portrait, differences, outcome, portrait, show
 from oarlock.sim.machine_tests.surroundings import Surroundings
+
+if TYPE_CHECKING:
+    from oarlock.sim.machine_tests.upgrades import Overlap
 
 Check = Callable[[Any], object]
 
@@ -45,11 +53,13 @@ class Trial:
         clock: returns the virtual seconds since the start of the simulation.
         ledger: the results of all replicas, with which this one is compared. None: nothing is compared.
         check: the user's own check, called with the machine after every command.
+        overlap: limits what is compared while replicas may have two classes.
+        atomic: whether a command that raises must leave the state as it was.
     """
 
     def __init__(
         self,
-        make: Callable[[], StateMachine],
+        make: Callable[[], Any],
         *,
         replica: str,
         number: int,
@@ -57,14 +67,20 @@ class Trial:
         clock: Callable[[], float] = lambda: 0.0,
         ledger: Ledger | None = None,
         check: Check | None = None,
+        overlap: Overlap | None = None,
+        atomic: bool = False,
     ) -> None:
+        self._overlap = overlap
+        self._atomic = atomic
+        self._before: Portrait = None
+        """The state before the next command, if it is known."""
         self.surroundings = Surroundings(number, clock, modules)
         self._replica = replica
         self._ledger = ledger
         self._check = check
         with self.surroundings.entered():
             self.machine = make()
-        self.adapter = MachineAdapter(self.machine)
+        self.adapter = adapter_for(self.machine)
 
     @property
     def name(self) -> str:
@@ -90,11 +106,23 @@ class Trial:
         return results
 
     def _apply(self, command: Command) -> Any:
+        before = self.state() if self._atomic and self._before is None else self._before
         result, shown, state = self.execute(command)
+        self._before = state
         if self._ledger is not None:
             used = list(self.surroundings.used)
             self._ledger.note(self._replica, command, shown, state, used)
         self._check_invariant(command)
+        if (
+            self._atomic
+            and isinstance(result, CommandFailed)
+            and (changed := differences(before, state, "state"))
+        ):
+            raise Finding(
+                f"{describe(command.data)} raised {result}, after it had changed the state",
+                [f"{path}: {old} before, {new} after" for path, old, new in changed],
+                "An exception undoes nothing: do first what can fail. To allow this, pass atomic=False.",
+            )
         return result
 
     def execute(self, command: Command) -> tuple[Any, Portrait, Portrait]:
@@ -114,28 +142,44 @@ class Trial:
                 [str(error)],
                 advice,
             ) from error
+        overlap = self._limit()
+        if overlap and not isinstance(result, Exception) and not overlap.has_result(name_of(command.data)):
+            result = None
         return result, outcome(result), self.state()
+
+    def _limit(self) -> Overlap | None:
+        return self._overlap if self._overlap is not None and self._overlap.applies(self.adapter) else None
 
     def state(self) -> Portrait:
         """Return the replicated state: that of `snapshot`, or else the object's attributes."""
+        overlap = self._limit()
         with self.surroundings.entered():
-            if not self.can_snapshot:
+            if overlap is None and not self.can_snapshot and not isinstance(self.adapter, BytesAdapter):
                 return portrait(vars(self.machine))
-            snapshot: Any = self.machine.snapshot  # type: ignore[attr-defined]
             try:
-                return portrait(snapshot())
+                return (
+                    portrait(self._snapshot())
+                    if overlap is None
+                    else self.adapter.ask(lambda: overlap.state(self.adapter))
+                )
             except Exception as error:
                 raise Finding(f"{self.name}.snapshot raised {type(error).__name__}: {error}") from error
 
     def _snapshot(self) -> Any:
-        return self.machine.snapshot()  # type: ignore[attr-defined]
+        """Return the result of `snapshot`; for a `Machine`, those of its queries without parameters."""
+        if not isinstance(self.adapter, BytesAdapter):
+            return self.adapter.ask(self.machine.snapshot)
+        queries = [
+            each for each in queries_of(type(self.machine)) if len(inspect.signature(each).parameters) == 1
+        ]
+        return {each.__name__: each(self.machine) for each in queries}
 
     def _check_invariant(self, command: Command) -> None:
         if self._check is None:
             return
         wrong = ""
         try:
-            if self._check(self.machine) is False:
+            if self.adapter.ask(partial(self._check, self.machine)) is False:
                 wrong = "it returned False"
         except Exception as error:
             wrong = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
@@ -154,7 +198,7 @@ class Trial:
         self.surroundings.forget()
         try:
             with self.surroundings.entered():
-                result = run_query(self.machine, query, arguments, {})
+                result = self.adapter.ask(lambda: run_query(self.machine, query, arguments, {}))
         except OarlockError:
             raise
         except Exception as error:
@@ -191,13 +235,17 @@ class Trial:
                 self.adapter.install(prepared, applied_index)
         except OarlockError as error:
             raise Finding(str(error)) from error
+        self._before = None
+        if self.adapter.version > self.adapter.code_version:
+            raise Finding(f"{self._replica} has installed a snapshot of a newer version: a bug in Oarlock")
         if self._ledger is not None:
             self._ledger.restored(self._replica, applied_index)
 
     def take_over(self, other: Trial) -> None:
         """Restore this replica from another one's snapshot; raises `Finding`."""
         before = other.state()
-        self.install(self.prepare(other.capture().chunks()), other.applied_index)
+        with closing(other.capture()) as capture:
+            self.install(self.prepare(capture.chunks()), other.applied_index)
         changed = differences(before, self.state(), "state")
         if changed:
             lines = [f"{path}: {old} was stored, {new} was restored" for path, old, new in changed]

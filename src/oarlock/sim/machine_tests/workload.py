@@ -10,32 +10,46 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from oarlock.errors import CommandFailed, OarlockError, UsageError
-from oarlock.machine import Capture, Command, Machine, StateMachine, encode_call, encode_open
+from oarlock.errors import CommandFailed, IncompatibleCode, OarlockError, UsageError, WrongVersion
+from oarlock.machine import (
+    Capture,
+    Command,
+    Machine,
+    StateMachine,
+    encode_call,
+    encode_in_session,
+    encode_open,
+)
+from oarlock.machine.bytes_adapter import adapter_for, encode_bytes
 from oarlock.machine.declare import kind_of
+from oarlock.machine.versions import SWITCH, NewerVersion
 from oarlock.runtime import Runtime
+from oarlock.runtime.rollout import Rollout
 from oarlock.sim.checks.history import Judgement, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.machine_tests.call_order import Asked, Told, check_order
-from oarlock.sim.machine_tests.ledger import Finding, Ledger
-from oarlock.sim.machine_tests.operations import Method, Operations
+from oarlock.sim.machine_tests.ledger import Finding, Ledger, describe, name_of
+from oarlock.sim.machine_tests.operations import Method, Operations, apply
 from oarlock.sim.machine_tests.portrait import outcome, show
 from oarlock.sim.machine_tests.replay import restoring
 from oarlock.sim.machine_tests.trial import Check, Trial, modules_of
+from oarlock.sim.machine_tests.upgrades import Upgrade
 from oarlock.sim.workloads.workload import Answer, Client, Unanswered, failed
 
 _SESSION_MS = 24 * 60 * 60 * 1000
 """Long enough that no session expires: the storm tests exactly-once execution, not expiry."""
 _PAUSE = 0.05
+_NOT_ADMITTED = "NotAdmitted"
+"""The kind of error for a call that a member's code or version does not allow."""
 
 
 class Submit(msgspec.Struct, frozen=True):
@@ -61,6 +75,8 @@ class MachineWorkload:
             answered, and the command is executed only once. Without one, it sends each command once, and may
             not learn the outcome.
         check: the user's own check, called with the machine after every command on every member.
+        atomic: whether a command that raises must leave the state as it was.
+        old: returns an instance of the class with which the cluster begins, to be upgraded to `make`.
 
     Attributes:
         ledger: all commands that the replicas have executed, with their results.
@@ -76,8 +92,14 @@ class MachineWorkload:
         sessions: bool = True,
         check: Check | None = None,
         seed: int = 0,
+        atomic: bool = False,
+        old: Callable[[], StateMachine] | None = None,
     ) -> None:
+        self.upgrade = None if old is None else Upgrade(old, make)
+        self._overlap = None if self.upgrade is None else self.upgrade.overlap
+        self._atomic = atomic
         self._example = make()
+        adapter_for(self._example).close()
         machine = type(self._example)
         self.ledger = Ledger(machine.__name__)
         self.found: Finding | UsageError | None = None
@@ -89,7 +111,7 @@ class MachineWorkload:
         self._check = check
         self._seed = seed
         self._started = 0
-        self._replicas: dict[str, Trial] = {}
+        self._replicas: dict[str, _Replica] = {}
         """The replicas of the members' latest processes."""
         self._tag = 0
         self._commands: list[Asked] = []
@@ -101,17 +123,31 @@ class MachineWorkload:
             raise UsageError("a simulated member lives in a simulated process")
         self._started += 1
         self.ledger.started(loop.name)
+        make = self._make if self.upgrade is None else self.upgrade.code_for(loop.name)
         self._replicas[loop.name] = replica = _Replica(
-            self._make,
+            make,
+            upgrade=self.upgrade,
+            overlap=self._overlap,
+            atomic=self._atomic,
             replica=loop.name,
             number=self._started,
             modules=self._modules,
             clock=lambda: loop.world.now,
             ledger=self.ledger,
-            check=self._check,
+            check=self._check if make is self._make else None,
             report=self._report,
         )
         return replica
+
+    def member_started(self, member: SimMember) -> None:
+        """Let a member take part in the switch, and write a snapshot at its end, as a `Replica` does."""
+        replica = self._replicas[member.name]
+        if member.runtime is not None and (self.upgrade is not None or replica.adapter.code_version > 1):
+            member.run_beside(Rollout(member.runtime, replica.adapter).run())
+        if member.runtime is not None and self.upgrade is not None:
+            member.runtime.snapshot_at_close = replica.can_snapshot
+        if self.upgrade is not None and not replica.is_old:
+            self.upgrade.ran_new.add(member.id)
 
     def _report(self, found: Finding | UsageError) -> None:
         """End the run, in whichever process the problem is noticed."""
@@ -125,11 +161,17 @@ class MachineWorkload:
     def serve(
         self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
     ) -> None:
+        replica = self._replicas[member.name]
         if isinstance(request, Submit):
             tag = request.tag
-            runtime.propose(
-                request.data, lambda result, error: answer(_answered(member, result, error, tag)), tag
-            )
+            try:
+                data = replica.adapter.commands.admit(request.data, replica.adapter.version)
+            except (UsageError, WrongVersion) as error:
+                answer(Answer(error=str(error), kind=_NOT_ADMITTED))
+                return
+            runtime.propose(data, lambda result, error: answer(_answered(member, result, error, tag)), tag)
+        elif replica.is_old:
+            answer(Answer(error="queries are those of the new class", kind=_NOT_ADMITTED))
         else:
             runtime.read_barrier(partial(self._read, member, request, answer))
 
@@ -149,6 +191,8 @@ class MachineWorkload:
     # ── the clients' side ──────────────────────────────────────────────────────────────────────────
 
     async def client(self, client: Client) -> None:
+        if self.upgrade is not None:
+            self.upgrade.begin(client.cluster)
         session = await self._open(client) if self._sessions else 0
         serial = 0
         while not client.stopping:
@@ -159,10 +203,11 @@ class MachineWorkload:
                     await self._call(client, method, arguments, Ask(method.__name__, arguments))
                     continue
                 serial += 1
-                place: dict[str, Any] = (
-                    {"session": session, "serial": serial, "lowest": serial} if session else {}
-                )
-                data = encode_call(method, arguments, {}, self._example, **place)
+                if method is apply:
+                    data = encode_bytes(self._example, *arguments)
+                else:
+                    data = encode_call(method, arguments, {}, self._example)
+                data = encode_in_session(data, session, serial, serial) if session else data
             except UsageError as error:
                 self._report(error)
                 return
@@ -195,12 +240,16 @@ class MachineWorkload:
     ) -> None:
         """Send a request and record it; with `again`, which is safe in a session, until it is answered."""
         text = f"{method.__name__}({', '.join(show(argument) for argument in arguments)})"
+        unknown = False
         with client.calling(text, method.__name__, arguments, reads=isinstance(request, Ask)) as call:
             while True:
                 try:
                     told: Told = await client.ask(request, target=target)
                     break
                 except Unanswered as error:
+                    unknown = unknown or error.unknown
+                    if error.kind == _NOT_ADMITTED:
+                        raise Unanswered(str(error), unknown=unknown) from None
                     if not again:
                         raise
                     client.log("fail", f"{text}: {error}")
@@ -214,6 +263,10 @@ class MachineWorkload:
 
     async def final(self, client: Client) -> None:
         for member in client.cluster.taking_part():
+            # The simulation fails if the switch does not come.
+            while member in client.cluster.taking_part() and self._replicas[member.name].awaits_switch:
+                await client.think()
+        for member in client.cluster.taking_part():
             for query, draw in self._operations.queries:
                 arguments = self._operations.arguments((query, draw), client.random)
                 request = Ask(query.__name__, arguments)
@@ -223,9 +276,12 @@ class MachineWorkload:
 
     def judge(self, recorder: Recorder, cluster: Cluster) -> Judgement:
         try:
-            restoring(self._make, self._modules, self.ledger, self._seed)
-            trial = Trial(self._make, replica="the machine", number=0, modules=self._modules)
-            check_order(trial, self.ledger, self._commands, self._queries)
+            restoring(self._make, self._modules, self.ledger, self._seed, overlap=self._overlap)
+            trial = Trial(
+                self._make, replica="the machine", number=0, modules=self._modules, overlap=self._overlap
+            )
+            with closing(trial):
+                check_order(trial, self.ledger, self._commands, self._queries)
         except Finding as found:
             self.found = found
             return Judgement(found.headline)
@@ -243,11 +299,18 @@ class _Replica(Trial):
         make: Callable[[], StateMachine],
         *,
         report: Callable[[Finding | UsageError], None],
+        upgrade: Upgrade | None,
         **options: Any,
     ) -> None:
         self._report = report
+        self._upgrade = upgrade
+        self.is_old = upgrade is not None and make is upgrade.old
         with self._reporting():
             super().__init__(make, **options)
+
+    @property
+    def awaits_switch(self) -> bool:
+        return self.is_old or self.adapter.version < self.adapter.code_version
 
     @contextmanager
     def _reporting(self) -> Iterator[None]:
@@ -261,13 +324,37 @@ class _Replica(Trial):
         with self._reporting():
             return super().apply(commands, applied_index)
 
+    def _apply(self, command: Command) -> Any:
+        switches = name_of(command.data) == SWITCH
+        if switches and self._upgrade is not None:
+            self._upgrade.check_switch(self._replica, command.index)
+        try:
+            return super()._apply(command)
+        except IncompatibleCode as error:
+            if switches and self.is_old and self._upgrade is not None:
+                self._upgrade.refused(self._replica)
+                raise
+            code = "old" if self.is_old else "new"
+            raise Finding(
+                f"{self._replica} halts at {describe(command.data)} with the {code} class",
+                [str(error)],
+                "Declare the change with `version`, and with `since`, `was` or `retired`.",
+            ) from None
+
     def capture(self) -> Capture:
         with self._reporting():
             return super().capture()
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
         with self._reporting():
-            return super().prepare(chunks)
+            try:
+                return super().prepare(chunks)
+            except Finding as found:
+                cause = found.__cause__
+                if not (self.is_old and self._upgrade is not None and isinstance(cause, NewerVersion)):
+                    raise
+                self._upgrade.refused(self._replica)
+                raise cause from None
 
     def install(self, prepared: Any, applied_index: int) -> None:
         with self._reporting():

@@ -186,6 +186,8 @@ def serving(workload: Workload) -> Callable[[SimMember], None]:
             workload.serve(member, member.runtime, request, answer)
 
         member.host.ports[CLIENT_PORT] = handle
+        if started := getattr(workload, "member_started", None):
+            started(member)
 
     return serve
 

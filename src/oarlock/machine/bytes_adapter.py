@@ -1,0 +1,150 @@
+"""`BytesAdapter`: gives a user's `Machine` what a `StateMachine` has, such as sessions and checksums.
+
+The sessions are in memory and in snapshots, not in the machine. So at each start, the machine returns to the
+newest snapshot, and the log is applied again. It therefore never has to sync its own files.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from itertools import chain
+from typing import Any, cast
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
+from oarlock.machine.adapter import MachineAdapter, failure_of
+from oarlock.machine.calls import Call, Spec, encode_call
+from oarlock.machine.declare import StateMachine, command
+from oarlock.machine.ports import Capture, Command, Machine, TakesLong
+from oarlock.machine.sessions import SessionRecord, Sessions
+from oarlock.machine.snapshot import Restored
+
+_MAGIC = b"\xc1\x01"
+"""Begins a snapshot: a byte with which no MessagePack begins, and the format."""
+_SIZE_BYTES = 4
+_METHODS = ("applied_index", "apply", "can_snapshot", "capture", "prepare", "install", "close")
+_decode_head = msgspec.msgpack.Decoder(tuple[int, list[SessionRecord]]).decode
+
+
+class _Facade(StateMachine):
+    """Declares how the commands of a `Machine` are logged."""
+
+    @command
+    def apply(self, data: bytes) -> Any: ...
+
+
+@dataclass
+class ChunkSource:
+    """A `Capture` that consists of two functions."""
+
+    chunks: Callable[[], Iterator[bytes]]
+    close: Callable[[], None]
+
+
+def adapter_for(machine: StateMachine | Machine) -> MachineAdapter:
+    """Return the adapter for either kind of state machine. Raises `UsageError`."""
+    is_machine = not isinstance(machine, StateMachine | type) and all(
+        hasattr(machine, each) for each in _METHODS
+    )
+    return BytesAdapter(cast(Machine, machine)) if is_machine else MachineAdapter(cast(StateMachine, machine))
+
+
+def encode_bytes(machine: object, data: bytes, *more: object) -> bytes:
+    """Encode a command of a `Machine` for the log. Raises `UsageError`."""
+    if isinstance(machine, StateMachine):
+        raise UsageError(f"a command of {type(machine).__name__} is one of its methods, not bytes")
+    if any(more):
+        raise UsageError("a command of a Machine has no arguments: put them into its bytes")
+    return encode_call(_Facade.apply, (data,), {})
+
+
+class BytesAdapter(MachineAdapter):
+    """Executes the commands in the log one by one, with the method `apply` of a `Machine`.
+
+    Attributes:
+        inner: The user's machine.
+    """
+
+    def __init__(self, inner: Machine) -> None:
+        super().__init__(_Facade())
+        self.inner = inner
+        self.commands.label = type(inner).__name__
+        self._closed = False
+
+    @property
+    def can_snapshot(self) -> bool:
+        return self.inner.can_snapshot
+
+    def close(self) -> None:
+        if not self._closed:
+            self._closed = True
+            self.inner.close()
+
+    def capture(self, *, whole: bool = False) -> Capture:
+        head = msgspec.msgpack.encode((self._sessions.now, self._sessions.records()))
+        capture = self.inner.capture()
+        first = _MAGIC + len(head).to_bytes(_SIZE_BYTES) + head
+        return ChunkSource(lambda: chain([first], capture.chunks()), capture.close)
+
+    def prepare(self, chunks: Iterable[bytes]) -> Restored:
+        left, data, start = iter(chunks), bytearray(), len(_MAGIC) + _SIZE_BYTES
+        end = start
+        for chunk in left:
+            data += chunk
+            end = start + int.from_bytes(data[len(_MAGIC) : start])
+            if len(data) >= end or not _MAGIC.startswith(data[: len(_MAGIC)]):
+                break
+        try:
+            if not data.startswith(_MAGIC):
+                raise ValueError("a StateMachine or a newer Oarlock has written it")
+            now, records = _decode_head(data[start:end])
+        except DECODE_ERRORS as error:
+            raise IncompatibleCode(f"the snapshot is not that of a {self.commands.label}: {error}") from None
+        state = self.inner.prepare(filter(None, chain([bytes(data[end:])], left)))
+        return Restored(Sessions.from_records(now, records), state)
+
+    def reset(self) -> None:
+        self._replace(Restored(Sessions(), None), 0)  # `inner` is rewound before the first entry
+
+    def _restore(self, prepared: Restored, applied_index: int) -> None:
+        self.inner.install(prepared.state, applied_index)
+
+    def _execute(self, call: Call, command: Command) -> tuple[Spec, Any]:
+        try:
+            name, _, spec = self.commands.find(call.name)
+            [data] = spec.check(call.arguments)
+        except UsageError as error:
+            raise self._incompatible(command, str(error)) from None
+        index = self.last_run[name] = self.changed_at = command.index
+        try:
+            [result] = self._apply_inner(Command(index, command.term, data, None, command.time))
+        except IncompatibleCode:
+            raise
+        except Exception as error:
+            # Never `DiskFull` itself, after which the runtime would apply the whole batch again.
+            raise StorageError(
+                f"{self.commands.label}.apply has failed at index {index}: {type(error).__name__}: {error}"
+            ) from error
+        if isinstance(result, Exception):
+            self.fingerprints.add(index, name, type(result).__qualname__)
+            raise failure_of(result) from result
+        self.fingerprints.add(index, name, result, spec.result_shape)
+        return spec, result
+
+    def _apply_inner(self, command: Command) -> list[Any]:
+        try:
+            return self.inner.apply([command], command.index)
+        except TakesLong as long:
+            # The sessions cannot wait in the middle of a batch, so its thread is this one.
+            steps = long.beside(_at_once).__await__()
+        try:
+            next(steps)
+        except StopIteration as done:
+            return cast("list[Any]", done.value)
+        raise UsageError("the function of TakesLong may only wait for its argument")
+
+
+async def _at_once(function: Callable[..., Any], *arguments: Any) -> Any:
+    return function(*arguments)

@@ -1,0 +1,131 @@
+"""`Upgrade`: deploys a new class in a simulation, member by member, and now and then rolls one back.
+
+Members that are added get either class. Old code that meets the switch or a newer snapshot must refuse it,
+and then gets the new class, as from an operator. At the end of the faults, all members get it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from oarlock.machine import MachineAdapter, StateMachine
+from oarlock.machine.parts import parts_of
+from oarlock.raft import Index, NodeId
+from oarlock.sim.engine.cluster import Cluster
+from oarlock.sim.engine.member import SimMember
+from oarlock.sim.machine_tests.ledger import Finding
+from oarlock.sim.machine_tests.portrait import Portrait, portrait
+
+Make = Callable[[], StateMachine]
+
+_ROLLBACK_SHARE = 0.25
+_STEPS_PER_MEMBER = 3
+"""About as many restarts of each member happen while there are faults."""
+_DOWN_SECONDS = 0.1
+
+
+class Overlap:
+    """The results and parts that two classes have in common, which must be equal until the switch.
+
+    They have the same annotated type in both.
+    """
+
+    def __init__(self, old: MachineAdapter, new: MachineAdapter) -> None:
+        self._old_version, self._has_switch = old.code_version, new.code_version > old.code_version
+        self._parts = {key.rpartition(":")[0] for key in {*old.state_keys} & {*new.state_keys}}
+        self._attributes = vars(old.machine).keys() & vars(new.machine).keys()
+        theirs = new.commands.by_name
+        self._reshaped = {
+            name
+            for name, ours in old.commands.by_name.items()
+            if name in theirs and ours.spec.result_shape != theirs[name].spec.result_shape
+        }
+
+    def applies(self, adapter: MachineAdapter) -> bool:
+        """Whether old code may be at this point of the log."""
+        return not self._has_switch or adapter.version <= self._old_version
+
+    def has_result(self, name: str) -> bool:
+        return name not in self._reshaped
+
+    def state(self, adapter: MachineAdapter) -> Portrait:
+        machine: Any = adapter.machine
+        if not adapter.can_snapshot:
+            return portrait({name: each for name, each in vars(machine).items() if name in self._attributes})
+        parts: dict[str, Any] = {"": machine, **parts_of(machine)}
+        return portrait({name: part.snapshot() for name, part in parts.items() if name in self._parts})
+
+
+class Upgrade:
+    """The deployment of a new class in one simulation.
+
+    Attributes:
+        restarts: Number of deployments to single members, including rollbacks.
+        ran_new: The members that have ever taken part with the new class.
+    """
+
+    def __init__(self, old: Make, new: Make) -> None:
+        self.old, self._new = old, new
+        self.overlap = Overlap(MachineAdapter(old()), MachineAdapter(new()))
+        self.restarts = 0
+        self._cluster: Cluster | None = None
+        self._upgraded: dict[str, bool] = {}
+        """Whether each machine has the new class for its next process."""
+        self.ran_new: set[NodeId] = set()
+        self._over = False
+
+    def begin(self, cluster: Cluster) -> None:
+        """Schedule the restarts. Until then, all members have the old class."""
+        if self._cluster is not None:
+            return
+        self._cluster, self._chance = cluster, cluster.world.stream("upgrade")
+        self._upgraded = dict.fromkeys(cluster.members, False)
+        seconds = cluster.parameters.safety_seconds
+        for _ in range(_STEPS_PER_MEMBER * len(cluster.members)):
+            cluster.world.at(self._chance.uniform(0.1, 0.8) * seconds, self._step, cluster)
+        cluster.world.at(0.99 * seconds, self._finish, cluster)
+
+    def code_for(self, name: str) -> Make:
+        """Return the class of a machine's next process."""
+        if self._cluster is not None and name not in self._upgraded:
+            self._upgraded[name] = self._over or self._chance.random() < 0.5
+        return self._new if self._upgraded.get(name) else self.old
+
+    def refused(self, name: str) -> None:
+        """Give the new class to a member whose old code has refused to continue."""
+        if self._cluster is not None:
+            self._cluster.world.soon(self._deploy, self._cluster.members[name], True, True)
+
+    def check_switch(self, name: str, index: Index) -> None:
+        """Raise `Finding` unless all members at the switch have had the new class."""
+        runtime = None if self._cluster is None else self._cluster.members[name].runtime
+        if runtime is None:
+            return  # another member checks it
+        _, configuration = runtime.raft.configurations.at(index)
+        if late := [f"n{each}" for each in configuration.ids if each not in self.ran_new]:
+            raise Finding(
+                f"the cluster has switched at index {index} without {', '.join(late)}: a bug in Oarlock"
+            )
+
+    def _step(self, cluster: Cluster) -> None:
+        back = self._chance.random() < _ROLLBACK_SHARE
+        members = [each for each in cluster.members.values() if self._upgraded.get(each.name, False) == back]
+        if members:
+            self._deploy(self._chance.choice(members), not back, self._chance.random() < 0.5)
+
+    def _finish(self, cluster: Cluster) -> None:
+        self._over = True
+        for member in cluster.members.values():
+            if not self._upgraded.get(member.name):
+                self._deploy(member, True, True)
+            elif member.alive and not member.wanted:
+                member.kill()  # its old process has not finished its shutdown
+
+    def _deploy(self, member: SimMember, new: bool, kill: bool) -> None:
+        self._upgraded[member.name] = new
+        self.restarts += 1
+        member.log("start", f"gets the {'new' if new else 'old'} class")
+        if member.alive:  # otherwise, a fault or the supervisor starts it
+            member.kill() if kill else member.stop()
+            member.world.after(_DOWN_SECONDS, member.start)
