@@ -211,6 +211,31 @@ async def test_a_new_cluster_can_use_its_version_at_once(member: Make) -> None:
         assert samples["oarlock_machine_version"] == samples["oarlock_machine_code_version"] == 2
 
 
+LATE = """
+import asyncio, sys, threading
+import oarlock
+from oarlock.batteries import Counter
+
+async def serve():
+    peers = {"a": sys.argv[2]}
+    async with oarlock.Replica(Counter(), name="a", data_dir=sys.argv[1], initial_cluster=peers) as r:
+        started.set()
+        threading.main_thread().join()
+        await asyncio.sleep(0.6)  # for one look at the orders
+        print(await r.within(30).submit(Counter.add, "oar"))
+
+started = threading.Event()
+threading.Thread(target=lambda: asyncio.run(serve())).start()
+started.wait()
+"""
+
+
+@pytest.mark.processes
+def test_a_member_in_another_thread_outlives_the_main_thread(tmp_path: Path, url: str) -> None:
+    done = subprocess.run([sys.executable, "-c", LATE, tmp_path, url], capture_output=True, text=True)
+    assert done.stdout == "1\n", done.stderr
+
+
 WORKER = """
 import sys
 from app import App

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
-
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path

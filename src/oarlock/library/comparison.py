@@ -27,6 +27,7 @@ import msgspec
 from oarlock.errors import DECODE_ERRORS
 from oarlock.host.clock import monotonic
 from oarlock.library.checked_machine import NAMES_MAX, CheckedMachine
+from oarlock.library.in_thread import in_thread
 from oarlock.library.repair import Repair
 from oarlock.machine import CaptureFailed
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, conflict, first_conflict
@@ -260,7 +261,7 @@ class Comparison:
         while True:
             index, changed_at, capture = await self._captured.get()
             try:
-                sums = await asyncio.to_thread(self._sum, capture)
+                sums = await in_thread(self._sum, capture)
             except CaptureFailed:
                 continue
             finally:

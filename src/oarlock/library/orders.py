@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from oarlock.errors import DataDirError, OarlockError
+from oarlock.library.in_thread import in_thread
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import unusable
 
@@ -74,13 +75,13 @@ async def take_orders(data_dir: Path, orders: Mapping[str, Callable[[], Awaitabl
     while True:
         await asyncio.sleep(_LOOK_SECONDS)
         with suppress(OSError):  # the sender times out
-            for path in await asyncio.to_thread(_collect, data_dir):
+            for path in await in_thread(_collect, data_dir):
                 perform = orders.get(path.name.partition(".")[0])
                 try:
                     answer = "this release does not know the order" if perform is None else await perform()
                 except OarlockError as error:
                     answer = str(error)
-                await asyncio.to_thread(path.with_suffix(".done").write_text, f"{answer}\n", "utf-8")
+                await in_thread(path.with_suffix(".done").write_text, f"{answer}\n", "utf-8")
 
 
 def _collect(data_dir: Path) -> list[Path]:

@@ -11,6 +11,7 @@ from pathlib import Path
 from oarlock.errors import IncompatibleCode, RequestError, Stopped, StorageError
 from oarlock.library.checked_machine import CheckedMachine
 from oarlock.library.comparison import Comparison
+from oarlock.library.in_thread import in_thread
 from oarlock.library.orders import take_orders
 from oarlock.library.repair import Repair
 from oarlock.library.watchdog import Watchdog
@@ -93,7 +94,7 @@ class Safeguards:
     async def _tidy(self) -> None:
         while True:
             newest = self._runtime.raft.snapshots.newest
-            await asyncio.to_thread(self._tidy_files, 0 if newest is None else newest.snapshot.index)
+            await in_thread(self._tidy_files, 0 if newest is None else newest.snapshot.index)
             await asyncio.sleep(_TIDY_SECONDS)
 
     def _tidy_files(self, covered: int) -> None:

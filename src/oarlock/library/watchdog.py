@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import logging
 import sys
-import threading
 import traceback
 
+from oarlock.host.threads import start_thread, unpatched
 from oarlock.machine import MachineAdapter
 from oarlock.machine.adapter import way_past
 from oarlock.machine.calls import decode_call
@@ -26,16 +26,17 @@ class Watchdog:
 
     def __init__(self, machine: MachineAdapter) -> None:
         self._machine = machine
-        self._watched = threading.get_ident()
-        self._closed = threading.Event()
-        threading.Thread(target=self._watch, name="oarlock-watchdog", daemon=True).start()
+        self._watched = unpatched("_thread", "get_ident")()
+        self._open = unpatched("_thread", "allocate_lock")()
+        self._open.acquire()
+        start_thread(self._watch, "oarlock-watchdog")
 
     def close(self) -> None:
-        self._closed.set()
+        self._open.release()
 
     def _watch(self) -> None:
         seen, seconds, due = None, 0.0, SLOW_SECONDS
-        while not self._closed.wait(SLOW_SECONDS / 2):
+        while not self._open.acquire(timeout=SLOW_SECONDS / 2):
             command = self._machine.running
             if command is None or command is not seen:
                 seen, seconds, due = command, 0.0, SLOW_SECONDS

@@ -314,6 +314,8 @@ class MachineAdapter:
                 f"the cluster has switched to version {wanted} of {label} at index {command.index}, but this "
                 f"code has version {self.code_version}. It cannot go back: run the newer code"
             )
+        if wanted > self.version:  # even without an upgrade, because `snapshot` may depend on the version
+            self.last_run[SWITCH] = self.changed_at = command.index
         due = [each for each in self.commands.upgrades if self.version < each[0] <= wanted]
         for self._version.number, method in sorted(due, key=lambda each: each[0]):
             try:
@@ -323,8 +325,6 @@ class MachineAdapter:
                     f"the upgrade {method.__qualname__} has failed at index {command.index}: "
                     f"{type(error).__name__}: {error}. Correct it: the member then runs it again"
                 ) from error
-        if due:
-            self.last_run[SWITCH] = self.changed_at = command.index
         self._version.number = max(self.version, wanted)
         self.fingerprints.add(command.index, SWITCH, self.version)
         return self.version

@@ -1,0 +1,22 @@
+"""`in_thread`: runs the regular chores of a `Replica` in a worker thread, as long as there is one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TypeVar, TypeVarTuple
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+
+async def in_thread(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
+    """Call a function in a worker thread, or in this one if Python has stopped its executors.
+
+    It does when the main thread ends, although a replica may still run in another thread.
+    """
+    try:
+        call = asyncio.get_running_loop().run_in_executor(None, function, *arguments)
+    except RuntimeError:
+        return function(*arguments)
+    return await call
