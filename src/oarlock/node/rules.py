@@ -92,8 +92,7 @@ def _same_history(own: Side, peer: Side, known: bool) -> bool:
     ours, theirs = dict(one.incarnations), dict(other.incarnations)
     if peer.member in ours.keys() - theirs.keys() or own.member in theirs.keys() - ours.keys():
         return False  # an initial member knows its own incarnation, so this data is from before
-    agreements = [ours[member] == theirs[member] for member in ours if member in theirs]
-    if agreements:
+    if agreements := _agreements(one, other):
         # A bootstrap confirms only one incarnation of each member, so the others that were heard of do not
         # count. Restored members wait for no confirmation.
         return any(agreements) if one.origin == other.origin == Origin.BOOTSTRAP else all(agreements)
@@ -101,6 +100,12 @@ def _same_history(own: Side, peer: Side, known: bool) -> bool:
         # All members were connected when the ID was chosen. So only one from release 0.1 knows none of them.
         return not (theirs if one.id else ours) and (known or not one.id)
     return True
+
+
+def _agreements(one: History, other: History) -> list[bool]:
+    """Return for each initial member that both know whether they know the same incarnation."""
+    theirs = dict(other.incarnations)
+    return [incarnation == theirs[member] for member, incarnation in one.incarnations if member in theirs]
 
 
 def has_forked(one: Iterable[Landmark], other: Iterable[Landmark]) -> bool:
@@ -118,6 +123,8 @@ def has_forked(one: Iterable[Landmark], other: Iterable[Landmark]) -> bool:
 def merged(own: Side, peer: History) -> History:
     """Return a member's history with what it learns from a peer of the same one, except for landmarks."""
     history = own.history
+    if history.origin == Origin.UPGRADE != peer.origin and not peer.id:
+        return history  # it may be an initial member that has started without its volume
     known = dict(peer.incarnations) | dict(history.incarnations)
     if peer.id and not history.id:
         history = replace(history, id=peer.id, began=peer.began)
@@ -143,11 +150,12 @@ def thinned(landmarks: Iterable[Landmark]) -> tuple[Landmark, ...]:
 def supersedes(new: History, old: History) -> bool:
     """Return whether an operator has ended the old history, by a forced recovery that began the new one."""
     cluster_id, history_id = new.parent
-    return (
-        new.origin == Origin.RECOVERY
-        and cluster_id == old.cluster_id
-        and (history_id == old.id or not (history_id and old.id))
-    )
+    if new.origin != Origin.RECOVERY or cluster_id != old.cluster_id:
+        return False
+    if history_id and old.id:
+        return history_id == old.id
+    agreements = _agreements(new, old)  # a recovery keeps the incarnations
+    return any(agreements) or not agreements
 
 
 # ── may a member use its data? ───────────────────────────────────────────────────────────────────────────
@@ -221,7 +229,8 @@ def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool, called: boo
     renamed = incarnation is not None and theirs.origin in (Origin.RESTORE, Origin.RECOVERY)
     if alone:
         return Cause.SPLIT if called and (same_name or (incarnation and peer.has_leader)) else None
-    remembered = theirs.id or incarnation not in (None, dict(ours.incarnations).get(own.member))
+    ran_before = incarnation not in (None, dict(ours.incarnations).get(own.member))
+    remembered = theirs.id or theirs.landmarks or ran_before
     return Cause.EMPTY if not has_data and remembered and (same_name or renamed) else None
 
 
