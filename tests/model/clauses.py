@@ -1,0 +1,362 @@
+"""The rules and clauses of the life cycle, each with the edit that removes it from the product."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from oarlock.node import rules
+from oarlock.node.bootstrap import RollCall
+from oarlock.node.marks import HighWaterMarks
+from oarlock.raft.log import RaftLog
+from tests.model.properties import (
+    HEALS,
+    KEPT,
+    NO_SPLICE,
+    ONE_CLUSTER,
+    ONE_DIRECTORY,
+    ONE_LOG,
+    SERVES,
+    SETTLES,
+    STAYS,
+    TRUSTED,
+)
+from tests.raft.mutation import Mutation
+
+
+class Clause(NamedTuple):
+    name: str
+    function: Callable[..., object]
+    old: str
+    new: str
+
+    @property
+    def removal(self) -> Mutation:
+        return Mutation(self.name, self.name, self.function, self.old, self.new)
+
+
+_same, _yields, _heard, _redundant = (
+    rules._same_history,
+    rules.yields_to,
+    HighWaterMarks.heard,
+    rules.is_redundant,
+)
+
+NEEDED = {
+    Clause("histories are compared", rules.relation, "not _same_history(own, peer, known)", "False"): (
+        "late volumes",
+        ONE_DIRECTORY,
+    ),
+    Clause("landmarks are compared", rules.relation, "Relation.FORKED if", "Relation.SAME if"): (
+        "disk snapshots, one starts late",
+        NO_SPLICE,
+    ),
+    Clause("cluster IDs are compared", _same, "one.cluster_id != other.cluster_id", "False"): (
+        "recover beside one without the ID",
+        HEALS,
+    ),
+    Clause("history IDs are compared", _same, "return one.id == other.id", "return True"): (
+        "late volumes, one lags",
+        SERVES,
+    ),
+    Clause("a member knows its own incarnation", _same, "return False  # an initial", "pass  # an initial"): (
+        "late volumes, upgraded",
+        HEALS,
+    ),
+    Clause("incarnations are compared", _same, "if agreements := _agreements(one, other):", "if False:"): (
+        "late volumes, no ID",
+        SERVES,
+    ),
+    Clause(
+        "one incarnation identifies a bootstrap", _same, "return any(agreements)", "return all(agreements)"
+    ): ("bootstrap", SERVES),
+    Clause("all incarnations identify a restore", _same, "else all(agreements)", "else any(agreements)"): (
+        "restore twice",
+        TRUSTED,
+    ),
+    Clause("terms never decrease along a log", rules.has_forked, "first.term > second.term", "False"): (
+        "fork and compaction",
+        KEPT,
+    ),
+    Clause("an index has one term", rules.has_forked, "first.term != second.term or", ""): (
+        "short fork and compaction",
+        KEPT,
+    ),
+    Clause("an index has one checksum", rules.has_forked, "or 0 != first.checksum != second.checksum", ""): (
+        "disk snapshots, one starts late",
+        NO_SPLICE,
+    ),
+    Clause("incarnations are adopted", rules.merged, "dict(peer.incarnations) | ", ""): (
+        "late volumes, no ID",
+        SERVES,
+    ),
+    Clause(
+        "an upgraded member adopts nothing from a bootstrap",
+        rules.merged,
+        "Origin.UPGRADE != peer.origin",
+        "-1",
+    ): ("late volumes, upgraded", HEALS),
+    Clause(
+        "the first landmark of a term is kept", rules.thinned, "(first, *later[-1:])", "(first, *later)[-1:]"
+    ): ("fork and compaction", KEPT),
+    Clause("the last landmark of a term is kept", rules.thinned, "(first, *later[-1:])", "(first,)"): (
+        "fork and compaction",
+        KEPT,
+    ),
+    Clause("a recovery supersedes one cluster", rules.supersedes, " or cluster_id != old.cluster_id", ""): (
+        "recover beside a restore",
+        SERVES,
+    ),
+    Clause(
+        "a recovery supersedes one history", rules.supersedes, "return history_id == old.id", "return True"
+    ): ("recover beside a named history", SERVES),
+    Clause(
+        "a recovery supersedes members without the ID",
+        rules.supersedes,
+        "if history_id and old.id:",
+        "if True:",
+    ): ("recover beside one without the ID", HEALS),
+    Clause("a recovery supersedes one bootstrap", rules.supersedes, "any(agreements) or", "True or"): (
+        "recover beside another history",
+        SERVES,
+    ),
+    Clause("a recovery supersedes upgraded members", rules.supersedes, " or not agreements", ""): (
+        "recover, upgraded",
+        HEALS,
+    ),
+    Clause("an earlier term is stale", rules.is_stale, "return own.term < mark.term", "return False"): (
+        "stale term",
+        ONE_LOG,
+    ),
+    Clause("a later term is not stale", rules.is_stale, "own.term != mark.term", "own.term < mark.term"): (
+        "restarts",
+        SERVES,
+    ),
+    Clause("a forgotten vote is stale", rules.is_stale, "mark.voted and not own.voted", "False"): (
+        "stale vote",
+        ONE_LOG,
+    ),
+    Clause("a shorter log is stale", rules.is_stale, "own.last_index < mark.index", "False"): (
+        "stale follower",
+        SERVES,
+    ),
+    Clause("another entry at the mark is stale", rules.is_stale, "bool(mark.entry_term)", "False"): (
+        "stale tail",
+        SERVES,
+    ),
+    Clause("an unknown entry at the mark is not stale", rules.is_stale, "bool(mark.entry_term)", "True"): (
+        "late volumes, no ID",
+        SERVES,
+    ),
+    Clause("a superseded member yields", _yields, "if supersedes(theirs, ours):", "if False:"): (
+        "recover the one that lags",
+        HEALS,
+    ),
+    Clause("only a bootstrap yields", _yields, "ours.origin != Origin.BOOTSTRAP", "False"): (
+        "restore",
+        SERVES,
+    ),
+    Clause(
+        "a lone member yields to a caller of its name",
+        _yields,
+        "(same_name or (incarnation",
+        "(False or (incarnation",
+    ): ("sole founder", ONE_CLUSTER),
+    Clause(
+        "a lone member yields to a renamed cluster", _yields, "(incarnation and peer.has_leader)", "False"
+    ): ("sole founder, recovered", ONE_CLUSTER),
+    Clause("a member with data does not yield", _yields, "not has_data and ", ""): ("late volumes", SERVES),
+    Clause("an empty member yields to committed entries", _yields, "theirs.landmarks or ", ""): (
+        "late volumes, upgraded",
+        HEALS,
+    ),
+    Clause("an empty member yields to its own name", _yields, "(same_name or renamed)", "renamed"): (
+        "lost directories",
+        HEALS,
+    ),
+    Clause("an empty member yields to a renamed cluster", _yields, "(same_name or renamed)", "same_name"): (
+        "restored cluster",
+        HEALS,
+    ),
+    Clause("staleness is stored", rules.is_proven, "Cause.STALE, ", ""): ("forgetful peers", SERVES),
+    Clause("an order is stored", rules.is_proven, ", Cause.ORDERED", ""): (
+        "late log beside another history",
+        HEALS,
+    ),
+    Clause(
+        "other suspicions are not stored", rules.is_proven, "return cause in", "return True or cause in"
+    ): ("late logs", SERVES),
+    Clause("staleness is examined again", rules.still_stands, "cause is Cause.STALE", "False"): (
+        "stale log",
+        SERVES,
+    ),
+    Clause("stale data stays suspect", rules.still_stands, "own is None or is_stale(own, mark)", "False"): (
+        "forgetful peers",
+        SERVES,
+    ),
+    Clause("a member returns to its own history", rules.history_to_return_to, "own is None or", "True or"): (
+        "late log beside another history",
+        STAYS,
+    ),
+    Clause("an empty member returns to any history", rules.history_to_return_to, "Cause.EMPTY, ", ""): (
+        "lost directories",
+        HEALS,
+    ),
+    Clause("a split member returns to any history", rules.history_to_return_to, "Cause.SPLIT, ", ""): (
+        "sole founder",
+        HEALS,
+    ),
+    Clause("an ordered member returns to any history", rules.history_to_return_to, ", Cause.ORDERED", ""): (
+        "late log beside another history",
+        HEALS,
+    ),
+    Clause("a recovery takes its parent's members", rules.may_replace, "supersedes(own, wanted) or ", ""): (
+        "recover beside one without the ID",
+        HEALS,
+    ),
+    Clause(
+        "a history takes its own members",
+        rules.may_replace,
+        "_same_history(Side(0, own), Side(0, wanted), True)",
+        "False",
+    ): ("late logs", HEALS),
+    Clause("the flag acts once", rules.obeys_force_flag, " and not disarmed", ""): ("force flag", SERVES),
+    Clause("the flag needs silence", rules.obeys_force_flag, " and not others_answer", ""): (
+        "force flag",
+        SERVES,
+    ),
+    Clause("a rebuild comes first", rules.remedy, "rebuilt and damaged", "damaged"): ("damage", SERVES),
+    Clause("lasting damage is replaced", rules.remedy, "rebuilt and damaged", "False"): ("damage", HEALS),
+    Clause("a bug halts", rules.remedy, "entry and entry == failed_before", "False"): ("damage", SETTLES),
+    Clause(
+        "unreadable data is kept",
+        _redundant,
+        "return False  # the majority",
+        "return extent is None  # the majority",
+    ): ("fork and damage", KEPT),
+    Clause("data of another history is kept", _redundant, "extent.history.id != current.id or ", ""): (
+        "recover the one that lags",
+        KEPT,
+    ),
+    Clause("a state beyond the log is kept", _redundant, " or extent.commit_index > last.index", ""): (
+        "fork and damage",
+        KEPT,
+    ),
+    Clause("a fork is kept", _redundant, "has_forked(extent.history.landmarks, landmarks)", "False"): (
+        "copy of a sole founder",
+        KEPT,
+    ),
+    Clause("data beyond the shared entries is kept", _redundant, "shared >= last.index or", "True or"): (
+        "fork and damage",
+        KEPT,
+    ),
+    Clause("a committed tail is kept", _redundant, " and shared >= max(extent.commit_index, 1)", ""): (
+        "fork and damage",
+        KEPT,
+    ),
+    Clause("acknowledgements are marked", _heard, "message.match_index if message.success else 0", "0"): (
+        "stale follower",
+        SERVES,
+    ),
+    Clause("a leader's log is marked", _heard, "index = message.stored_index", "index = 0"): (
+        "stale leader",
+        SERVES,
+    ),
+    Clause("a granted vote is marked", _heard, "(kind is RequestVoteReply and message.granted)", "False"): (
+        "stale vote",
+        ONE_LOG,
+    ),
+    Clause(
+        "a refused vote is not marked",
+        _heard,
+        "kind is RequestVoteReply and message.granted",
+        "kind is RequestVoteReply",
+    ): ("restart after a refused vote", SERVES),
+    Clause("a later term replaces a mark", _heard, "message.term > known.term", "known is _NONE"): (
+        "stale term",
+        ONE_LOG,
+    ),
+    Clause("an entry's term is marked", _heard, "entry_term or 0, known", "0, known"): ("stale tail", SERVES),
+    Clause("a leader's entry has no known term", _heard, "kind is not AppendEntries and ", ""): (
+        "restarts",
+        SERVES,
+    ),
+    Clause("both other founders confirm", RollCall._needed, "return max(1,", "return min(1,"): (
+        "interrupted bootstrap",
+        HEALS,
+    ),
+    Clause(
+        "a follower defends committed entries", RaftLog.check_committed, "index <= self.commit_index", "False"
+    ): ("unnoticed copy", KEPT),
+    Clause(
+        "a follower defends compacted entries", RaftLog.check_committed, "term > self.base_term", "False"
+    ): ("fork and compaction", NO_SPLICE),
+}
+"""With the scenario that has a counterexample without the clause, and the property that it violates."""
+
+UNNEEDED = {
+    Clause(
+        "a stranger does not join a history with an ID", _same, "not (theirs if one.id else ours) and", ""
+    ): "The stranger is also refused as an initial member, and then sends the other empty members away.",
+    Clause(
+        "a member without a history has to be known", _same, " and (known or not one.id)", ""
+    ): "It is for a member that release 0.1 has added, which the model leaves out.",
+    Clause(
+        "the ID is adopted", rules.merged, "peer.id and not history.id", "False"
+    ): "Incarnations identify the history until the ID arrives through the log.",
+    Clause(
+        "own incarnations take precedence",
+        rules.merged,
+        "dict(peer.incarnations) | dict(history.incarnations)",
+        "dict(history.incarnations) | dict(peer.incarnations)",
+    ): "Members that disagree about one incarnation still agree about another.",
+    Clause(
+        "only a recovery supersedes", rules.supersedes, "new.origin != Origin.RECOVERY or ", ""
+    ): "Implied: no other history has a parent.",
+    Clause(
+        "a cluster with a leader does not yield", _yields, "None if own.has_leader else ", ""
+    ): "A choice: nothing is promised for a cluster that an operator has ended.",
+    Clause(
+        "a lone member yields only to a caller", _yields, "if called and", "if True and"
+    ): "A lone member dials nobody.",
+    Clause(
+        "an empty member yields to a history with an ID", _yields, "theirs.id or ", ""
+    ): "A cluster that can replace it also has landmarks.",
+    Clause(
+        "an empty member yields to its earlier incarnation", _yields, " or ran_before", ""
+    ): "A cluster that can replace it also has landmarks.",
+    Clause(
+        "an empty member yields only if it is remembered", _yields, " and remembered", ""
+    ): "It has nothing to lose, and examines its directory again.",
+    Clause(
+        "a replacement is stored", rules.is_proven, "Cause.REPLACED, ", ""
+    ): "A removed ID is refused anyway.",
+    Clause(
+        "a split is stored", rules.is_proven, "Cause.SPLIT, ", ""
+    ): "It keeps the member from serving again before it is replaced, which happens either way.",
+    Clause(
+        "a superseded member returns to any history", rules.history_to_return_to, "Cause.SUPERSEDED, ", ""
+    ): "`may_replace` also accepts the members of a recovery's parent.",
+    Clause(
+        "the flag needs data", rules.obeys_force_flag, "has_data and ", ""
+    ): "Without data, there is nothing to recover.",
+    Clause(
+        "a bug is not damage", rules.remedy, "rebuilt and damaged", "rebuilt"
+    ): "It spares needless replacements. The quarantine would keep the data.",
+    Clause(
+        "diverged data is kept", _redundant, "Cause.DIVERGED, ", "None, "
+    ): "It protects a state that differs although the logs agree, which the model leaves out.",
+    Clause(
+        "ordered data is kept", _redundant, ", Cause.ORDERED", ", None"
+    ): "A choice: the other clauses already keep all that is not redundant.",
+    Clause(
+        "data of a history without an ID is kept", _redundant, "not current.id or ", ""
+    ): "In the model, a cluster that has such data beside it has an ID.",
+    Clause(
+        "a tail of the current term is kept", _redundant, "term_is_over and ", ""
+    ): "A successor only gets its seat when it has caught up with the leader.",
+    Clause(
+        "a candidate's vote is marked", _heard, "kind is RequestVote or ", ""
+    ): "A candidate stores its term and its vote together, so the term is enough.",
+}
+"""Clauses without which the model finds no counterexample, with the probable reason."""

@@ -1,0 +1,663 @@
+"""The life-cycle model: what the members do by themselves, and what operators and accidents do to them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import combinations, permutations
+
+from oarlock.node.marks import Mark
+from oarlock.node.rules import Cause, State
+from oarlock.raft import Role
+from oarlock.raft.messages import AppendEntriesReply
+from oarlock.wire.handshake import History, Origin
+from tests.model import properties
+from tests.model.members import Members, write
+from tests.model.world import (
+    NAMES,
+    PLACES,
+    Config,
+    Damage,
+    Disk,
+    Entry,
+    Flag,
+    Machine,
+    Member,
+    Wal,
+    World,
+    member_at,
+    place_of,
+)
+
+Steps = Iterator[tuple[str, World]]
+
+BOOTSTRAPPED, RESTORED = 1000, 2000
+"""The cluster IDs that follow from the flags, and from the flags and the backup."""
+SETTLE = "settle"
+"""In a prelude: the members run without accidents until they come to rest."""
+_SETTLING_STEPS_MAX = 200
+
+
+@dataclass(frozen=True)
+class Scenario:
+    """A beginning, and bounds on what may follow. Every order of the possible steps is explored."""
+
+    bounds: Mapping[str, int]
+    """How often there may be an `election`, a `write`, and each of `LifeCycle.accidents`."""
+    victims: Mapping[str, str] = field(default_factory=dict)
+    """Whom an accident may hit: "a bc" is a alone, or b and c at once. By default any one machine."""
+    prelude: tuple[str, ...] = (SETTLE,)
+    """The steps from three empty machines to the first state."""
+    founders: str = "abc"
+    """The initial members. The other machines have `--join`."""
+    partitions: bool = False
+    """Whether a member that starts may fail to reach some of those that run."""
+    lagging: bool = False
+    """Whether a leader replicates to one follower in a step. Otherwise, each of its steps ends when all
+    connected followers have its log and its commit index."""
+    lone_terms: bool = False
+    """Whether a member may learn a term without a vote or an entry."""
+    slow_elections: bool = False
+    """Whether other steps may come between a candidacy and a vote."""
+    compacts: bool = False
+    waived: Collection[str] = ()
+    """Properties that do not hold here. The documentation states each exception."""
+    reaches: tuple[str, ...] = ()
+    """Parts of the descriptions of steps that the bounds have to allow."""
+
+
+class LifeCycle:
+    """A scenario as a model for the explorer.
+
+    Args:
+        checks: the properties to check; by default all that the scenario does not waive.
+    """
+
+    def __init__(
+        self, scenario: Scenario, members: type[Members] = Members, checks: Collection[str] | None = None
+    ) -> None:
+        self._scenario = scenario
+        self._members = members(scenario.compacts)
+        self._checks = set(properties.ALL) - set(scenario.waived) if checks is None else set(checks)
+        self._founders = frozenset(NAMES.index(name) + 1 for name in scenario.founders)
+        self._rest: dict[tuple[World, tuple[int, ...]], World | None] = {}
+        self.accidents: dict[str, Callable[[World, int], World | None]] = {
+            "crash": _stop,
+            "wipe": self._wipe,
+            "unmount": self._unmount,
+            "unmount log": self._unmount_log,
+            "wipe log": lambda world, place: _for_good(self._unmount_log(world, place), place),
+            "copy": self._copy,
+            "roll back": self._roll_back,
+            "roll back log": lambda world, place: _for_good(self._mount_copy_of_log(world, place), place),
+            "mount copy of log": self._mount_copy_of_log,
+            "damage store": lambda world, place: self._damage(world, place, Damage.STORE),
+            "damage snapshot": lambda world, place: self._damage(world, place, Damage.SNAPSHOT),
+            "damage file": lambda world, place: self._damage(world, place, Damage.FILE),
+            "install bug": lambda world, place: _stop(world, place).but(buggy=True),
+            "restore": self._restore,
+            "restore alone": lambda world, place: self._restore(world, place, (place,)),
+            "recover": self._recover,
+            "give force flag": lambda world, place: _stop(world, place).equip(place, flag=Flag.MEANT),
+            "order replacement": self._order_replacement,
+            "add": self._add,
+            "upgrade": self._upgrade,
+        }
+        assert {*scenario.victims} <= {*scenario.bounds} <= {"election", "write", *self.accidents}
+        world = World(tuple(map(Member, PLACES)), (Machine(),) * len(PLACES))
+        for step in scenario.prelude:
+            world = self._play(world, step)
+        self.initial = world.but(spent=())
+
+    def _play(self, world: World, step: str) -> World:
+        kind, _, names = step.partition(": ")
+        if step == SETTLE:
+            after = self._settled(world, tuple(PLACES))
+        elif kind in self.accidents:
+            after = self._hit(world, kind, names)
+        else:
+            steps = (*self._automatic(world, NAMES, True), *self._repairs(world))
+            after = next((each for name, each in steps if name.partition(";")[0] == step), None)
+        assert after is not None, f"the prelude cannot continue with {step!r}"
+        return after
+
+    # ── for the explorer ───────────────────────────────────────────────────────────────────────────
+
+    def steps(self, world: World) -> Steps:
+        scenario, spent = self._scenario, world.spent
+        left = [kind for kind, times in scenario.bounds.items() if spent.count(kind) < times]
+        candidates = scenario.victims.get("election", NAMES) if "election" in left else ""
+        for step, after in self._automatic(world, candidates, "write" in left):
+            if after != world:
+                for violated in properties.removals(world, after):
+                    after = self._violate(after, violated)
+                yield step, after
+        yield from self._repairs(world)
+        for kind in left:
+            if kind in self.accidents:
+                for names in scenario.victims.get(kind, "a b c").split():
+                    if after := self._hit(world, kind, names):
+                        yield f"{kind}: {names}", _spend(after, kind)
+
+    def violation(self, world: World) -> str:
+        if world.violated:
+            return world.violated
+        return next((each for each in self._violations(world) if each in self._checks), "")
+
+    def _violations(self, world: World) -> Iterator[str]:
+        terms = [
+            (each.disk.lineage, each.disk.wal.term) for each in world.members if each.role is Role.LEADER
+        ]
+        if properties.has_two_logs(world.committed) or len(set(terms)) < len(terms):
+            yield properties.ONE_LOG
+        if any(map(properties.is_wronged, world.members)):
+            yield properties.TRUSTED
+        if world.buggy or self._checks.isdisjoint(properties.EVENTUAL):
+            return
+        rest = self._settled(world, tuple(PLACES))
+        if rest is None:
+            yield properties.SETTLES
+            return
+        yield from properties.at_rest(rest)
+        for lineage, places in properties.intact_majorities(world):
+            # The other machine may run or stay down. It must neither be needed nor do harm.
+            outcomes = [self._settled(world, places)]
+            if not properties.is_lone_bootstrap(world.members[places[0]].disk):
+                outcomes.append(rest)
+            for outcome in outcomes:
+                if outcome is None or not (lineage in outcome.ended or properties.serves(outcome, lineage)):
+                    yield properties.SERVES
+
+    def _violate(self, world: World, violated: str) -> World:
+        return world.but(violated=violated) if violated in self._checks and not world.violated else world
+
+    # ── one fair schedule, for the properties that hold eventually ─────────────────────────────────
+
+    def _settled(self, world: World, places: tuple[int, ...]) -> World | None:
+        """Return the state in which the members at these places come to rest; None if they never do."""
+        for place in PLACES:
+            if place not in places and world.members[place].state is not State.STARTING:
+                world = _stop(world, place)
+        world, path, rest = world.but(spent=()), {}, None
+        while (world, places) not in self._rest and world not in path and len(path) < _SETTLING_STEPS_MAX:
+            path[world] = None
+            after = next((each for _, each in self._fair(world, places) if each != world), None)
+            if after is None:
+                rest = after = world
+                for member in world.members:
+                    if _examines_again(member):
+                        after = self._start(after, member.place, places)
+            world = after
+        rest = self._rest.get((world, places), rest if world in path else None)
+        for each in path:
+            self._rest[each, places] = rest
+        return rest
+
+    def _fair(self, world: World, places: tuple[int, ...]) -> Steps:
+        for place in places:
+            if world.members[place].state is State.STARTING:
+                yield "", self._start(world, place, places)
+        yield from self._handshakes(world)
+        leaders = world.leaders()
+        for member in world.members:
+            if member.role is not Role.FOLLOWER and member not in leaders:
+                yield "", world.put(member.but(role=Role.FOLLOWER))
+        yield "", self._replicated(world)
+        for leader in leaders:
+            yield from self._lead(world, leader)
+        led = world.led()
+        for member in world.members:
+            if member.place not in led:
+                yield from self._elections(world, member, led)
+
+    # ── what members do by themselves ──────────────────────────────────────────────────────────────
+
+    def _automatic(self, world: World, candidates: str, may_write: bool) -> Steps:
+        for step, after in self._single_steps(world, candidates, may_write):
+            yield step, after if self._scenario.lagging else self._replicated(after)
+
+    def _replicated(self, world: World) -> World:
+        for place in (*PLACES, *PLACES, *PLACES):
+            leader = world.members[place]
+            if leader.role is Role.LEADER:
+                for follower in _followers(world, leader):
+                    world = self._send(world, place, follower.place)
+        return world
+
+    def _single_steps(self, world: World, candidates: str, may_write: bool) -> Steps:
+        scenario = self._scenario
+        yield from self._handshakes(world)
+        for member in world.members:
+            name = NAMES[member.place]
+            if member.state is State.STARTING or _examines_again(member):
+                yield from self._starts(world, member.place)
+            elif member.role is Role.LEADER:
+                yield from self._lead(world, member)
+                if may_write:
+                    yield f"{name} appends a write", _spend(self._append(world, member.place), "write")
+            elif name not in candidates:
+                pass
+            elif scenario.slow_elections and _may_stand(member):
+                yield f"{name} stands for election", _spend(world.put(_stand(member)), "election")
+            else:
+                yield from ((step, _spend(each, "election")) for step, each in self._elections(world, member))
+            if member.state is State.SERVING:
+                yield from self._single_messages(world, member)
+                yield from self._sweep(world, member)
+
+    def _starts(self, world: World, place: int) -> Steps:
+        running = [each.place for each in world.members if each.listens]
+        sizes = range(len(running) + 1) if self._scenario.partitions else (len(running),)
+        for size in reversed(sizes):
+            for reached in combinations(running, size):
+                after = self._start(world, place, reached)
+                step = f"{NAMES[place]} starts"
+                if missed := [NAMES[each] for each in running if each not in reached]:
+                    step += f" without reaching {' or '.join(missed)}"
+                yield step + _news(world, after), after
+
+    def _start(self, world: World, place: int, reached: Iterable[int]) -> World:
+        others = [each for each in reached if each != place and world.members[each].listens]
+        member, flag = world.members[place], world.machines[place].flag
+        if flag is not Flag.NONE and member.state is State.STARTING:
+            world = self._force_by_flag(world, place, others).equip(place, flag=Flag.FORGOTTEN)
+        disk = world.members[place].disk
+        if disk is None:
+            if place + 1 not in self._founders:
+                return world.put(Member(place, None, State.SUSPECT, Cause.EMPTY))  # it asks to join
+            world, disk = self._bootstrap(world, place)
+        opened = self._members.open(place, disk.but(forced=flag is not Flag.NONE), world.buggy)
+        if opened is None:
+            return self._violate(world.put(Member(place, disk, State.HALTED)), properties.SETTLES)
+        world = world.put(opened)
+        for other in others:
+            world = self._connect(world, place, other)
+        for other in () if self._scenario.partitions else others:
+            world = self._connect(world, other, place)
+        return world
+
+    def _bootstrap(self, world: World, place: int) -> tuple[World, Disk]:
+        world, incarnation = world.draw(place)
+        member, log = place + 1, (Entry(1, 1, 1, Config(self._founders)),)
+        bound = tuple((each, None) for each in sorted(self._founders - {member}))
+        history = History(BOOTSTRAPPED, 0, Origin.BOOTSTRAP, 0, ((member, incarnation),))
+        disk = Disk(member, history, Wal(1, 0, log, member), log, bound=bound, born=incarnation)
+        return world, disk.but(unconfirmed=incarnation if bound else 0)
+
+    def _handshakes(self, world: World) -> Steps:
+        for one, other in permutations([each.place for each in world.members if each.listens], 2):
+            # Connected members have nothing to tell each other until one of them is confirmed.
+            if (one, other) not in world.links or self._has_news(world, one, other):
+                after = self._connect(world, one, other)
+                if after != world:
+                    yield f"{NAMES[one]} dials {NAMES[other]}{_news(world, after)}", after
+
+    def _has_news(self, world: World, one: int, other: int) -> bool:
+        disk, theirs = world.members[one].disk, world.members[other].disk
+        return (
+            bool(disk.unconfirmed) or disk.history != theirs.history or disk.member in theirs.config.removed
+        )
+
+    def _connect(self, world: World, one: int, other: int) -> World:
+        """Let a member dial an address in its configuration. If it is welcome, the listener dials back."""
+        caller, listener = world.members[one], world.members[other]
+        if not (caller.listens and listener.listens and (to := member_at(caller.disk.config, other))):
+            return world
+        led = () if caller.disk.history.cluster_id == listener.disk.history.cluster_id else world.led()
+        dial = self._members.dial
+        caller, listener, welcome = dial(caller, listener, to, one in led, other in led)
+        if welcome:
+            listener, caller, welcome = dial(listener, caller, caller.disk.member, other in led, one in led)
+        elif to != listener.disk.member:
+            return world.put(caller, listener)  # a connection with the ID that is there stays
+        return world.put(caller, listener).link(one, other, welcome)
+
+    def _exchange(self, world: World, one: Member, other: Member) -> World:
+        """Return the world after a message between two members, which are given as they are after it."""
+        ours, theirs = one.disk.lineage, other.disk.lineage
+        if ours and theirs and ours != theirs:
+            world = self._violate(world, properties.SEPARATE)
+        elif ours != theirs:
+            one, other = (each.but(disk=each.disk.but(lineage=ours or theirs)) for each in (one, other))
+        return self._seat(self._seat(world.put(one, other), one.disk), other.disk)
+
+    def _seat(self, world: World, disk: Disk) -> World:
+        seat = disk.lineage, disk.member, disk.born
+        if not disk.lineage or seat in world.seats:
+            return world
+        if any(each[:2] == seat[:2] for each in world.seats):
+            world = self._violate(world, properties.ONE_DIRECTORY)
+        return world.but(seats=world.seats | {seat})
+
+    def _elections(self, world: World, member: Member, refusing: Collection[int] = ()) -> Steps:
+        """Yield the elections that a member wins at once."""
+        if not _may_stand(member):
+            return
+        disk, name = member.disk, NAMES[member.place]
+        if disk.config.is_quorum({disk.member}):
+            yield f"{name} elects itself", self._win(world.put(_stand(member)), member.place)
+            return
+        for voter in world.peers(member):
+            if voter.disk.member in disk.config.voters and voter.place not in refusing:
+                candidate, voter, granted = self._members.vote(_stand(member, voter.disk.wal.term), voter)
+                if granted:
+                    after = self._win(self._exchange(world, candidate, voter), member.place, voter.place)
+                    yield f"{NAMES[voter.place]} elects {name} in term {candidate.disk.wal.term}", after
+
+    def _single_messages(self, world: World, member: Member) -> Steps:
+        if member.role is not Role.CANDIDATE and not self._scenario.lone_terms:
+            return
+        disk, name = member.disk, NAMES[member.place]
+        for peer in world.peers(member):
+            other = NAMES[peer.place]
+            if self._scenario.lone_terms and peer.disk.wal.term < disk.wal.term:
+                refusal = AppendEntriesReply(disk.wal.term, disk.member, peer.disk.member, False, 0)
+                after = self._exchange(world, member, self._members.hear(peer, refusal))
+                yield f"{other} learns term {disk.wal.term} from {name}", after
+            if member.role is Role.CANDIDATE and peer.disk.member in disk.config.voters:
+                candidate, voter, granted = self._members.vote(member, peer)
+                after = self._exchange(world, candidate, voter)
+                if granted:
+                    yield (
+                        f"{other} elects {name} in term {disk.wal.term}",
+                        self._win(after, member.place, peer.place),
+                    )
+                else:
+                    yield f"{other} refuses {name} its vote", after
+
+    def _win(self, world: World, place: int, *voters: int) -> World:
+        if not world.members[place].disk.lineage:
+            world = world.but(drawn=world.drawn + 1)
+            for each in (world.members[at] for at in (place, *voters)):
+                disk = each.disk.but(lineage=world.drawn)
+                world = self._seat(world.put(each.but(disk=disk)), disk)
+        return self._append(world.put(world.members[place].but(role=Role.LEADER)), place)
+
+    def _append(self, world: World, place: int, config: Config | None = None) -> World:
+        leader = world.members[place]
+        disk = leader.disk
+        content = 1000 * disk.lineage + 10 * world.machines[place].drawn + place + 1
+        entry = Entry(len(disk.log) + 1, disk.wal.term, content, config or disk.config)
+        world = world.put(write(leader, log=(*disk.log, entry)))
+        alone = config is None and disk.config.is_quorum({disk.member})
+        return self._commit(world, place) if alone else world
+
+    def _apply(self, world: World, place: int, index: int) -> World:
+        member, forks = self._members.commit(world.members[place], index)
+        world = world.put(member)
+        for other in forks:
+            world = world.link(place, other, False)
+        return world
+
+    def _commit(self, world: World, place: int) -> World:
+        disk = world.members[place].disk
+        if disk.applied == disk.log:
+            return world
+        committed = world.committed | {(disk.lineage, entry) for entry in disk.log}
+        return self._apply(world.but(committed=committed), place, len(disk.log))
+
+    def _replicate(self, world: World, place: int, to: int) -> tuple[World, bool]:
+        """Send a follower the log and the commit index. Also return whether it has acknowledged them."""
+        if self._scenario.compacts:
+            # Only a follower that was disconnected can miss the entries before a snapshot.
+            world = self._connect(world, place, to)
+            if (place, to) not in world.links:
+                return world, False
+        leader, follower, acknowledged = self._members.follow(world.members[place], world.members[to])
+        world = self._exchange(world, leader, follower)
+        if acknowledged:
+            if follower.disk.log[: len(leader.disk.log)] != leader.disk.log:
+                world = self._violate(world, properties.NO_SPLICE)
+            world = self._apply(world, to, len(leader.disk.applied))
+        return world, acknowledged
+
+    def _send(self, world: World, place: int, to: int) -> World:
+        """Replicate what a follower lacks, if anything, and commit it if the two are a quorum."""
+        leader = world.members[place]
+        disk, theirs = leader.disk, world.members[to].disk
+        if leader.role is not Role.LEADER or (place, to) not in world.links:
+            return world
+        if disk.log == disk.applied == theirs.applied and disk.wal.term == theirs.wal.term:
+            return world
+        world, acknowledged = self._replicate(world, place, to)
+        commits = acknowledged and disk.config.is_quorum({disk.member, theirs.member})
+        return self._commit(world, place) if commits else world
+
+    def _lead(self, world: World, leader: Member) -> Steps:
+        place, disk, name = leader.place, leader.disk, NAMES[leader.place]
+        config = disk.config
+        followers = _followers(world, leader)
+        for each in followers:
+            if (after := self._send(world, place, each.place)) is not world:
+                yield f"{name} replicates to {NAMES[each.place]}{_news(world, after)}", after
+        if disk.applied != disk.log:
+            return
+        present = {each.place for each in (leader, *followers)}
+        complete = all(place_of(each) in present for each in config.voters | config.learners)
+        if self._members.names_histories and complete and not config.history:
+            drawn = world.but(drawn=world.drawn + 1)
+            for via, after in self._change(drawn, place, config.but(history=disk.history.id or drawn.drawn)):
+                yield f"{name} names the history{via}", after
+        for each in followers:
+            member, learner = each.disk.member, member_at(config, each.place)
+            if learner in config.learners and each.disk.log == disk.log:
+                # The learner takes the seat, or the voter that has its data again takes the seat back.
+                leaving = {
+                    other for other in config.voters | config.learners if place_of(other) == each.place
+                }
+                leaving -= {member}
+                voters, learners = config.voters - leaving | {member}, config.learners - {learner}
+                seated = Config(voters, learners, config.removed | leaving, config.history)
+                for via, after in self._change(world, place, seated):
+                    yield f"{name} gives {NAMES[each.place]} its seat{via}", after
+        for each in world.members:
+            if each.state is State.SUSPECT and member_at(config, each.place):
+                yield from self._replace(world, leader, each)
+
+    def _change(self, world: World, place: int, new: Config) -> Steps:
+        """Yield the ways to commit a configuration at once, with least quorums of the old and new voters."""
+        leader = world.members[place]
+        old, peers = leader.disk.config, world.peers(leader)
+        for size in range(len(peers) + 1):
+            found = False
+            for group in combinations(peers, size):
+                members = {each.disk.member for each in (leader, *group)}
+                if not (old.is_quorum(members) and new.is_quorum(members)):
+                    continue
+                after, acknowledged = self._append(world, place, new), True
+                for each in group:
+                    if acknowledged:
+                        after, acknowledged = self._replicate(after, place, each.place)
+                if acknowledged:
+                    found = True
+                    yield "".join(f", with {NAMES[each.place]}" for each in group), self._commit(after, place)
+            if found:
+                return
+
+    def _replace(self, world: World, leader: Member, suspect: Member) -> Steps:
+        place, disk, config = suspect.place, leader.disk, leader.disk.config
+        if not self._members.may_replace(disk.history, suspect.cause, suspect.disk and suspect.disk.history):
+            return
+        if not properties.may_leave(world, suspect.disk, disk.lineage):
+            world = self._violate(world, properties.STAYS)
+        world, member = world.draw(place)
+        leaving = config.learners & {member_at(config, place)}
+        new = config.but(learners=config.learners - leaving | {member}, removed=config.removed | leaving)
+        forced = world.machines[place].flag is not Flag.NONE
+        fresh = Disk(member, disk.history, Wal(owner=member), forced=forced, lineage=disk.lineage)
+        successor = Member(place, fresh.but(quarantines=self._members.set_aside(suspect)), State.SERVING)
+        for via, after in self._change(world, leader.place, new):
+            after = after.put(successor)
+            for other in () if self._scenario.partitions else PLACES:
+                after = after if other == place else self._connect(after, other, place)
+            yield f"{NAMES[leader.place]} replaces {NAMES[place]}{via}", after
+
+    def _sweep(self, world: World, member: Member) -> Steps:
+        disk = member.disk
+        if disk.quarantines and disk.applied and disk.member in disk.applied[-1].config.voters:
+            for each in disk.quarantines:
+                if self._members.redundant(*each, disk.history, disk.applied):
+                    kept = tuple(other for other in disk.quarantines if other != each)
+                    after = world.put(member.but(disk=disk.but(quarantines=kept)))
+                    yield f"{NAMES[member.place]} deletes a quarantine", after
+
+    # ── accidents and operators ────────────────────────────────────────────────────────────────────
+
+    def _hit(self, world: World, kind: str, names: str) -> World | None:
+        for name in names:
+            world = world and self.accidents[kind](world, NAMES.index(name))
+        return world
+
+    def _repairs(self, world: World) -> Steps:
+        """Yield the steps that undo an accident. A volume hides what was written to its mount point."""
+        for place, machine in enumerate(world.machines):
+            disk = world.members[place].disk
+            if back := machine.unmounted:
+                yield f"mount: {NAMES[place]}", world.put(Member(place, back)).equip(place, unmounted=None)
+            elif disk and machine.unmounted_wal:
+                back = disk.but(wal=_returning(machine.unmounted_wal, disk.wal, machine))
+                after = world.put(Member(place, back)).equip(place, unmounted_wal=None)
+                yield f"mount log: {NAMES[place]}", after
+        if world.buggy:
+            halted = [Member(each.place, each.disk) for each in world.members if not each.listens]
+            yield "fix bug", world.put(*halted).but(buggy=False)
+
+    def _wipe(self, world: World, place: int) -> World | None:
+        return world.members[place].disk and world.put(Member(place))
+
+    def _unmount(self, world: World, place: int) -> World | None:
+        disk, machine = world.members[place].disk, world.machines[place]
+        if disk is None or machine.unmounted or machine.unmounted_wal:
+            return None
+        return world.put(Member(place)).equip(place, unmounted=disk)
+
+    def _unmount_log(self, world: World, place: int) -> World | None:
+        disk, machine = world.members[place].disk, world.machines[place]
+        if disk is None or machine.unmounted or machine.unmounted_wal:
+            return None
+        return world.put(Member(place, disk.but(wal=None))).equip(place, unmounted_wal=disk.wal)
+
+    def _copy(self, world: World, place: int) -> World | None:
+        disk = world.members[place].disk
+        if disk is None or disk.wal is None or world.machines[place].copy:
+            return None
+        return world.equip(place, copy=disk.but(wal=disk.wal.but(owner=0)))
+
+    def _roll_back(self, world: World, place: int) -> World | None:
+        copy = world.machines[place].copy
+        return copy and world.put(Member(place, copy)).draw(place)[0]
+
+    def _mount_copy_of_log(self, world: World, place: int) -> World | None:
+        copy, after = world.machines[place].copy, self._unmount_log(world, place)
+        return copy and after and after.put(Member(place, after.members[place].disk.but(wal=copy.wal)))
+
+    def _damage(self, world: World, place: int, damage: Damage) -> World | None:
+        disk = world.members[place].disk
+        return disk and world.put(Member(place, disk.but(damage=damage)))
+
+    def _order_replacement(self, world: World, place: int) -> World | None:
+        disk = world.members[place].disk
+        return disk and world.put(Member(place, disk.but(given_up=True, lost=(Cause.ORDERED, Mark()))))
+
+    def _restore(self, world: World, place: int, places: Iterable[int] = PLACES) -> World:
+        """Replace a directory by one that is restored from the one backup."""
+        world, incarnation = world.draw(place)
+        member, config = place + 1, Config(frozenset(each + 1 for each in places))
+        log = (Entry(1, 1, 2, config), Entry(2, 1, 2, config))
+        history = History(RESTORED + len(config.voters), 0, Origin.RESTORE, 0, ((member, incarnation),))
+        disk = Disk(member, history, Wal(1, 0, log, member), log, forced=self._members.restore_disarms_flag)
+        return world.put(Member(place, disk.but(born=incarnation)))
+
+    def _recover(self, world: World, place: int, meant: bool = True) -> World | None:
+        """Run `oarlock member recover --force`: see `force_new_cluster.begin_new_cluster`."""
+        disk = world.members[place].disk
+        if disk is None or not disk.log or not _others(disk):
+            return None
+        world = world.but(drawn=world.drawn + 1, ended=world.ended | ({disk.lineage} if meant else set()))
+        new, old, member = world.drawn, disk.history, disk.member
+        history = History(new, new, Origin.RECOVERY, 0, old.incarnations, (old.cluster_id, old.id))
+        removed = (disk.config.voters | disk.config.learners | disk.config.removed) - {member}
+        config = Config(frozenset({member}), frozenset(), removed, new)
+        log = (*disk.log, Entry(len(disk.log) + 1, disk.wal.term + 1, 1000 * new, config))
+        wal = Wal(disk.wal.term + 1, member, log, member)
+        world = world.put(Member(place, disk.but(history=history, wal=wal, lost=None, lineage=new)))
+        return self._commit(world, place)
+
+    def _force_by_flag(self, world: World, place: int, running: list[int]) -> World:
+        disk = world.members[place].disk
+        answer = disk is not None and any(each in running for each in _others(disk))
+        if not self._members.obeys_force_flag(disk, answer):
+            return world
+        return self._recover(world, place, world.machines[place].flag is Flag.MEANT and not answer) or world
+
+    def _add(self, world: World, place: int) -> World | None:
+        """Run `oarlock member add` for this address."""
+        for leader in world.leaders():
+            disk = leader.disk
+            if disk.applied == disk.log and not member_at(disk.config, place):
+                drawn, member = world.draw(place)
+                for _, after in self._change(
+                    drawn, leader.place, disk.config.but(learners=disk.config.learners | {member})
+                ):
+                    return after
+        return None
+
+    def _upgrade(self, world: World, place: int) -> World:
+        """Make a directory one that an older release has written: without a history, and without FOUNDING."""
+        disk = world.members[place].disk
+        assert not disk.config.history
+        return world.put(Member(place, disk.but(history=History(BOOTSTRAPPED), bound=())))
+
+
+def _stop(world: World, place: int) -> World:
+    return world.put(Member(place, world.members[place].disk))
+
+
+def _for_good(world: World | None, place: int) -> World | None:
+    return world and world.equip(place, unmounted_wal=None)
+
+
+def _spend(world: World, kind: str) -> World:
+    return world.but(spent=tuple(sorted((*world.spent, kind))))
+
+
+def _others(disk: Disk) -> list[int]:
+    return [each for each in PLACES if each != place_of(disk.member) and member_at(disk.config, each)]
+
+
+def _followers(world: World, leader: Member) -> list[Member]:
+    return [each for each in world.peers(leader) if leader.disk.config.has(each.disk.member)]
+
+
+def _examines_again(member: Member) -> bool:
+    return member.state is State.SUSPECT and member.cause is not Cause.SUPERSEDED
+
+
+def _may_stand(member: Member) -> bool:
+    return (
+        member.state is State.SERVING
+        and not member.forked
+        and member.disk.member in member.disk.config.voters
+    )
+
+
+def _stand(member: Member, heard: int = 0) -> Member:
+    term = max(member.disk.wal.term, heard) + 1
+    return write(member, term=term, vote=member.disk.member).but(role=Role.CANDIDATE)
+
+
+def _returning(wal: Wal, mounted: Wal | None, machine: Machine) -> Wal:
+    """Return a log that is mounted again. It is stale if its member has used a copy meanwhile."""
+    used_copy = machine.copy and mounted and not mounted.owner and mounted != machine.copy.wal
+    return wal.but(owner=0) if used_copy else wal
+
+
+def _news(before: World, after: World) -> str:
+    """Describe how a step has changed the members' states."""
+    news = ""
+    for old, new in zip(before.members, after.members, strict=True):
+        if new.state is not old.state and (new.state is not State.SERVING or old.listens):
+            news += f"; {NAMES[new.place]} is {new.state}" + (f" ({new.cause})" if new.cause else "")
+        elif new.forked and not old.forked:
+            news += f"; {NAMES[new.place]} notices a fork"
+    return news

@@ -1,0 +1,144 @@
+"""What the life cycle promises, in terms of the ghost state."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import cache
+from itertools import combinations, permutations
+
+from oarlock.node.rules import Cause, State
+from oarlock.wire.handshake import Origin
+from tests.model.members import has_data, is_alone, is_readable
+from tests.model.world import PLACES, Config, Damage, Disk, Entry, Log, Member, World, member_at
+
+SEPARATE = "(a) members of different histories exchange no entries or votes"
+ONE_LOG = "(a) a history has one leader in a term, and one committed entry at an index"
+ONE_DIRECTORY = "(a) in a history, no ID votes or acknowledges with a second directory"
+NO_SPLICE = "(a) a follower acknowledges only entries that it has"
+ONE_CLUSTER = "(a) once all members reach each other, no accidental second cluster serves"
+KEPT = "(b) no automatic step removes the last copy of a committed entry"
+KEPT_IF_KNOWN = "(b) no automatic step removes the last copy of an entry that its holder has applied"
+SERVES = "(c) a cluster serves again once a majority's data is intact and reachable"
+STAYS = "(c) a member with data leaves its history only for an operator, or if it was always alone in it"
+TRUSTED = "(d) intact data is never found stale"
+HEALS = "(d) a cluster that serves gets each member back, unless that has data of another history or a fork"
+SETTLES = "(d) without accidents, the members come to rest"
+EVENTUAL = (ONE_CLUSTER, SERVES, HEALS, SETTLES)
+ALL = (SEPARATE, ONE_LOG, ONE_DIRECTORY, NO_SPLICE, KEPT, KEPT_IF_KNOWN, STAYS, TRUSTED, *EVENTUAL)
+
+
+@cache
+def _entries(disk: Disk | None, applied_only: bool = False) -> frozenset[Entry]:
+    """Return the entries in a directory, including its quarantines."""
+    if disk is None:
+        return frozenset()
+    quarantined = (_entries(old, applied_only) for _, old in disk.quarantines)
+    return frozenset(disk.applied).union(() if applied_only else disk.log, *quarantined)
+
+
+def removals(before: World, after: World) -> Iterator[str]:
+    """Yield the properties that an automatic step has violated by removing entries."""
+    for old, new in zip(before.members, after.members, strict=True):
+        if old.disk is new.disk or not (gone := _entries(old.disk) - _entries(new.disk)):
+            continue
+        # The operator's copies do not count, because the members cannot know of them.
+        for member, machine in zip(after.members, after.machines, strict=True):
+            gone -= _entries(member.disk) | _entries(machine.unmounted)
+            gone -= frozenset(machine.unmounted_wal.log if machine.unmounted_wal else ())
+        # An entry of term 1 comes from the flags or from a backup.
+        if gone := {entry for _, entry in after.committed if entry in gone and entry.term > 1}:
+            yield KEPT
+            if gone & _entries(old.disk, applied_only=True):
+                yield KEPT_IF_KNOWN
+
+
+@cache
+def has_two_logs(committed: frozenset[tuple[int, Entry]]) -> bool:
+    return len({(lineage, entry.index) for lineage, entry in committed}) < len(committed)
+
+
+@cache
+def _configs(committed: frozenset[tuple[int, Entry]]) -> dict[int, Config]:
+    """Return the last committed configuration of each lineage."""
+    ordered = sorted(committed, key=lambda each: (each[1].term, each[1].index, each[1].content))
+    return {lineage: entry.config for lineage, entry in ordered}
+
+
+def _is_intact(disk: Disk | None) -> bool:
+    if disk is None or not is_readable(disk):
+        return False
+    return disk.wal.owner == disk.member and disk.damage in (Damage.NONE, Damage.STORE) and not disk.given_up
+
+
+def is_wronged(member: Member) -> bool:
+    return member.cause is Cause.STALE and _is_intact(member.disk) and has_data(member.disk)
+
+
+def is_lone_bootstrap(disk: Disk) -> bool:
+    """Return whether this may be a sole founder that has only started without its data."""
+    return disk.history.origin == Origin.BOOTSTRAP and is_alone(disk)
+
+
+def _has_yielded(disk: Disk) -> bool:
+    return is_lone_bootstrap(disk) and disk.lost is not None and disk.lost[0] is Cause.SPLIT
+
+
+def may_leave(world: World, disk: Disk | None, lineage: int) -> bool:
+    """Return whether this directory may be set aside for a member of this lineage."""
+    if disk is None or disk.lineage in (0, lineage, *world.ended):
+        return True
+    return disk.given_up or is_lone_bootstrap(disk)
+
+
+def intact_majorities(world: World) -> Iterator[tuple[int, tuple[int, ...]]]:
+    """Yield each lineage that has to serve, with each least majority of places that has intact data."""
+    for lineage, config in _configs(world.committed).items():
+        intact = {
+            each.disk.member: each.place
+            for each in world.members
+            if _is_intact(each.disk) and each.disk.lineage == lineage and each.disk.member in config.voters
+        }
+        yielded = any(_has_yielded(world.members[place].disk) for place in intact.values())
+        if lineage not in world.ended and not yielded:
+            for majority in combinations(intact.values(), len(config.voters) // 2 + 1):
+                yield lineage, majority
+
+
+def serves(world: World, lineage: int) -> bool:
+    return any(
+        each.disk.lineage == lineage and each.disk.applied == each.disk.log for each in world.leaders()
+    )
+
+
+def at_rest(world: World) -> Iterator[str]:
+    """Yield the properties that are violated although all members run, and have nothing left to do."""
+    leaders = world.leaders()
+    for one, other in permutations(leaders, 2):
+        displaces = is_lone_bootstrap(one.disk) and member_at(other.disk.config, one.place)
+        if displaces or one.disk.history.cluster_id == other.disk.history.cluster_id:
+            yield ONE_CLUSTER
+    if len(leaders) == 1:
+        disk = leaders[0].disk
+        expected = [world.members[place] for place in PLACES if member_at(disk.config, place)]
+        if not all(_is_back(each, disk) or _needs_operator(world, each, disk) for each in expected):
+            yield HEALS
+
+
+def _is_back(member: Member, leader: Disk) -> bool:
+    disk = member.disk
+    return member.state is State.SERVING and disk.member in leader.config.voters and disk.log == leader.log
+
+
+def _needs_operator(world: World, member: Member, leader: Disk) -> bool:
+    disk = member.disk
+    if member.listens and not disk.log:
+        return disk.member in leader.config.removed  # it knows no peer that could tell it so
+    if disk is None or not has_data(disk) or disk.given_up:
+        return False
+    if disk.lineage in world.ended and leader.history.parent[0] == disk.history.cluster_id:
+        return False
+    return disk.lineage != leader.lineage or _differ(disk.applied, leader.applied)
+
+
+def _differ(one: Log, other: Log) -> bool:
+    return one[: len(other)] != other[: len(one)]

@@ -1,0 +1,63 @@
+"""The rules of release 0.1 (commit b0107f85), which show that the model check can find real faults.
+
+That release made these decisions inside its transport and its storage, so they are restated here. Each
+docstring names the original.
+"""
+
+from __future__ import annotations
+
+from oarlock.node.marks import Mark
+from oarlock.node.rules import Cause, Position, Relation, Remedy
+from oarlock.wire.handshake import History
+from tests.model.members import Members, is_alone
+from tests.model.world import Disk, Member
+
+
+class OldMembers(Members):
+    """The behaviour of members of release 0.1."""
+
+    names_histories = False
+    restore_disarms_flag = False
+
+    def relation(self, own: Disk, peer: Disk) -> Relation:
+        """`Introductions.refusal` compares only the cluster IDs."""
+        return Relation.SAME if own.history.cluster_id == peer.history.cluster_id else Relation.OTHER
+
+    def meet(self, member: Member, peer: Member) -> Member:
+        """A `Hello` has no history."""
+        return member
+
+    def give_way(self, member: Member, led: bool, peer: Disk, peer_led: bool, *, called: bool) -> Member:
+        """`Introductions.refusal` says that a removed ID of another cluster is superseded."""
+        other = self.relation(member.disk, peer) is Relation.OTHER
+        if other and not called and not led and member.disk.member in peer.config.removed:
+            return self.suspect(member, Cause.SUPERSEDED)
+        return member
+
+    def knows_no_caller(self, disk: Disk, directed: bool) -> bool:
+        """`Founding._check_caller` only hears of callers that expect this member's ID."""
+        return directed and is_alone(disk)
+
+    def is_stale(self, own: Position, mark: Mark) -> bool:
+        """`memories.is_old_copy`."""
+        return (own.term, own.last_index) < (mark.term, mark.index)
+
+    def is_proven(self, cause: Cause) -> bool:
+        """`lost_data.give_up` writes LOST for every cause."""
+        return True
+
+    def still_stands(self, cause: Cause, mark: Mark, own: Position | None) -> bool:
+        """`server.identity.identify` never opens a directory that has LOST."""
+        return True
+
+    def remedy(self, rebuilt: bool, damaged: bool, entry: int) -> Remedy:
+        """`Healing` gives the data up after any second failure."""
+        return Remedy.REPLACE if rebuilt else Remedy.REBUILD
+
+    def may_replace(self, cluster: History, cause: Cause, own: History | None) -> bool:
+        """`Successions.answer` only looks at the address."""
+        return True
+
+    def set_aside(self, member: Member) -> tuple[tuple[Cause, Disk], ...]:
+        """`lost_data.remove_lost_data` deletes the data."""
+        return ()
