@@ -193,7 +193,7 @@ _data_dir_option = click.option(
 @_data_dir_option
 @click.option("--cancel", is_flag=True, help="Withdraw the order, unless it was carried out.")
 def replace_command(data_dir: Path, cancel: bool) -> None:
-    """Order a stopped member to set its data aside, and to get the data of the other members.
+    """Order a stopped member to quarantine its data, and to get the data of the other members.
 
     Use this if `oarlock doctor` reports two histories, on each member of the side that has to give way, or if
     --auto-replace is off. At its next start, the member asks the cluster at its peers' addresses for a new

@@ -51,7 +51,7 @@ _CHECKS = {
 
 
 class Member(Protocol):
-    """What the pages show: a `Runtime`, or a `Node` in any state."""
+    """The member that the pages show: a `Runtime`, or a `Node` in any state."""
 
     def status(self) -> Status: ...
 

@@ -6,8 +6,8 @@ The server, the library and the simulator all start their members with `Node`. R
 - `node` takes a member from state to state, `opening` puts its parts together, and `ports` says what
   they need.
 - `admission` takes part in each handshake, and `history` keeps what it compares there.
-- `suspicion` stores why data must not be used, `replacement` gets the member a new ID, and `quarantine` sets
-  the data aside.
+- `suspicion` stores why data must not be used, `replacement` gets the member a new ID, and `quarantine`
+  keeps the earlier data.
 - `force_new_cluster` and `force_flag` let one member continue after a majority was lost. `orders` lets an
   operator have a member replaced.
 

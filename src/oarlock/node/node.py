@@ -83,7 +83,7 @@ class Node:
         """The ID with which this member is to be replaced. It is the same in all rounds of asking."""
         self._waiting = ""
         self._told: dict[str, None] = {}
-        """What the log has said since this member last participated."""
+        """The lines that were logged since this member last participated."""
         self._deadline: asyncio.Timeout | None = None
         self._stopping = False
 

@@ -1,4 +1,4 @@
-"""What a `Node` needs from the program around it: settings, an environment, and an application."""
+"""The parts that a program gives a `Node`: settings, an environment, and an application."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ class Halt(StorageError):
 
 
 class Application:
-    """What runs on a member: a state machine, and the services around it.
+    """A member's state machine, and the services around it.
 
     Its methods are called each time that the member is opened. `parts` receives whatever has to be closed.
     """

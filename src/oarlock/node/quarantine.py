@@ -1,4 +1,4 @@
-"""Sets a replaced member's data aside, and deletes it once it is proven to be redundant.
+"""Moves a replaced member's data into quarantine, and deletes it once it is proven to be redundant.
 
 That a majority works without some data does not show that the majority has it. So the data is moved to
 `quarantine/NAME` in the data directory. That is a data directory itself, which `oarlock inspect` reads and

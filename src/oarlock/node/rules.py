@@ -27,17 +27,17 @@ class State(enum.StrEnum):
     """A state in a member's life cycle."""
 
     STARTING = "starting"
-    """It reads its data, and asks its peers whether that is stale."""
+    """The member reads its data, and asks its peers whether that is stale."""
     JOINING = "joining"
-    """It has no data, and asks a cluster for its ID."""
+    """The member has no data, and asks a cluster for its ID."""
     BOOTSTRAPPING = "bootstrapping"
-    """It has no data, and waits until the other initial members confirm that it never had any."""
+    """The member has no data, and waits until the other initial members confirm that it is new."""
     SERVING = "serving"
-    """It votes and acknowledges entries."""
+    """The member votes and acknowledges entries."""
     SUSPECT = "suspect"
-    """It does not use its data, and asks its cluster for a new ID."""
+    """The member does not use its data, and asks its cluster for a new ID."""
     HALTED = "halted"
-    """It cannot apply an entry, and waits for other software."""
+    """The member cannot apply an entry, and waits for other software."""
 
 
 TRANSITIONS = {
@@ -67,9 +67,9 @@ class Relation(enum.Enum):
 
     SAME = "same"
     OTHER = "other"
-    """They began separately."""
+    """The logs began separately."""
     FORKED = "forked"
-    """They began together, but have different committed entries."""
+    """The logs began together, but have different committed entries."""
 
 
 def relation(own: Side, peer: Side, *, known: bool) -> Relation:
@@ -165,19 +165,19 @@ class Cause(enum.StrEnum):
     """Why a member does not use its data. The values are stored, and never change."""
 
     EMPTY = "empty"
-    """It has none, but its cluster knew it with data."""
+    """The member has no data, but its cluster knew it with data."""
     UNREADABLE = "unreadable"
     """A part is damaged or missing."""
     STALE = "stale"
-    """It lacks a vote or an entry that a peer has seen."""
+    """The data lacks a vote or an entry that a peer has seen."""
     REPLACED = "replaced"
-    """It belongs to an ID that the cluster has replaced since."""
+    """The data belongs to an ID that the cluster has replaced since."""
     SPLIT = "split"
-    """It is a cluster of its own, although another cluster has a member at its address."""
+    """The member is a cluster of its own, although another cluster has a member at its address."""
     SUPERSEDED = "superseded"
     """A forced recovery has ended its cluster."""
     DIVERGED = "diverged"
-    """Its state differs from the majority's, or is damaged, although it was rebuilt."""
+    """The state differs from the majority's, or is damaged, although it was rebuilt."""
     ORDERED = "ordered"
     """An operator has asked for its replacement."""
 
@@ -278,7 +278,7 @@ def obeys_force_flag(*, has_data: bool, disarmed: bool, others_answer: bool) -> 
 
 
 class Remedy(enum.Enum):
-    """What a member does when its state is damaged, or when an entry fails."""
+    """The response to a damaged state, or to an entry that fails."""
 
     REBUILD = "rebuild"
     """Build the state again, from the snapshot and the log."""
@@ -306,7 +306,7 @@ def remedy(*, rebuilt: bool, damaged: bool, entry: Index, failed_before: Index) 
 
 
 class Extent(msgspec.Struct, frozen=True):
-    """What a data directory contains at most."""
+    """An upper bound of the entries in a data directory."""
 
     history: History
     last: Landmark

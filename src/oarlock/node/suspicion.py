@@ -31,7 +31,7 @@ class Suspicion(msgspec.Struct, frozen=True):
     """Members that are known to run, in addition to those in the settings."""
     cause: Cause = Cause.UNREADABLE
     mark: Mark = Mark()
-    """What stale data lacks."""
+    """The high-water mark that stale data does not reach."""
     applied_index: int = 0
     """The last entry in the state machine, which is committed although the log may not say so."""
     quarantine: str = ""

@@ -264,11 +264,11 @@ CHOOSE_A_HISTORY = (
     "Otherwise, choose a side: stop each member of the other one, run `oarlock member replace --data-dir "
     "DIR`, and start it again. Its data is then kept in quarantine"
 )
-"""What to do about a `Conflict`."""
+"""The advice for a `Conflict`."""
 
 
 class Quarantined(msgspec.Struct, frozen=True, kw_only=True):
-    """Data that a member has set aside before it was replaced."""
+    """Data that a member has kept from before it was replaced."""
 
     path: str
     reason: str

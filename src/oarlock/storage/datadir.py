@@ -13,7 +13,7 @@
     FORCED        only while `--force-new-cluster` must have no effect (`oarlock.node.force_new_cluster`)
     LOST          only while the member suspects its data (`oarlock.node.suspicion`)
     PEERS         the addresses of the other members, in case the log is lost
-    quarantine/   data that the member has set aside (`oarlock.node.quarantine`)
+    quarantine/   the data from before the member was replaced (`oarlock.node.quarantine`)
     wal/          the write-ahead log
     snapshots/    the newest snapshot, and perhaps an unfinished one
     kv/           the state machine's store, derived from log and snapshot; only synced when it is closed

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.errors import DataLost, StorageError
+from oarlock.errors import StorageError
 from oarlock.etcd import Healing, StoreCheck
 from oarlock.etcd.upkeep import store_check
 from oarlock.etcd.upkeep.healing import set_alarm
@@ -94,11 +94,11 @@ async def test_a_member_that_a_majority_contradicts_rebuilds_its_store(members: 
 
 
 @of(3)
-async def test_if_the_rebuilt_store_differs_again_the_member_gives_up_its_data(members: Members) -> None:
+async def test_if_the_rebuilt_store_differs_again_the_member_leaves_again(members: Members) -> None:
     members.damage(2)
     async with comparing(members, (1, 3)), comparing(members, (2,), StoreDamaged("it differed")):
         await holds(lambda: 2 in members.left)
-        assert isinstance(members.left[2], DataLost)
+        assert isinstance(members.left[2], StoreDamaged)
         assert not members.alarms
 
 
@@ -155,7 +155,7 @@ async def test_a_damaged_record_is_found_without_other_members(members: Members)
 
 
 @of(3)
-async def test_a_rebuilt_store_whose_history_cannot_be_removed_is_given_up(members: Members) -> None:
+async def test_a_rebuilt_store_whose_history_cannot_be_removed_is_contradicted(members: Members) -> None:
     """Its snapshot was written when the store was damaged already."""
     store = members.stores[2]
     members.apply(PUT + rpc_pb2.PutRequest(key=b"0", value=b"again").SerializeToString())
@@ -169,7 +169,7 @@ async def test_a_rebuilt_store_whose_history_cannot_be_removed_is_given_up(membe
     with pytest.raises(StoreDamaged):
         store.remove_compacted()
     async with comparing(members, (1, 3)), comparing(members, (2,), StoreDamaged("it differed")):
-        await holds(lambda: isinstance(members.left.get(2), DataLost))
+        await holds(lambda: isinstance(members.left.get(2), StoreDamaged))
 
 
 @of(2)
