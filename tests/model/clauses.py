@@ -124,6 +124,9 @@ NEEDED = {
         "recover, upgraded",
         HEALS,
     ),
+    Clause(
+        "a follower compares entries of one term", RaftLog.first_conflict, "entry.index > 1 and", "False and"
+    ): ("disk snapshots", NO_SPLICE),
     Clause("an earlier term is stale", rules.is_stale, "return own.term < mark.term", "return False"): (
         "stale term",
         ONE_LOG,

@@ -201,7 +201,7 @@ SCENARIOS = {
         {"election": "b"},
         prelude=_SNAPSHOTS,
         lagging=True,
-        waived=(ONE_LOG, NO_SPLICE),
+        waived=(ONE_LOG,),
         reaches=("elects b in term 3",),
     ),
     "disk snapshots, one starts late": Scenario(

@@ -200,6 +200,9 @@ class RaftLog:
         Returns:
             The position in `entries` of the first one that this log does not have, or their number if it has
             all of them; and whether this log has a conflicting entry there.
+
+        Raises:
+            LogForked: a term had two leaders, which takes voters with stale data.
         """
         last = self.last_index
         if entries and entries[0].index == last + 1:
@@ -209,6 +212,9 @@ class RaftLog:
                 return position, False
             if self.entry(entry.index).term != entry.term:
                 return position, True
+            # Initial members may know each other by different addresses, so their first entries may differ.
+            if entry.index > 1 and self.entry(entry.index) != entry:
+                raise LogForked(f"the leader has another entry at index {entry.index}, of the same term")
         return len(entries), False
 
     def agreement_hint(self, index: Index, term: Term) -> tuple[Index, Term]:
