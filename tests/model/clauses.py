@@ -169,7 +169,7 @@ NEEDED = {
         "a lone member yields to a renamed cluster", _yields, "(incarnation and peer.has_leader)", "False"
     ): ("sole founder, recovered", ONE_CLUSTER),
     Clause("a member with data does not yield", _yields, "not has_data and ", ""): ("late volumes", SERVES),
-    Clause("an empty member yields to committed entries", _yields, "theirs.landmarks or ", ""): (
+    Clause("an empty member yields to committed entries", _yields, "theirs.landmarks and", "theirs.id and"): (
         "late volumes, upgraded",
         HEALS,
     ),
@@ -223,7 +223,7 @@ NEEDED = {
         "_same_history(Side(0, own), Side(0, wanted), True)",
         "False",
     ): ("late logs", HEALS),
-    Clause("the flag acts once", rules.obeys_force_flag, " and not disarmed", ""): ("force flag", SERVES),
+    Clause("the flag acts once", rules.obeys_force_flag, "not disarmed and ", ""): ("force flag", SERVES),
     Clause("the flag needs silence", rules.obeys_force_flag, " and not others_answer", ""): (
         "force flag",
         SERVES,
@@ -265,7 +265,7 @@ NEEDED = {
         "stale leader",
         SERVES,
     ),
-    Clause("a granted vote is marked", _heard, "(kind is RequestVoteReply and message.granted)", "False"): (
+    Clause("a granted vote is marked", _heard, "kind is RequestVoteReply and message.granted", "False"): (
         "stale vote",
         ONE_LOG,
     ),
@@ -323,13 +323,7 @@ UNNEEDED = {
         "a lone member yields only to a caller", _yields, "if called and", "if True and"
     ): "A lone member dials nobody.",
     Clause(
-        "an empty member yields to a history with an ID", _yields, "theirs.id or ", ""
-    ): "A cluster that can replace it also has landmarks.",
-    Clause(
-        "an empty member yields to its earlier incarnation", _yields, " or ran_before", ""
-    ): "A cluster that can replace it also has landmarks.",
-    Clause(
-        "an empty member yields only if it is remembered", _yields, " and remembered", ""
+        "an empty member yields only if it is remembered", _yields, " and theirs.landmarks", ""
     ): "It has nothing to lose, and examines its directory again.",
     Clause(
         "a replacement is stored", rules.is_proven, "Cause.REPLACED, ", ""
@@ -340,9 +334,6 @@ UNNEEDED = {
     Clause(
         "a superseded member returns to any history", rules.history_to_return_to, "Cause.SUPERSEDED, ", ""
     ): "`may_replace` also accepts the members of a recovery's parent.",
-    Clause(
-        "the flag needs data", rules.obeys_force_flag, "has_data and ", ""
-    ): "Without data, there is nothing to recover.",
     Clause(
         "a bug is not damage", rules.remedy, "rebuilt and damaged", "rebuilt"
     ): "It spares needless replacements. The quarantine would keep the data.",
@@ -358,8 +349,5 @@ UNNEEDED = {
     Clause(
         "a tail of the current term is kept", _redundant, "term_is_over and ", ""
     ): "A successor only gets its seat when it has caught up with the leader.",
-    Clause(
-        "a candidate's vote is marked", _heard, "kind is RequestVote or ", ""
-    ): "A candidate stores its term and its vote together, so the term is enough.",
 }
 """Clauses without which the model finds no counterexample, with the probable reason."""

@@ -117,7 +117,7 @@ class Members:
 
     def obeys_force_flag(self, disk: Disk | None, others_answer: bool) -> bool:
         disarmed = disk is not None and disk.forced
-        return rules.obeys_force_flag(has_data=bool(disk), disarmed=disarmed, others_answer=others_answer)
+        return bool(disk) and rules.obeys_force_flag(disarmed=disarmed, others_answer=others_answer)
 
     # ── histories: `HistoryKeeper` ─────────────────────────────────────────────────────────────────
 

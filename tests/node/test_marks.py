@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from oarlock.node.marks import HighWaterMarks, Mark
 from oarlock.node.rules import Position, is_stale
-from oarlock.raft.messages import AppendEntriesReply, RequestVote, RequestVoteReply
+from oarlock.raft.messages import AppendEntriesReply, RequestVoteReply
 from tests.raft.alone import acknowledge, established, sent
 
 
@@ -54,9 +54,8 @@ def test_a_copy_from_before_a_truncation_is_stale_although_its_log_is_longer():
 
 
 def test_a_copy_from_between_learning_a_term_and_voting_in_it_is_stale():
-    for vote in (RequestVoteReply(3, 2, 1, True), RequestVote(3, 2, 1, 2, 1)):
-        mark = marks_after([vote]).of(2)
-        assert is_stale(position(3, [1, 1], voted=False), mark)
-        assert not is_stale(position(3, [1, 1]), mark)
+    mark = marks_after([RequestVoteReply(3, 2, 1, True)]).of(2)
+    assert is_stale(position(3, [1, 1], voted=False), mark)
+    assert not is_stale(position(3, [1, 1]), mark)
     refusal = marks_after([RequestVoteReply(3, 2, 1, False)]).of(2)
     assert not is_stale(position(3, [1, 1], voted=False), refusal)

@@ -33,7 +33,7 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
     files, in_thread = environment.files, environment.host().in_thread
     if not DataDir.in_use_before(path, files):
         return
-    obeys = partial(rules.obeys_force_flag, has_data=True, disarmed=FORCED in files.list_dir(path))
+    obeys = partial(rules.obeys_force_flag, disarmed=FORCED in files.list_dir(path))
     if not obeys(others_answer=False):
         _log.warning(
             "--force-new-cluster has no effect, because the previous start had it, too, or the data was "

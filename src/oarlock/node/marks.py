@@ -20,7 +20,6 @@ from oarlock.raft.messages import (
     Message,
     PreVote,
     PreVoteReply,
-    RequestVote,
     RequestVoteReply,
 )
 from oarlock.raft.types import Index, NodeId, Term
@@ -72,7 +71,8 @@ class HighWaterMarks:
             elif kind is PreVote or (kind is PreVoteReply and message.granted):  # type: ignore[union-attr]
                 continue  # its term is that of a future election
             else:
-                voted = kind is RequestVote or (kind is RequestVoteReply and message.granted)  # type: ignore[union-attr]
+                # A candidate stores its own vote together with its term.
+                voted = kind is RequestVoteReply and message.granted  # type: ignore[union-attr]
             known = self._known.get(message.sender, _NONE)
             if message.term > known.term:
                 if known is _NONE and len(self._known) == MEMBERS_MAX:

@@ -229,9 +229,7 @@ def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool, called: boo
     renamed = incarnation is not None and theirs.origin in (Origin.RESTORE, Origin.RECOVERY)
     if alone:
         return Cause.SPLIT if called and (same_name or (incarnation and peer.has_leader)) else None
-    ran_before = incarnation not in (None, dict(ours.incarnations).get(own.member))
-    remembered = theirs.id or theirs.landmarks or ran_before
-    return Cause.EMPTY if not has_data and remembered and (same_name or renamed) else None
+    return Cause.EMPTY if not has_data and theirs.landmarks and (same_name or renamed) else None
 
 
 def is_proven(cause: Cause) -> bool:
@@ -265,13 +263,13 @@ def may_replace(own: History, wanted: History | None) -> bool:
     return wanted is None or supersedes(own, wanted) or _same_history(Side(0, own), Side(0, wanted), True)
 
 
-def obeys_force_flag(*, has_data: bool, disarmed: bool, others_answer: bool) -> bool:
-    """Return whether `--force-new-cluster` has an effect.
+def obeys_force_flag(*, disarmed: bool, others_answer: bool) -> bool:
+    """Return whether `--force-new-cluster` has an effect on a member with data.
 
     Args:
         disarmed: whether there was no start without the flag since it was last given, or since a restore.
     """
-    return has_data and not disarmed and not others_answer
+    return not disarmed and not others_answer
 
 
 # ── what follows a failure of the state machine? ─────────────────────────────────────────────────────────
