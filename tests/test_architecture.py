@@ -42,7 +42,7 @@ LAYERS: dict[str, set[str]] = {
     "sim": {"node", "kv", "etcd", "etcd_pb", "linearizability"},
     "lab": {"raft", "machine", "runtime", "sim", "client", "http2"},
     "testing": {"storage", "transport"},
-    "cli": {"server", "client", "bench", "sim", "lab"},
+    "cli": {"server", "library", "client", "bench", "sim", "lab"},
     "library": {"machine", "monitoring", "node"},
     "sync": {"client", "library"},
     # The modules directly in `oarlock`.

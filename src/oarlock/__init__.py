@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from oarlock.library.members import MemberInfo
     from oarlock.library.replaying import replay
     from oarlock.library.replica import Replica
+    from oarlock.library.restoring import restore
     from oarlock.library.session import Session
     from oarlock.machine import StateMachine, command, machine_version, now, query, upgrade
     from oarlock.monitoring.health import Health
@@ -93,6 +94,7 @@ __all__ = [
     "query",
     "recover",
     "replay",
+    "restore",
     "upgrade",
 ]
 
@@ -115,6 +117,7 @@ _HOMES = {
     "query": "oarlock.machine",
     "recover": "oarlock.node.force_new_cluster",
     "replay": "oarlock.library.replaying",
+    "restore": "oarlock.library.restoring",
     "upgrade": "oarlock.machine",
 }
 """The modules of the names that are not from `oarlock.errors`."""

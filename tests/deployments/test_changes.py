@@ -273,12 +273,15 @@ def test_a_rollback(tmp_path: Path) -> None:
         has(cluster, ann=1100)
 
     def declared(cluster: Deployment) -> None:
+        cluster.options["auto_upgrade"] = False
         open_bank(cluster)
-        cluster.deploy("ab", banks.Limited2)
+        cluster.deploy("abc", banks.Limited2)
+        cluster.until("a", lambda status: set(status.machine.members.values()) == {2})
         cluster.submit("a", banks.Limited2.deposit, "ann", 70)
         cluster.deploy("a", Bank)
         has(cluster, ann=170)
-        cluster.deploy("ac", banks.Limited2)
+        cluster.deploy("a", banks.Limited2)
+        assert cluster.call("b", "upgrade") == 2
         switched(cluster)
         refuses(cluster, "a", Bank, "version 2 of Bank.* but this code has version 1")
 

@@ -13,8 +13,9 @@ import pytest
 from oarlock.client import Client
 from oarlock.errors import DataDirError, StorageError, UsageError
 from oarlock.kv import Store
+from oarlock.node.restoring import UNFINISHED
 from oarlock.server.processes import OARLOCK, ProcessCluster
-from oarlock.server.restoring import UNFINISHED, restore
+from oarlock.server.restoring import restore
 from oarlock.server.server import Server
 from oarlock.server.settings import load_settings
 from oarlock.storage import DataDir

@@ -49,6 +49,7 @@ _COMMANDS = {
     ),
     "move-leader": ("oarlock.cli.leader", "Transfer the leadership to another member."),
     "put": ("oarlock.cli.kv", "Write a key."),
+    "replica": ("oarlock.cli.replica", "Back up, restore and upgrade a program's own Replica."),
     "role": ("oarlock.cli.role", "Manage roles and their permissions."),
     "serve": ("oarlock.cli.serve", "Run one member of a cluster; accepts etcd's flags."),
     "sim": ("oarlock.cli.sim", "Run the simulator, replay a run, shrink a failure."),

@@ -30,15 +30,24 @@ _NUMBERS = frozenset({b"consistent_index", b"term", b"authRevision"})
 @click.option(
     "--limit", type=click.IntRange(0), default=100, show_default=True, help="Most entries to print."
 )
-def inspect_command(path: Path, bucket: str | None, limit: int) -> None:
+@click.option(
+    "--from", "first", type=click.IntRange(1), help="List a Replica's commands from this index, not the last."
+)
+def inspect_command(path: Path, bucket: str | None, limit: int, first: int | None) -> None:
     """Show what PATH contains, without changing it.
 
-    PATH is the data directory of a stopped member, or a backup: of Oarlock or of etcd.
+    PATH is the data directory of a stopped member, or a backup: of Oarlock or of etcd. For the directory of
+    a program's own Replica, it lists the commands in the log.
     """
+    from oarlock.cli.replica import show_backup, show_commands
+
     etcd = path / "member" / "snap" / "db"
     if path.is_dir() and not etcd.exists():
-        return _show_member(path)
+        _show_member(path)
+        return show_commands(path, first, limit)
     file = etcd if path.is_dir() else path
+    if show_backup(file):
+        return None
     from oarlock.bbolt import Database
 
     with file.open("rb") as opened:

@@ -215,7 +215,9 @@ class LocalAccess(Access):
                     raise
                 self._machine.reset()  # it has loaded a snapshot of the data that it now gives up
                 runtime, checked = await self._open(parts)
-            self._safeguards = Safeguards(runtime, checked, data_dir, auto_upgrade=True)
+            self._safeguards = Safeguards(
+                runtime, checked, data_dir, auto_upgrade=self._assembly.auto_upgrade
+            )
             await self._safeguards.start(parts, self._orders())
             self._own_loop = OwnLoop("this Replica", "replica.submit(…)", ONE_LOOP)
             self._runtime = runtime

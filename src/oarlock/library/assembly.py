@@ -1,4 +1,4 @@
-"""Starts the member of a `Replica`: its state machine, its monitoring and its replica check, on a `Node`."""
+"""Starts the member of a `Replica`: its state machine and its monitoring, on a `Node`."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from oarlock.host.clock import monotonic
 from oarlock.library.handover import when_released
 from oarlock.library.identity import Origin
 from oarlock.library.monitoring import serve_pages
-from oarlock.library.replica_check import ReplicaCheck
-from oarlock.machine import Machine, MachineAdapter
+from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
@@ -51,6 +50,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     limits: RuntimeLimits
     skip_founding_check: bool
     auto_replace: bool = True
+    auto_upgrade: bool = True
 
     def __post_init__(self) -> None:
         for address in (self.address, self.monitor):
@@ -140,8 +140,6 @@ class _Embedded(Application):
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
         self._check_identity(runtime)
         loop = asyncio.get_running_loop()
-        if isinstance(self._machine, MachineAdapter):
-            parts.callback(loop.create_task(ReplicaCheck(runtime, self._machine).run()).cancel)
         parts.callback(loop.create_task(catch_up(runtime, _RETRY_SECONDS)).cancel)
 
     def _check_identity(self, runtime: Runtime) -> None:

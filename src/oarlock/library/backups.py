@@ -94,15 +94,6 @@ def read_backup(path: Path) -> tuple[Snapshot, Iterator[bytes]]:
     return footer.stored.snapshot, chunks()
 
 
-def is_backup(path: Path) -> bool:
-    """Return whether a file is a backup of a `Replica`, as far as its end tells."""
-    try:
-        read_backup(path)
-    except StorageError:
-        return False
-    return True
-
-
 class ReadOnlyFiles(RealFiles):
     """Opens files without the right to write, which a copy or a backup may lack."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import reprlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
@@ -49,13 +49,15 @@ class StoredLog(NamedTuple):
     snapshot_index: int
     recorded: Recorded
 
-    def snapshot_file(self, data_dir: Path) -> Path:
-        return data_dir / "snapshots" / f"{self.snapshot_index:016x}.snap"
-
     def commands(self, after: int = 0) -> Iterator[Command]:
         for entry in self.entries:
             if entry.kind is COMMAND and entry.index > after:
                 yield Command(entry.index, entry.term, entry.data[TAG_BYTES:], None, entry.time)
+
+
+def newest_snapshot(data_dir: Path) -> Path:
+    """Return the file with a member's newest snapshot, which has the format of a backup."""
+    return data_dir / "snapshots" / f"{DiskSnapshots(data_dir / 'snapshots').newest_index():016x}.snap"
 
 
 def read_log(data_dir: Path) -> StoredLog:
@@ -77,12 +79,20 @@ def read_log(data_dir: Path) -> StoredLog:
     return StoredLog(found.entries, max(found.hard_state.commit_index, recorded.last, index), index, recorded)
 
 
+def is_call(command: Command) -> bool:
+    """Return whether a command is one of a `Replica`, and not of the key-value store."""
+    try:
+        decode_call(command.data)
+    except DECODE_ERRORS:
+        return False
+    return True
+
+
 def describe(command: Command) -> str:
     """Describe a logged command as a call, on one line and with shortened arguments."""
-    try:
-        call = decode_call(command.data)
-    except DECODE_ERRORS:
+    if not is_call(command):
         return f"{len(command.data)} bytes that are not the call of a command"
+    call = decode_call(command.data)
     shown = []
     for raw in call.arguments:
         try:
@@ -93,9 +103,9 @@ def describe(command: Command) -> str:
     return f"{name}({', '.join(shown)})" + (f" in session {call.session}" if call.session else "")
 
 
-def listing(log: StoredLog) -> Iterator[str]:
+def listing(log: StoredLog, commands: Iterable[Command]) -> Iterator[str]:
     """Yield a line for each command: its mark for `skip`, its term and its call."""
-    for command in log.commands():
+    for command in commands:
         state = "" if command.index <= log.commit_index else "  (not known to be committed)"
         yield f"{mark_of(command.index, command.data)}  term {command.term}  {describe(command)}{state}"
 
@@ -122,7 +132,7 @@ def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
         log = read_log(path)
         recorded = log.recorded
         if log.snapshot_index:
-            _load(adapter, log.snapshot_file(path))
+            _load(adapter, newest_snapshot(path))
             if log.entries and log.entries[0].index == 1 and type(adapter) is MachineAdapter:
                 adapter.reset()
         commands = [each for each in log.commands(adapter.applied_index) if each.index <= log.commit_index]

@@ -12,7 +12,7 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from oarlock.errors import Stopped, UsageError
-from oarlock.library.access import NOT_STARTED, Access, LocalAccess
+from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, Access, LocalAccess
 from oarlock.library.assembly import Assembly
 from oarlock.library.changes import StateChanges
 from oarlock.library.identity import Origin
@@ -107,6 +107,8 @@ class Replica(Requests[M]):
             member first waits until enough of the others have confirmed that it never had data: in a cluster
             of three, both other members; in a cluster of five, three of the other four. If this check is
             skipped for a member that did have data, acknowledged commands may be lost.
+        auto_upgrade: Whether the cluster switches to a new `version` of the state machine as soon as all
+            members have it. If one member says False, only `upgrade` does, so a rollback stays possible.
         auto_replace: Whether a member whose data is lost, damaged or stale asks the cluster for a new ID, and
             keeps that data in quarantine. If False, `start` waits until `oarlock member replace` was run.
         shared: Whether all processes of this machine that use this `data_dir`, such as the workers of a web
@@ -139,6 +141,7 @@ class Replica(Requests[M]):
         monitor: int | str | None = None,
         unsafe_skip_founding_check: bool = False,
         auto_replace: bool = True,
+        auto_upgrade: bool = True,
         shared: bool = False,
     ) -> None:
         if not request_timeout > 0:
@@ -173,6 +176,7 @@ class Replica(Requests[M]):
             limits=msgspec.structs.replace(limits or RuntimeLimits(), request_timeout=request_timeout),
             skip_founding_check=unsafe_skip_founding_check,
             auto_replace=auto_replace,
+            auto_upgrade=auto_upgrade,
         )
         super().__init__(_access(self._adapter, assembly, shared), machine, request_timeout)
         self._sessions: dict[Session[M], None] = {}
@@ -257,6 +261,36 @@ class Replica(Requests[M]):
             Stopped: This member has stopped.
         """
         await self._access.wait_for_leader(self._timeout if timeout is None else timeout)
+
+    # ---- Snapshots, backups and versions
+
+    async def snapshot(self, timeout: float = WRITE_SECONDS) -> int:
+        """Write a snapshot now, with every command that was answered before, and return its index.
+
+        Raises:
+            StorageError: It cannot be written, or would not bring the state back.
+            UsageError: The state machine has no `snapshot` and `restore`.
+            RequestTimeout, Stopped: See `query`.
+        """
+        return await self._access.snapshot(None, timeout)
+
+    async def backup(self, path: Path | str, timeout: float = WRITE_SECONDS) -> int:
+        """Write the state to a file, for `oarlock.restore`.
+
+        An existing file is replaced when the new one is complete. For the rest, see `snapshot`.
+        """
+        return await self._access.snapshot(Path.cwd() / path, timeout)
+
+    async def upgrade(self) -> int:
+        """Switch the cluster to the `version` of this member's class, and return the cluster's version.
+
+        This is only needed with ``auto_upgrade=False``. Afterwards, older code refuses to start.
+
+        Raises:
+            WrongVersion: A member does not have that version, or is down. The message names it.
+            RequestTimeout, Stopped: See `submit`.
+        """
+        return await self._access.upgrade(self._timeout)
 
     # ---- Sessions
 

@@ -251,7 +251,7 @@ class SessionPart(Generic[M]):
         self._prefix = prefix
 
     async def submit(
-        self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+        self, command: Callable[Concatenate[M, P], R] | bytes, /, *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Run a command of the part exactly once: see `Session.submit`."""
         return cast(R, await self._session._submit(self._machine, self._prefix, command, args, kwargs))

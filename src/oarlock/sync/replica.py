@@ -25,7 +25,7 @@ from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.library.requests import Requests as AsyncRequests
 from oarlock.library.session import Session as AsyncSession
 from oarlock.library.session import SessionPart as AsyncSessionPart
-from oarlock.machine import StateMachine
+from oarlock.machine import Machine, StateMachine
 from oarlock.monitoring.health import Health
 from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
 from oarlock.sync.background import hold, wait, waits
@@ -37,7 +37,7 @@ from oarlock.tls import Certificates
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
 
-M = TypeVar("M", bound=StateMachine)
+M = TypeVar("M", bound=StateMachine | Machine)
 Part = TypeVar("Part", bound=StateMachine)
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -69,7 +69,9 @@ class Requests(Generic[M]):
         """Address a part of the state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``."""
         return Requests(self._requests.part(part))
 
-    def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def submit(
+        self, command: Callable[Concatenate[M, P], R] | bytes, /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
         """Replicate a command and return its result: ``replica.submit(Counter.add, 5)``."""
         return wait(lambda: self._requests.submit(command, *args, **kwargs), INSTEAD, self._timeout)
 
@@ -119,6 +121,7 @@ class Replica(Requests[M]):
         monitor: int | str | None = None,
         unsafe_skip_founding_check: bool = False,
         auto_replace: bool = True,
+        auto_upgrade: bool = True,
         shared: bool = False,
     ) -> None:
         self._replica = AsyncReplica(
@@ -141,6 +144,7 @@ class Replica(Requests[M]):
             monitor=monitor,
             unsafe_skip_founding_check=unsafe_skip_founding_check,
             auto_replace=auto_replace,
+            auto_upgrade=auto_upgrade,
             shared=shared,
         )
         super().__init__(self._replica)
@@ -293,6 +297,9 @@ class Replica(Requests[M]):
         return self._replica
 
     wait_for_leader = waits(AsyncReplica[Any].wait_for_leader)
+    snapshot = waits(AsyncReplica[Any].snapshot)
+    backup = waits(AsyncReplica[Any].backup)
+    upgrade = waits(AsyncReplica[Any].upgrade)
     add_member = waits(AsyncReplica[Any].add_member)
     promote = waits(AsyncReplica[Any].promote)
     remove = waits(AsyncReplica[Any].remove)
@@ -310,7 +317,9 @@ class SessionPart(Generic[M]):
         self._part = part
         self._timeout = timeout
 
-    def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def submit(
+        self, command: Callable[Concatenate[M, P], R] | bytes, /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
         """Run a command exactly once: ``session.submit(Counter.add, 5)``."""
         return wait(lambda: self._part.submit(command, *args, **kwargs), INSTEAD, self._timeout)
 

@@ -1,0 +1,111 @@
+"""`oarlock replica`: backs up, restores and upgrades a member that a program runs with `oarlock.Replica`."""
+
+from __future__ import annotations
+
+from itertools import islice
+from pathlib import Path
+
+import click
+
+from oarlock.cli.flags import group
+from oarlock.errors import StorageError, UsageError
+
+_data_dir = click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
+_timeout = click.option(
+    "--timeout", type=click.FloatRange(0, min_open=True), default=3600, show_default=True, help="Seconds."
+)
+
+
+@group("replica")
+def replica_command() -> None:
+    """Back up, restore and upgrade a program's own Replica.
+
+    Run these commands on the member's machine, as a user who may write to its data directory.
+    """
+
+
+@replica_command.command("snapshot")
+@_data_dir
+@_timeout
+def _snapshot(data_dir: Path, timeout: float) -> None:
+    """Let the member that runs in DATA_DIR write a snapshot."""
+    from oarlock.library.orders import give_order
+
+    click.echo(f"The member has a snapshot up to index {give_order(data_dir, 'snapshot', timeout)}.")
+
+
+@replica_command.command("backup")
+@_data_dir
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@_timeout
+def _backup(data_dir: Path, file: Path, timeout: float) -> None:
+    """Write the state of the member in DATA_DIR to FILE.
+
+    If the member runs, the backup has every command that was answered before. If it was stopped cleanly, the
+    backup has what it had applied by then.
+    """
+    from oarlock.library.backups import read_backup, write_backup
+    from oarlock.library.orders import give_order, is_running
+    from oarlock.library.replaying import newest_snapshot, read_log
+
+    if is_running(data_dir):
+        give_order(data_dir, "snapshot", timeout)
+    else:
+        log = read_log(data_dir)
+        if not log.snapshot_index or any(log.commands(after=log.snapshot_index)):
+            raise UsageError(f"{data_dir}: no snapshot has all its commands: start the member, and try again")
+    snapshot, chunks = read_backup(newest_snapshot(data_dir))
+    write_backup(file, snapshot, chunks)
+    click.echo(f"{file} has the state up to index {snapshot.index}.")
+
+
+@replica_command.command("restore")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("data_dir", type=click.Path(file_okay=False, path_type=Path))
+@click.option("--name", required=True, help="The name of this member.")
+@click.option("--initial-cluster", required=True, help="All members, as a=http://host:port,b=…")
+@click.option("--token", default="oarlock", show_default=True, help="The token that the program uses.")
+def _restore(file: Path, data_dir: Path, name: str, initial_cluster: str, token: str) -> None:
+    """Create DATA_DIR for one member of a new cluster, with the state in the backup FILE."""
+    from oarlock.library.restoring import restore
+
+    index = restore(file, data_dir, name=name, initial_cluster=initial_cluster, token=token)
+    click.echo(f"{data_dir} has the state up to index {index}. Restore the others, then start them all.")
+
+
+@replica_command.command("upgrade")
+@_data_dir
+def _upgrade(data_dir: Path) -> None:
+    """Switch the cluster to the version of the class that runs in DATA_DIR. There is no way back."""
+    from oarlock.library.orders import give_order
+
+    click.echo(f"The cluster is at version {give_order(data_dir, 'upgrade', 60.0)}.")
+
+
+def show_backup(file: Path) -> bool:
+    """Describe a backup of a `Replica` for `oarlock inspect`. Return False if the file is something else."""
+    from oarlock.library.backups import read_backup
+
+    try:
+        snapshot, chunks = read_backup(file)
+    except StorageError:
+        return False
+    size = sum(map(len, chunks))
+    click.echo(
+        f"{file}: a snapshot, or a backup of a Replica, with {size} bytes up to index {snapshot.index}"
+    )
+    return True
+
+
+def show_commands(data_dir: Path, first: int | None, limit: int) -> None:
+    """List the commands of a `Replica` for `oarlock inspect`: those from `first` on, or the last ones."""
+    from oarlock.library.replaying import is_call, listing, read_log
+
+    log = read_log(data_dir)
+    if not any(map(is_call, islice(log.commands(), 1))):
+        return  # it has none, or is a server
+    commands = list(log.commands(after=(first or 1) - 1))
+    shown = commands[max(len(commands) - limit, 0) :] if first is None else commands[:limit]
+    click.echo(f"Its snapshot ends at index {log.snapshot_index}. {len(shown)} of {len(commands)} commands:")
+    for line in listing(log, shown):
+        click.echo(f"  {line}")
