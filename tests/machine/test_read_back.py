@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import math
+import threading
 from collections import defaultdict
 from decimal import Decimal
 from typing import Any
@@ -109,6 +110,21 @@ def test_an_omitted_attribute_only_prevents_a_snapshot_that_is_not_needed() -> N
     adapter.capture()
     with pytest.raises(CaptureFailed, match="attribute total"):
         adapter.capture(whole=True)
+
+
+def test_a_lock_does_not_prevent_the_check_and_a_resource_prevents_the_last_snapshot() -> None:
+    class Careless(Tally):
+        def restore(self, counts: dict[str, int]) -> None:
+            self.counts = counts
+
+    locked, connected = Careless(), Tally()
+    locked.lock = threading.Lock()
+    connected.rows = (row for row in ())
+    with pytest.raises(CaptureFailed, match="defaultdict would become dict"):
+        MachineAdapter(locked).capture()
+    MachineAdapter(connected).capture()
+    with pytest.raises(CaptureFailed, match="cannot be copied"):
+        MachineAdapter(connected).capture(whole=True)
 
 
 @pytest.mark.parametrize("levels", [DEPTH_MAX, DEPTH_MAX + 1, 327, 900])

@@ -6,7 +6,7 @@ initial state, which is then compared with the original.
 
 from __future__ import annotations
 
-from copy import deepcopy
+from copy import copy, deepcopy
 from itertools import islice
 from typing import Any
 
@@ -27,7 +27,18 @@ def spare_copy(machine: StateMachine) -> StateMachine | None:
     if any(hasattr(each, "__del__") for each in (machine, *_attributes(machine).values())):
         return None
     try:
-        return deepcopy(machine)
+        # Locks cannot be copied, but have no state that `restore` could harm.
+        locks = {
+            name: each for name, each in _attributes(machine).items() if type(each).__module__ == "_thread"
+        }
+        if not locks:
+            return deepcopy(machine)
+        rest = copy(machine)
+        for name in locks:
+            del vars(rest)[name]
+        spare = deepcopy(rest)
+        vars(spare).update(locks)
+        return spare
     except Exception:
         return None
 

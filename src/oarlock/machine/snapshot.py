@@ -307,6 +307,8 @@ class SnapshotMethods:
             state = self._decoder.decode(encoded)
             twin: Any = None if self._initial is None else read_back.spare_copy(self._initial)
             if twin is None:
+                if whole:
+                    raise TypeError("the state machine cannot be copied to try it")
                 return
             twin.restore(state)
             lost = read_back.difference(self._snapshot(), twin.snapshot())
