@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from oarlock.errors import DataDirError, UsageError
-from oarlock.node.force_new_cluster import check_owner, locked
+from oarlock.errors import DataDirError, StorageError, UsageError
+from oarlock.node.force_new_cluster import check_owner, examine, locked
 from oarlock.node.rules import Cause
 from oarlock.node.suspicion import (
     PEERS,
@@ -15,7 +15,7 @@ from oarlock.node.suspicion import (
     store_suspicion,
     stored_suspicion,
 )
-from oarlock.storage import RealFiles
+from oarlock.storage import Files, RealFiles
 from oarlock.storage.datadir import unusable
 
 
@@ -33,7 +33,7 @@ def order_replacement(path: Path) -> None:
         if before is not None and (before.cause is Cause.ORDERED or before.quarantine):
             return
         urls = () if before is None else before.peer_urls
-        if not urls and not remembered_peers(path, files) and (path / "IDENTITY").exists():
+        if not urls and not remembered_peers(path, files) and _is_alone(files, path):
             raise UsageError(
                 f"{path}: this member knows no other one that could replace its data. To let it join a "
                 "cluster, add it there, and start it with --join and another data directory"
@@ -55,6 +55,14 @@ def cancel_replacement(path: Path) -> bool:
         else:
             store_suspicion(files, path, order.earlier)
     return True
+
+
+def _is_alone(files: Files, path: Path) -> bool:
+    """Return whether the data names no other member. If there is none, the member's settings may."""
+    try:
+        return not examine(files, path).others
+    except (StorageError, UsageError, OSError):
+        return False
 
 
 def _check(path: Path) -> None:
