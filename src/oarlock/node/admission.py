@@ -84,6 +84,7 @@ _CONFLICTS = {
     Relation.OTHER: "the two members belong to different histories: see `oarlock doctor`",
     Relation.FORKED: "the two members have different committed entries: see `oarlock doctor`",
 }
+_ONE_IS_EMPTY = "one of the two members has started without its data, and needs a new ID"
 
 
 def _mark(answer: Welcome | Refusal) -> Mark:
@@ -343,7 +344,8 @@ class Admission(Guard):
             if not self.fork:
                 return None
             keeper.refuse(peer, theirs, relation := Relation.FORKED)
-        return Refusal(_CONFLICTS[relation], RefusalCode.HISTORY, history=keeper.current())
+        reason = _ONE_IS_EMPTY if keeper.one_is_empty(theirs) else _CONFLICTS[relation]
+        return Refusal(reason, RefusalCode.HISTORY, history=keeper.current())
 
     def _give_way(self, peer: Side, *, called: bool) -> None:
         """Suspect this member's data if a peer of another history shows that it must not be used."""

@@ -226,13 +226,24 @@ class HistoryKeeper:
 
     def refuse(self, peer: NodeId, theirs: History, relation: Relation) -> None:
         """Record that a peer belongs to another history or to a fork, and end its connection."""
-        now = asyncio.get_running_loop().time()
-        is_news = peer not in self._conflicts or self._conflicts[peer][2] < now
-        _remember(self._conflicts, peer, (theirs, relation, now + CONFLICT_SECONDS))
-        if is_news:
-            _log.error("%s: %s", self._conflict(peer).text, CHOOSE_A_HISTORY)
+        if not self.one_is_empty(theirs):
+            now = asyncio.get_running_loop().time()
+            is_news = peer not in self._conflicts or self._conflicts[peer][2] < now
+            _remember(self._conflicts, peer, (theirs, relation, now + CONFLICT_SECONDS))
+            if is_news:
+                _log.error("%s: %s", self._conflict(peer).text, CHOOSE_A_HISTORY)
         self._peers.pop(peer, None)
         self.on_conflict(peer)
+
+    def one_is_empty(self, theirs: History) -> bool:
+        """Return whether this member or a peer has merely lost its directory, so that nobody has to choose.
+
+        A peer that has uncommitted data looks empty, too. It reports the conflict itself.
+        """
+        own, raft = self.current(), self._raft
+        if own.cluster_id != theirs.cluster_id or _is_blank(own) == _is_blank(theirs):
+            return False
+        return _is_blank(theirs) or raft is None or (raft.term, raft.log.last_index) <= (1, FOUNDING_INDEX)
 
     def of(self, peer: NodeId) -> History | None:
         """Return the history of an accepted peer; None if it is unknown, or if the peer runs release 0.1."""
@@ -287,6 +298,10 @@ class HistoryKeeper:
             own=describe(self.current()),
             theirs=describe(theirs),
         )
+
+
+def _is_blank(history: History) -> bool:
+    return history.origin == Origin.BOOTSTRAP and not (history.id or history.landmarks)
 
 
 def _remember(known: dict[NodeId, T], peer: NodeId, value: T) -> None:

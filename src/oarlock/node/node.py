@@ -281,7 +281,9 @@ class Node:
         others = self._others(path, suspicion)
         if not others:
             raise DataLost(suspicion.reason)
-        self._tell(logging.ERROR, f"{suspicion.reason}. This member does not use its data, and keeps it")
+        why = suspicion.reason + (" " if suspicion.reason.endswith("?") else ". ")
+        kept = "" if suspicion.cause is Cause.EMPTY else "keeps its data without using it, and "
+        self._tell(logging.ERROR, f"{why}This member {kept}needs a new ID from its cluster")
         self._enter(State.SUSPECT, suspicion.reason)
         invitation = None
         # The lock keeps `oarlock member recover` from using the data while the cluster may accept a new ID.
@@ -289,10 +291,10 @@ class Node:
             wanted = rules.history_to_return_to(suspicion.cause, self._stored_history(path))
             async with self._waiting_for(seconds):
                 while obstacle := self._obstacle(path, suspicion):
-                    self._waiting = f"{suspicion.reason}. {obstacle}"
+                    self._waiting = why + obstacle
                     self._tell(logging.WARNING, obstacle)
                     await asyncio.sleep(_OBSTACLE_SECONDS)
-                invitation = await self._ask(others, f"{suspicion.reason}. ", lost=True, history=wanted)
+                invitation = await self._ask(others, why, lost=True, history=wanted)
             if invitation is not None:
                 await self._set_aside(path, suspicion)
                 _log.warning(
