@@ -14,6 +14,7 @@ import hashlib
 import shutil
 import tempfile
 import threading
+from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
@@ -80,11 +81,12 @@ class Backups:
         is_voter = replica.committed_configuration.is_voter(replica.node_id)
         if is_voter and FOUNDING_INDEX < replica.commit_index <= replica.applied_index:
             return
-        try:
-            await replica.barrier()
-        except RequestError:
-            text = "etcdserver: this member does not have the cluster's data yet: back up another member"
-            raise RpcError(StatusCode.UNAVAILABLE, text) from None
+        if replica.leader_id:  # otherwise, the client would time out before it learns why
+            with suppress(RequestError):
+                await replica.barrier()
+                return
+        text = "etcdserver: this member does not have the cluster's data yet: back up another member"
+        raise RpcError(StatusCode.UNAVAILABLE, text)
 
     async def _copy(self) -> IO[bytes]:
         """Copy the store to an unnamed file, which disappears when it is closed, even after a crash."""
