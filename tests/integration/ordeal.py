@@ -17,7 +17,7 @@ Like a supervisor with `deploy/oarlock.service`, this program starts a failed pr
 else to heal the cluster. The run passes if
 
 - no acknowledged write is lost, and reads are linearizable (`traffic` describes these checks),
-- every member returns in time,
+- every member returns in time, and then deletes its quarantines (`quarantine_watch` has the exception),
 - and in the end, all members are voters with equal hashes.
 
 Each member has its own disk, in memory. The disks disappear when this process ends. Mounting them needs root,
@@ -48,6 +48,7 @@ from oarlock.client import Client
 from oarlock.errors import OarlockError
 from oarlock.server.processes import MemberProcess, ProcessCluster
 from tests.integration.harm import DAMAGED, Disk
+from tests.integration.quarantine_watch import QuarantineWatch
 from tests.integration.traffic import Traffic, agreed_hash
 from tests.polling import comes_true
 
@@ -92,10 +93,12 @@ class Ordeal:
         """The faults of this round that did not happen yet."""
         self.returns: defaultdict[str, list[float]] = defaultdict(list)
         """For each fault, the seconds until the member had returned."""
+        self.quarantines = QuarantineWatch(cluster.members, self._say)
 
     async def run(self) -> None:
         """Harm members until the time is over, and wait until all have returned."""
-        chores = [asyncio.create_task(chore) for chore in (self._harm(), self._supervise(), self._watch())]
+        work = (self._harm(), self._supervise(), self._watch(), self.quarantines.run(self._damaged))
+        chores = [asyncio.create_task(chore) for chore in work]
         try:
             done, _ = await asyncio.wait(chores, return_when=asyncio.FIRST_COMPLETED)
             for chore in done:
@@ -116,6 +119,7 @@ class Ordeal:
             self._damaged[member] = asyncio.create_task(self._suffer(fault, member))
         while self._damaged:
             await self._one_returns()
+        await self.quarantines.finish()
 
     async def _one_returns(self) -> None:
         done, _ = await asyncio.wait(self._damaged.values(), return_when=asyncio.FIRST_COMPLETED)
@@ -275,6 +279,7 @@ async def endure(directory: Path, options: argparse.Namespace) -> None:
                     f"{f'returned after {fault}':24}{len(times):10}  "
                     f"({statistics.median(times):.1f} s, at most {max(times):.1f} s)"
                 )
+            print(ordeal.quarantines.summary)
         # Damage in a store may still be found and repaired.
         found = await comes_true(lambda: check(cluster, traffic), OarlockError)
         print(f"{'hash of all members':24}{found:10x}")
