@@ -1,4 +1,4 @@
-"""The previous release, taken from the repository's history, for tests with members of both releases."""
+"""Earlier releases, taken from the repository's history, for tests with members of several releases."""
 
 from __future__ import annotations
 
@@ -10,18 +10,21 @@ from pathlib import Path
 import pytest
 
 RELEASE = "bd32c9a"
+"""The oldest release."""
+LATEST = "b0107f85"
+"""The latest release. It knows no history IDs."""
 _ROOT = Path(__file__).parents[1]
 
 
-def extract(directory: Path) -> Path:
-    """Write the previous release's source to `directory`, and return the path to import it from.
+def extract(directory: Path, release: str = RELEASE) -> Path:
+    """Write a release's source to `directory`, and return the path to import it from.
 
     Skips the test if this clone of the repository lacks the history.
     """
-    archive = subprocess.run(("git", "-C", str(_ROOT), "archive", RELEASE, "src"), capture_output=True)
+    archive = subprocess.run(("git", "-C", str(_ROOT), "archive", release, "src"), capture_output=True)
     if archive.returncode:
         pytest.skip(
-            f"the release {RELEASE} is not in this clone, which these tests need: fetch the whole history "
+            f"the release {release} is not in this clone, which these tests need: fetch the whole history "
             f"(`git fetch --unshallow`, in CI `fetch-depth: 0`). git says: {archive.stderr.decode()}"
         )
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:

@@ -1,4 +1,4 @@
-"""Members are upgraded from the previous release one by one, under load, and go back to it.
+"""Members are upgraded from an earlier release one by one, under load, and go back to it.
 
 The environment variable `ROUNDS` repeats this, with more data. Then some members are killed, not stopped.
 """
@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import pairwise
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -21,25 +22,35 @@ from oarlock.linearizability import REGISTER, Operation, check
 from oarlock.server.processes import HOST, MemberProcess, PortReservation, ProcessCluster
 from tests.integration import replicated_registers
 from tests.integration.conftest import UNSYNCED
+from tests.integration.traffic import status_of
 from tests.integration.upgrade_load import Load
-from tests.polling import eventually
+from tests.older_release import LATEST, RELEASE, extract
+from tests.polling import comes_true, eventually
 
 ROUNDS = int(os.environ.get("ROUNDS", "0"))
 """Number of long rounds; 0: a single short one."""
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300 * (ROUNDS + 1))]
 
+TODAY: Mapping[str, str] = {}
 SNAPSHOTS = ("--snapshot-count", "10")
 MISSED = 10
 """Number of writes that a member misses, so that it needs a snapshot."""
 
 
+@pytest.fixture(scope="module")
+def latest(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
+    """The environment variables with which `oarlock` is the latest release."""
+    source = extract(tmp_path_factory.mktemp("latest"), LATEST)
+    return {"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""}
+
+
 async def restarts(
-    members: Sequence[MemberProcess], older: Mapping[str, str]
+    members: Sequence[MemberProcess], *releases: Mapping[str, str]
 ) -> AsyncIterator[MemberProcess]:
-    """Stop one member after the other, and yield it, to be started with another release: up, then back."""
+    """Stop one member after the other, and yield it, to be started with each of these releases in turn."""
     chance = random.Random(ROUNDS)
     for number in range(ROUNDS or 1):
-        for environment in ({}, older):
+        for environment in releases:
             for member in chance.sample(members, len(members)):
                 if number % 2 and chance.random() < 0.5:
                     member.kill()
@@ -57,12 +68,48 @@ async def test_a_cluster_is_upgraded_under_load_and_goes_back(
     async with ProcessCluster(tmp_path, flags=(*UNSYNCED, *SNAPSHOTS), environments=environments) as cluster:
         load = Load(cluster.endpoints, value_bytes=value_bytes, attempts=attempts)
         async with load.running():
-            async for member in restarts(cluster.members, older):
+            async for member in restarts(cluster.members, TODAY, older):
                 await load.progress(MISSED)
                 member.start()
                 await member.wait_ready(page="/readyz")
         await load.check()
         print(load.summary)
+
+
+async def test_a_cluster_gets_its_history_id_once_all_are_upgraded_and_can_still_go_back(
+    latest: Mapping[str, str], tmp_path: Path
+) -> None:
+    environments = dict.fromkeys(("m1", "m2", "m3"), latest)
+    value_bytes, attempts = (4000, 5) if ROUNDS else (100, 2)
+    histories: set[str] = set()
+
+    async def statuses() -> list[Any]:
+        return [await status_of(member) for member in cluster.members]
+
+    async def all_have_an_id() -> None:
+        found = {status["history"]["id"] for status in await statuses()}
+        assert all(found)
+        histories.update(found)
+
+    async with ProcessCluster(tmp_path, flags=(*UNSYNCED, *SNAPSHOTS), environments=environments) as cluster:
+        ids = [status["id"] for status in await statuses()]
+        load = Load(cluster.endpoints, value_bytes=value_bytes, attempts=attempts)
+        async with load.running():
+            async for member in restarts(cluster.members, TODAY, latest, TODAY):
+                await load.progress(MISSED)
+                member.start()
+                await member.wait_ready(page="/readyz")
+                upgraded = [status for status in await statuses() if "history" in status]
+                assert len(upgraded) == sum(each.environment is TODAY for each in cluster.members)
+                assert not any(status["conflicts"] or status["quarantined"] for status in upgraded)
+                if len(upgraded) == len(cluster.members):
+                    await comes_true(all_have_an_id)
+                elif not histories:
+                    assert not any(status["history"]["id"] for status in upgraded)
+        await load.check()
+        print(load.summary)
+        assert len(histories) == 1
+        assert [status["id"] for status in await statuses()] == ids, "a member was replaced"
 
 
 class Program(MemberProcess):
@@ -122,11 +169,13 @@ async def programs(directory: Path, environment: Mapping[str, str]) -> AsyncIter
         ports.close()
 
 
+@pytest.mark.parametrize("release", [RELEASE, LATEST])
 async def test_programs_with_a_replica_are_upgraded_and_go_back(
-    older: Mapping[str, str], tmp_path: Path
+    release: str, older: Mapping[str, str], latest: Mapping[str, str], tmp_path: Path
 ) -> None:
-    async with programs(tmp_path, older) as members:
-        async for member in restarts(members, older):
+    earlier = latest if release == LATEST else older
+    async with programs(tmp_path, earlier) as members:
+        async for member in restarts(members, TODAY, earlier):
             await members[members.index(member) - 1].progress()
             member.start()
             await member.progress()
