@@ -12,13 +12,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from oarlock import restore
 from oarlock.client import Client
 from oarlock.errors import OarlockError
 from oarlock.server.processes import MemberProcess, ProcessCluster, http_get
 from tests.integration import replica_program
 from tests.integration.conftest import UNSYNCED, run_program
 from tests.integration.traffic import status_of
-from tests.polling import comes_true
+from tests.polling import PATIENCE, comes_true
 
 REQUEST_SECONDS = 2.0
 FAILURES = (OarlockError, OSError)
@@ -27,6 +28,9 @@ FAILURES = (OarlockError, OSError)
 
 class Cluster(ProcessCluster):
     """A cluster whose state is a set of keys. The single requests raise one of `FAILURES`."""
+
+    NO_BACKUP = ""
+    """How a member without data refuses a backup."""
 
     async def put(self, member: MemberProcess, key: str) -> None:
         raise NotImplementedError
@@ -38,6 +42,13 @@ class Cluster(ProcessCluster):
         raise NotImplementedError
 
     async def hand_over(self, leader: MemberProcess, to: MemberProcess) -> None:
+        raise NotImplementedError
+
+    async def back_up(self, member: MemberProcess, backup: Path) -> None:
+        raise NotImplementedError
+
+    async def restore(self, member: MemberProcess, backup: Path) -> None:
+        """Create a member's data directory from a backup."""
         raise NotImplementedError
 
     async def write(self, member: MemberProcess, prefix: str, count: int = 5) -> set[str]:
@@ -79,6 +90,8 @@ class Cluster(ProcessCluster):
 
 
 class Servers(Cluster):
+    NO_BACKUP = "back up another member"
+
     def __init__(self, directory: Path, size: int = 3, flags: tuple[str, ...] = ()) -> None:
         super().__init__(directory, size, flags=(*UNSYNCED, *flags))
 
@@ -100,12 +113,27 @@ class Servers(Cluster):
         async with _client(leader) as client:
             await client.move_leader(int((await status_of(to))["id"], 16))
 
+    async def back_up(self, member: MemberProcess, backup: Path) -> None:
+        done = await oarlock("snapshot", "save", backup, "--endpoints", member.endpoint, check=False)
+        if done.returncode:
+            raise OarlockError(done.stderr)
+
+    async def restore(self, member: MemberProcess, backup: Path) -> None:
+        names = ("--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls")
+        await oarlock("snapshot", "restore", backup, *(f"{name}={_flag(member, name)}" for name in names))
+
+
+def _flag(member: MemberProcess, name: str) -> str:
+    return member.command[member.command.index(name) + 1]
+
 
 def _client(member: MemberProcess) -> Client:
     return Client(member.endpoint, timeout=REQUEST_SECONDS, retry=False)
 
 
 class Replicas(Cluster):
+    NO_BACKUP = "RequestTimeout"
+
     def __init__(self, directory: Path, size: int = 3, flags: tuple[str, ...] = ()) -> None:
         super().__init__(directory, size, program=(sys.executable, replica_program.__file__), flags=flags)
 
@@ -122,18 +150,26 @@ class Replicas(Cluster):
     async def hand_over(self, leader: MemberProcess, to: MemberProcess) -> None:
         await _request(leader, "transfer", to.name)
 
+    async def back_up(self, member: MemberProcess, backup: Path) -> None:
+        await _request(member, "backup", str(backup), seconds=PATIENCE)
 
-async def _request(member: MemberProcess, *words: str) -> Any:
-    async with asyncio.timeout(REQUEST_SECONDS):
+    async def restore(self, member: MemberProcess, backup: Path) -> None:
+        peers = _flag(member, "--initial-cluster")
+        await asyncio.to_thread(restore, backup, data_of(member), name=member.name, initial_cluster=peers)
+
+
+async def _request(member: MemberProcess, *words: str, seconds: float = REQUEST_SECONDS) -> Any:
+    async with asyncio.timeout(seconds):
         reader, writer = await asyncio.open_connection(replica_program.REQUEST_HOST, member.client_port)
         try:
             writer.write(f"{json.dumps(words)}\n".encode())
             answer = await reader.read()
         finally:
             writer.transport.abort()
-    if not answer:
-        raise OarlockError(f"{member.name} has failed to {words[0]}")
-    return json.loads(answer)
+    result, error = json.loads(answer) if answer else (None, "no answer")
+    if error:
+        raise OarlockError(f"{member.name} has failed to {words[0]}: {error}")
+    return result
 
 
 async def persist(claims: Callable[[], Awaitable[Any]], member: MemberProcess | None = None) -> Any:

@@ -13,13 +13,14 @@ import json
 import logging
 import os
 import sys
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 
 import oarlock
 from oarlock.errors import DataLost, OarlockError
 
 REQUEST_HOST = "127.0.0.3"
+BACKUP_SECONDS = 2.0
 
 
 class Keys(oarlock.StateMachine):
@@ -49,6 +50,8 @@ async def carry_out(replica: oarlock.Replica[Keys], request: str, *arguments: st
             return await replica.query(Keys.read)
         case "peek":
             return sorted(replica.machine.keys)
+        case "backup":
+            return await replica.backup(*arguments, timeout=BACKUP_SECONDS)
         case "add":
             return await replica.add_member(*arguments)
     return await replica.transfer_leadership(*arguments)
@@ -57,9 +60,13 @@ async def carry_out(replica: oarlock.Replica[Keys], request: str, *arguments: st
 async def answer(
     replica: oarlock.Replica[Keys], reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
-    """Answer with the result. A request that fails gets no answer."""
-    with closing(writer), suppress(OarlockError):
-        writer.write(json.dumps(await carry_out(replica, *json.loads(await reader.readline()))).encode())
+    """Answer with a result and an error, of which one is None."""
+    with closing(writer):
+        try:
+            outcome = await carry_out(replica, *json.loads(await reader.readline())), None
+        except OarlockError as error:
+            outcome = None, repr(error)
+        writer.write(json.dumps(outcome).encode())
 
 
 async def main(flags: argparse.Namespace) -> None:

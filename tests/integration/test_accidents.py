@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from oarlock.errors import OarlockError
 from oarlock.raft.types import Entry, EntryKind, HardState
 from oarlock.server.processes import OARLOCK, MemberProcess, http_get, http_status
 from oarlock.storage import DiskStorage
@@ -359,45 +360,44 @@ async def test_without_automatic_replacement_a_member_waits_for_an_order(
 # ── backups, and --force-new-cluster ─────────────────────────────────────────────────────────────────────
 
 
-async def restore(backup: Path, *members: MemberProcess) -> None:
-    """Replace the data of members with a backup."""
+async def back_up(cluster: Cluster, member: MemberProcess) -> Path:
+    backup = cluster.directory / "backup"
+    await persist(partial(cluster.back_up, member, backup))
+    return backup
 
-    async def one(member: MemberProcess) -> None:
+
+async def restore(cluster: Cluster, backup: Path, *members: MemberProcess) -> None:
+    """Replace the data of members with a backup."""
+    for member in members:
         member.kill()
         shutil.rmtree(data_of(member))
-        names = ("--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls")
-        flags = [f"{name}={member.command[member.command.index(name) + 1]}" for name in names]
-        await oarlock("snapshot", "restore", backup, *flags)
-
-    await asyncio.gather(*map(one, members))
+    await asyncio.gather(*(cluster.restore(member, backup) for member in members))
 
 
 async def test_a_restored_cluster_serves_beside_a_member_of_the_old_one(cluster: Cluster) -> None:
     *restored, old = cluster.members
-    backup = cluster.directory / "backup.db"
     keys = await fill(cluster)
-    await oarlock("snapshot", "save", backup, "--endpoints", old.endpoint, "--command-timeout=60s")
+    backup = await back_up(cluster, old)
     take_data(restored[0], "lost")  # the old cluster removes the ID that follows from the flags
     restored[0].start()
     await cluster.serves(keys)
-    await restore(backup, *restored)
+    await restore(cluster, backup, *restored)
     for member in restored:
         member.start()
     await cluster.serves(keys, restored)
     keys |= await cluster.write(restored[0], "later")
 
     await shows(restored[0], lambda status: status["conflicts"])
-    await restore(backup, old)
+    await restore(cluster, backup, old)
     old.start()
     await cluster.serves(keys)
 
 
 async def test_a_forgotten_force_flag_does_not_split_a_restored_cluster(cluster: Cluster) -> None:
     first, *others = cluster.members
-    backup = cluster.directory / "backup.db"
     keys = await fill(cluster)
-    await oarlock("snapshot", "save", backup, "--endpoints", first.endpoint, "--command-timeout=60s")
-    await restore(backup, *cluster.members)
+    backup = await back_up(cluster, first)
+    await restore(cluster, backup, *cluster.members)
     first.start(FORCE)
     status = await shows(first, lambda status: status["configuration"]["voters"])
     assert len(status["configuration"]["voters"]) == 3
@@ -423,11 +423,18 @@ async def test_a_member_without_data_refuses_a_backup(cluster: Cluster) -> None:
     cluster.kill()
     take_data(empty, "lost")
     empty.start()
-    await shows(empty, lambda status: status["configuration"]["voters"])
-    done = await oarlock("snapshot", "save", backup, "--endpoints", empty.endpoint, check=False)
-    assert done.returncode != 0, done.stdout
-    assert "back up another member" in done.stderr
+    await persist(partial(cluster.read, empty, linearizable=False))
+
+    async def refusal() -> str:
+        try:
+            await cluster.back_up(empty, backup)
+        except OarlockError as error:
+            return str(error)
+        return ""
+
+    refused = await persist(refusal)
     assert not backup.exists()
+    assert cluster.NO_BACKUP in refused
 
 
 # ── a bug ────────────────────────────────────────────────────────────────────────────────────────────────
