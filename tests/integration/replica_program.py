@@ -12,6 +12,7 @@ import asyncio
 import json
 import logging
 import os
+import signal
 import sys
 from contextlib import closing
 from functools import partial
@@ -82,7 +83,11 @@ async def main(flags: argparse.Namespace) -> None:
         **({"auto_replace": False} if flags.auto_replace == "false" else {}),
     )
     async with replica, await asyncio.start_server(partial(answer, replica), REQUEST_HOST, port):
-        raise await replica.failed
+        stopping = asyncio.get_running_loop().create_future()
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set_result, None)
+        await asyncio.wait([stopping, replica.failed], return_when=asyncio.FIRST_COMPLETED)
+        if replica.failed.done():
+            raise replica.failed.result()
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ from tests.integration.accidents import (
     term_of,
 )
 from tests.integration.traffic import status_of
-from tests.polling import comes_true, eventually
+from tests.polling import PATIENCE, comes_true, eventually
 
 pytestmark = pytest.mark.processes
 
@@ -120,6 +120,33 @@ async def test_a_cluster_survives_a_start_without_any_volume(cluster: Cluster, h
     assert "oarlock member replace" in diagnosis
     for member in cluster.members:
         await has_no_quarantine(member)
+
+
+async def test_a_member_does_not_write_to_a_volume_that_is_mounted_while_it_runs(cluster: Cluster) -> None:
+    first = cluster.members[0]
+    keys = await fill(cluster)
+    cluster.kill()
+    volumes = [take_data(member, "volume") for member in cluster.members]
+    before = [contents(volume) for volume in volumes]
+    cluster.start()
+    await cluster.write(first, "second", 20)
+    for member, volume in zip(cluster.members, volumes, strict=True):
+        data_of(member).rename(member.directory / f"{member.name}.hidden")  # as a mount hides it
+        volume.rename(data_of(member))
+    for member in cluster.members[1:]:
+        await asyncio.to_thread(member.terminate)
+    assert await asyncio.to_thread(first.wait, PATIENCE) == 1, "it ends by itself, and is started again"
+    assert "another directory was mounted" in first.log_tail()
+    after = [contents(data_of(member)) for member in cluster.members]
+    cluster.start()
+    await cluster.serves(keys)
+    assert after == before
+
+
+def contents(directory: Path) -> dict[Path, tuple[int, int]]:
+    """Return the inode and the time of the last change of each file."""
+    found = {path.relative_to(directory): path.stat() for path in directory.rglob("*")}
+    return {path: (stat.st_ino, stat.st_mtime_ns) for path, stat in found.items()}
 
 
 async def test_a_sole_founder_returns_to_the_cluster_that_grew_from_it(

@@ -38,14 +38,18 @@ from oarlock.storage import (
     Incarnations,
     MemorySnapshots,
     MemoryStorage,
+    RealFiles,
 )
 from oarlock.storage.datadir import unusable
+from oarlock.storage.files import Exchanged
 from oarlock.wire.handshake import History, Invitation, Origin
 
 _log = logging.getLogger("oarlock.node")
 
 SWEEP_SECONDS = 2.0
 """How often a member with quarantines checks whether they are still there, and still needed."""
+MOUNT_SECONDS = 1.0
+"""How often a member checks that its data directory is still the one at its path."""
 
 
 class Identity(NamedTuple):
@@ -147,6 +151,8 @@ class Opening:
         parts.callback(runtime.run_beside(self._name_history()).cancel)
         if directory is not None:
             parts.callback(runtime.run_beside(self._sweep(directory.path)).cancel)
+            if isinstance(self._files, RealFiles):
+                parts.callback(runtime.run_beside(self._watch_mount(self._files, directory.path)).cancel)
             self._store_peers(directory.path)
 
     def _open_directory(self) -> DataDir | None:
@@ -265,6 +271,17 @@ class Opening:
 
         self.runtime.configuration_observers.append(store)
         store(self.runtime.configuration)
+
+    async def _watch_mount(self, files: RealFiles, path: Path) -> None:
+        """Stop if a late volume hides the data, instead of acknowledging writes that no start will find."""
+        while True:
+            await asyncio.sleep(MOUNT_SECONDS)
+            try:
+                await self._environment.host().in_thread(files.check_in_place, path)
+            except Exchanged as error:
+                return self.runtime.leave(unusable(path, error))
+            except OSError:
+                pass  # the next write reports a disk that has failed
 
     async def _sweep(self, path: Path) -> None:
         """Delete quarantines that are proven to be redundant, and notice those that an operator deletes."""

@@ -42,7 +42,7 @@ from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, DataDirError, DataLost, DiskFailure, NotAvailable, StorageError
 from oarlock.storage import space
 from oarlock.storage.disk import disk_failure
-from oarlock.storage.files import FULL, Files, Lock, RealFiles
+from oarlock.storage.files import FULL, Exchanged, Files, Lock, RealFiles
 from oarlock.storage.store_mark import StoreMark, reason_for_doubt, remove_mark
 
 FORMAT_VERSION = 1
@@ -432,9 +432,9 @@ def _check_link(path: Path) -> None:
 def unusable(path: Path, error: OSError, problem: str = "cannot use this data directory") -> StorageError:
     """Return the exception for an error of the operating system.
 
-    It is no `DataDirError` if the disk is full, because the same start can succeed later.
+    It is no `DataDirError` if the disk is full or was exchanged, because the same start can succeed later.
     """
-    if error.errno in FULL:
+    if error.errno in FULL or isinstance(error, Exchanged):
         return disk_failure(error, path)
     return DataDirError(f"{path}: {problem}: {error.strerror or error}")
 

@@ -22,7 +22,7 @@ import msgspec
 
 from oarlock.errors import DataDirError, DiskFailure, DiskFull, invariant
 from oarlock.raft.types import Entry, HardState, Index, LogBase, Recovered
-from oarlock.storage.files import FULL, Files, RealFiles
+from oarlock.storage.files import FULL, Exchanged, Files, RealFiles
 from oarlock.storage.kept_entries import ENTRIES_KEPT
 from oarlock.storage.recovery import recover
 from oarlock.storage.space import SEGMENT_BYTES, DiskSpace
@@ -333,6 +333,8 @@ def disk_failure(error: OSError, path: Path) -> DiskFailure:
     where = error.filename or path
     if error.errno in FULL:
         return DiskFull(f"{where}: the disk is out of space: free some, and start this member again")
+    if isinstance(error, Exchanged):
+        return DiskFailure(f"{where}: {error.strerror}. It is unchanged: start this member again to use it")
     return DiskFailure(
         f"{where}: the disk failed: {error.strerror or error}. Its content is unknown, so this member has to "
         "stop. It recovers when it is started again with a working disk"

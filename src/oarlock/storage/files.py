@@ -11,6 +11,8 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -29,6 +31,14 @@ _NOT_SUPPORTED = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno
 _ZEROS = bytes(1 << 20)
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 """Error numbers of a full disk."""
+
+
+class Exchanged(OSError):
+    """Another directory has taken the place of one that this process has locked."""
+
+    def __init__(self, directory: Path) -> None:
+        text = "another directory was mounted or moved here while this member ran"
+        super().__init__(errno.ESTALE, text, str(directory))
 
 
 class File(Protocol):
@@ -210,36 +220,59 @@ class UnsyncedFile(RealFile):
 class RealLock:
     """A file that is locked with flock."""
 
-    __slots__ = ("_fd",)
+    __slots__ = ("_fd", "_on_close")
 
-    def __init__(self, fd: int) -> None:
+    def __init__(self, fd: int, on_close: Callable[[], object]) -> None:
         self._fd = fd
+        self._on_close = on_close
 
     def close(self) -> None:
+        self._on_close()
         os.close(self._fd)
 
 
 class RealFiles:
-    """The operating system's file system."""
+    """The operating system's file system.
+
+    A volume may be mounted over a directory while this process has the lock in it. The same paths then lead
+    to another member's files, so they are refused.
+    """
 
     _file: type[RealFile] = RealFile
 
+    def __init__(self) -> None:
+        self._locked: dict[Path, os.stat_result] = {}
+        """The directories with a lock."""
+
+    def check_in_place(self, path: Path) -> None:
+        """Raise `Exchanged` if the path is in a locked directory whose place another one has taken."""
+        for directory, locked in self._locked.copy().items():  # other threads may change it
+            if path.is_relative_to(directory):
+                with suppress(FileNotFoundError):
+                    if not os.path.samestat(os.stat(directory), locked):
+                        raise Exchanged(directory)
+
     def open(self, path: Path) -> RealFile:
+        self.check_in_place(path)
         return self._file(_open(path, os.O_RDWR))
 
     def create(self, path: Path) -> RealFile:
+        self.check_in_place(path)
         return self._file(_open(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC))
 
     def rename(self, source: Path, target: Path) -> None:
+        self.check_in_place(source)
         os.rename(source, target)
 
     def remove(self, path: Path) -> None:
+        self.check_in_place(path)
         os.unlink(path)
 
     def list_dir(self, path: Path) -> list[str]:
         return sorted(with_descriptor(lambda: os.listdir(path)))
 
     def make_dir(self, path: Path) -> None:
+        self.check_in_place(path)
         created = [each for each in (path, *path.parents) if not os.path.exists(each)]
         os.makedirs(path, mode=0o700, exist_ok=True)
         for each in created:
@@ -268,10 +301,11 @@ class RealFiles:
             os.ftruncate(fd, 0)
             os.pwrite(fd, f"{os.getpid()}\n".encode(), 0)
             keep_from_children(fd)
+            self._locked[path.parent] = os.stat(path.parent)
         except OSError:
             os.close(fd)
             raise
-        return RealLock(fd)
+        return RealLock(fd, lambda: self._locked.pop(path.parent, None))
 
 
 class UnsyncedFiles(RealFiles):
