@@ -108,7 +108,7 @@ async def test_a_member_with_an_old_copy_of_its_data_returns(cluster: ProcessClu
     shutil.rmtree(directory)
     copy.rename(directory)
     await returns(cluster, victim, 3)
-    assert "old copy" in victim.log_tail(100)
+    assert "data is stale" in victim.log_tail(100)
 
 
 async def test_one_after_the_other_can_lose_its_data(cluster: ProcessCluster, tmp_path: Path) -> None:
