@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -19,7 +20,7 @@ from tests.test_docs import ROOT, blocks
 
 pytestmark = pytest.mark.processes
 
-_, _, EXAMINE, COPY, RECOVER, HEALTH, ADD = blocks(ROOT / "docs/guide/recover.md", "sh")
+_, _, EXAMINE, COPY, RECOVER, HEALTH, ADD, _ = blocks(ROOT / "docs/guide/recover.md", "sh")
 
 
 def run(commands: str, survivor: MemberProcess, other: MemberProcess) -> subprocess.CompletedProcess[str]:
@@ -101,6 +102,28 @@ async def test_a_member_continues_alone_with_all_its_data_and_gets_new_members(t
         last.kill()
         async with Client([first.endpoint, second.endpoint], timeout=PATIENCE) as client:
             assert (await client.get("k", prefix=True)).count == 50
+
+
+async def test_an_added_member_replays_the_log_of_the_earlier_history(tmp_path: Path) -> None:
+    """The first of several batches commits a configuration with the earlier history ID."""
+    async with ProcessCluster(tmp_path, size=2, flags=UNSYNCED) as cluster:
+        old, survivor = cluster.members
+
+        async def has_history_id() -> None:
+            assert json.loads((tmp_path / survivor.name / "HISTORY").read_text())["history"][1]
+
+        await comes_true(has_history_id)
+        async with Client(cluster.endpoints, timeout=PATIENCE) as client:
+            for number in range(12):
+                await client.put(f"k{number}", bytes(250_000))
+        await agreed_hash(cluster.endpoints)
+        cluster.kill()
+        assert run(RECOVER, survivor, old).returncode == 0
+        survivor.start()
+        await survivor.wait_ready()
+        assert run(ADD, survivor, old).returncode == 0
+        await votes(old, survivor)
+        await agreed_hash(cluster.endpoints)
 
 
 async def test_the_flag_of_etcd_does_the_same_once(tmp_path: Path) -> None:

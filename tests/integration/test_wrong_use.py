@@ -66,17 +66,18 @@ async def test_a_data_directory_that_is_in_use_is_refused(tmp_path: Path, ports:
         assert str(tmp_path / "m1") in line
 
 
-async def test_a_data_directory_of_another_cluster_is_refused(tmp_path: Path) -> None:
-    """Addresses and members may have changed since the cluster was founded, but its token may not."""
+async def test_another_token_is_ignored_with_a_warning_once_there_is_data(tmp_path: Path) -> None:
+    """etcd's documentation restores with a new token, and leaves the old one in the unit file."""
     async with ProcessCluster(tmp_path, size=1) as cluster:
         member = cluster.members[0]
         identity = json.loads((tmp_path / "m1" / "IDENTITY").read_text())
         assert member.terminate() == 0
-        command = [flag for flag in member.command if flag not in OARLOCK]
-        other = [*command, "--initial-cluster-token", "another"]
-        line = refusal(serve(tmp_path, *other))
-        assert f"m1: belongs to member {identity['member_id']} of cluster {identity['cluster_id']}" in line
-        assert "not another: give this member its own data directory" in line
+        member.command += ("--initial-cluster-token", "another")
+        member.start()
+        await member.wait_ready()
+        log = member.log_tail()
+        assert f"m1 belongs to member {identity['member_id']} of cluster {identity['cluster_id']}" in log
+        assert "The token another is ignored" in log
 
 
 def test_a_name_that_is_not_in_the_initial_cluster_is_refused(tmp_path: Path) -> None:

@@ -122,6 +122,15 @@ def landmark_at(log: RaftLog, index: Index) -> Landmark | None:
     return Landmark(index, term, google_crc32c.extend(entry.time & 0xFFFFFFFF, bytes(entry.data)) or 1)
 
 
+def logged_id(raft: Raft) -> int:
+    """Return the history ID that the log has committed for this member; 0 if there is none yet.
+
+    A new member may replay the history before a forced recovery, whose configurations never include it.
+    """
+    configuration = raft.committed_configuration
+    return configuration.history if raft.id in configuration.ids else 0
+
+
 def _term_boundaries(log: RaftLog, last: Index) -> Iterator[Index]:
     """Yield the last and the first index of each term in memory, from `last` backwards."""
     while last >= log.base_index:
@@ -190,7 +199,7 @@ class HistoryKeeper:
                 volume than before.
         """
         log, stored = raft.log, self._history
-        logged = raft.committed_configuration.history
+        logged = logged_id(raft)
         if logged and stored.id and logged != stored.id:
             raise DataLost(f"the log belongs to history {logged:x}, but the other files to {stored.id:x}")
         found = [landmark_at(log, each.index) for each in stored.landmarks]
@@ -259,7 +268,7 @@ class HistoryKeeper:
         if raft is None:
             return
         self._history = self.current()
-        if logged := raft.committed_configuration.history:
+        if logged := logged_id(raft):
             self._history = replace(self._history, id=logged)
         last = self._history.landmarks[-1].index if self._history.landmarks else 0
         for peer, theirs in list(self._peers.items()):

@@ -22,7 +22,7 @@ from oarlock.node import quarantine, rules
 from oarlock.node.admission import Admission
 from oarlock.node.background_files import BackgroundFiles
 from oarlock.node.force_new_cluster import remember_flag
-from oarlock.node.history import HISTORY, LANDMARKS, HistoryKeeper, read_history, write_history
+from oarlock.node.history import HISTORY, LANDMARKS, HistoryKeeper, logged_id, read_history, write_history
 from oarlock.node.ports import GROUP, Application, Environment, NodeSettings, NodeTransport
 from oarlock.node.replacement import Successions
 from oarlock.node.suspicion import PEERS, Peers, remembered_peers
@@ -244,7 +244,7 @@ class Opening:
     async def _name_history(self) -> None:
         """As the leader, commit a history ID once all members are connected and understand it."""
         runtime, history = self.runtime, self.history
-        while not runtime.committed_configuration.history:
+        while not logged_id(runtime.raft):
             if runtime.role is Role.LEADER and all(
                 runtime.is_connected(member.id) and history.of(member.id) is not None
                 for member in runtime.configuration.members
