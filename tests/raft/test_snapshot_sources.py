@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+from msgspec.structs import replace
+
 from oarlock.raft import snapshot_permits
 from oarlock.raft.messages import (
     AppendEntries,
@@ -278,6 +281,18 @@ def test_a_leader_in_doubt_waits_longer_for_another_members_snapshot() -> None:
         assert (offers(messages), writes) == ([], False)
     raft.snapshots.in_doubt = False
     assert offers(heartbeat(raft)[0])
+
+
+def test_a_leader_in_doubt_does_not_wait_if_its_quorum_needs_the_follower(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """No doubt can end while nothing is committed."""
+    raft = waiting()
+    take(raft)
+    raft.snapshots.in_doubt = True
+    without_2 = replace(raft.configuration, voters=(1, 3), learners=(2,))
+    monkeypatch.setattr(Raft, "configuration", without_2)
+    assert any(offers(heartbeat(raft)[0]) for _ in range(10))
 
 
 def test_a_follower_cannot_provide_what_it_has_not_applied() -> None:

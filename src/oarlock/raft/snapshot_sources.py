@@ -29,6 +29,7 @@ from oarlock.raft import snapshot_permits
 from oarlock.raft.leader_state import leading_of
 from oarlock.raft.messages import InstallSnapshotReply, SnapshotPermitReply
 from oarlock.raft.progress import Progress, ProgressState
+from oarlock.raft.quorum import agreed
 from oarlock.raft.types import NOBODY, Index, NodeId, StoredSnapshot
 
 if TYPE_CHECKING:
@@ -70,7 +71,9 @@ def _seek_for(raft: Raft, peer: NodeId, progress: Progress) -> None:
             progress.hoped_at = raft.now  # if that fails, the member soon tries again
         hopes = raft.now - max(progress.waits_since, progress.hoped_at) < raft.config.election_timeout
         patient = raft.now - progress.waits_since < snapshot_permits.PERMIT_SECONDS
-        if patient and (hopes or raft.snapshots.in_doubt):
+        # Doubts only end while the cluster works, which may need this follower.
+        works = agreed(raft.configuration, dict.fromkeys((raft.id, *others), 1), 0)
+        if patient and (hopes or (raft.snapshots.in_doubt and works)):
             # Rather one with a permit: if it was restarted, it does not know that it has one.
             helper = max(
                 others,
