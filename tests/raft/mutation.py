@@ -7,6 +7,7 @@ function's code object, and takes it out again. The lab has some of them, too: s
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -14,6 +15,11 @@ from types import FunctionType
 
 from oarlock.lab.rules import RULES
 from oarlock.lab.without import edited, function_of
+
+NONSENSE = re.compile(
+    r"\b(NameError|AttributeError|TypeError|UnboundLocalError|ImportError|SyntaxError|KeyError|IndexError)\b"
+)
+"""Errors that show that a mutation is invalid code."""
 
 
 @dataclass(frozen=True)

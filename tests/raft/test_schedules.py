@@ -15,6 +15,8 @@ from pathlib import Path
 
 import pytest
 
+from oarlock.raft import leader
+from tests.raft.mutation import NONSENSE
 from tests.raft.mutations import HARMLESS, MUTATIONS, Mutation, broken
 from tests.raft.profiles import PROFILES
 from tests.raft.schedules import Outcome, profile_of, run_schedule
@@ -88,9 +90,17 @@ def test_the_schedules_detect_a_broken_rule(mutation: Mutation) -> None:
             try:
                 run_schedule(seed, profile=mutation.profile)
             except Exception as error:
-                print(f"{mutation.name}: noticed by seed {seed}: {type(error).__name__}: {error}")
+                report = f"{mutation.name}: seed {seed}: {type(error).__name__}: {error}"
+                assert not NONSENSE.search(report), f"the mutation is invalid code: {report}"
+                print(report)
                 return
     pytest.fail(f"{mutation.seeds} schedules did not notice that this is broken: {mutation.rule}")
+
+
+def test_a_mutation_that_is_invalid_code_does_not_count_as_detected() -> None:
+    invalid = Mutation("invalid", "none", leader.start, "raft.leading = leading", "raft.leading = renamed")
+    with pytest.raises(AssertionError, match=r"invalid code: .* NameError"):
+        test_the_schedules_detect_a_broken_rule(invalid)
 
 
 @pytest.mark.parametrize("mutation", HARMLESS, ids=[mutation.name for mutation in HARMLESS])
