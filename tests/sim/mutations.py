@@ -21,9 +21,10 @@ import msgspec
 from tests.sim.mutations_around import AROUND
 from tests.sim.mutations_core import CORE
 from tests.sim.mutations_etcd import ETCD
+from tests.sim.mutations_node import NODE
 from tests.sim.planting import Hunt, Planted, hunt, store
 
-PLANTED: tuple[Planted, ...] = (*CORE, *AROUND, *ETCD)
+PLANTED: tuple[Planted, ...] = (*CORE, *AROUND, *ETCD, *NODE)
 ROUND = 16
 """Seeds that each bug gets in the first round."""
 

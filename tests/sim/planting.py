@@ -14,7 +14,6 @@ There are two ways to look for it:
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -24,15 +23,11 @@ from pathlib import Path
 
 import msgspec
 
-from oarlock.sim.plan import Plan, draw
-from oarlock.sim.simulation import WORKLOADS, Report, Simulation
-from tests.raft.mutation import Mutation, broken
+from oarlock.sim.plan import Accident, Plan, draw
+from oarlock.sim.simulation import Report, Simulation
+from tests.raft.mutation import NONSENSE, Mutation, broken
 
 PLANS = Path(__file__).parent / "planted"
-NONSENSE = re.compile(
-    r"\b(NameError|AttributeError|TypeError|UnboundLocalError|ImportError|SyntaxError|KeyError|IndexError)\b"
-)
-"""Errors that show that a mutation is invalid code."""
 
 Needs = Callable[[Plan], bool]
 
@@ -50,6 +45,8 @@ class Planted:
     """Whether this bug appears as a Python error in production, too."""
     also: tuple[Mutation, ...] = ()
     """Other rules that must be broken with it, because each hides a violation of the other."""
+    accident: Accident | None = None
+    """The accident that reveals the bug. It replaces the faults of each plan."""
 
     @property
     def name(self) -> str:
@@ -107,7 +104,7 @@ def hunt(planted: Planted, seeds: Iterable[int]) -> Hunt:
     nonsense: list[str] = []
     tried = 0
     for seed in seeds:
-        plan = drawn(seed)
+        plan = drawn(planted, seed)
         tried += 1
         if planted.needs is not None and not planted.needs(plan):
             continue
@@ -137,10 +134,12 @@ def _clean(plan: Plan) -> bool:
             return False
 
 
-def drawn(seed: int) -> Plan:
-    """Return the default plan of a seed."""
-    plan = draw(seed)
-    return plan if plan.parameters.workload in WORKLOADS else draw(seed, workload="kv")
+def drawn(planted: Planted, seed: int) -> Plan:
+    """Return the default plan of a seed, with either its faults or the accident that a bug needs."""
+    if planted.accident is None:
+        return msgspec.structs.replace(draw(seed), accident=None)
+    parameters = msgspec.structs.replace(draw(seed, workload="kv").parameters, safety_seconds=0.3, clients=1)
+    return Plan(seed=seed, parameters=parameters, accident=planted.accident)
 
 
 def stored(planted: Planted) -> Plan:
@@ -161,7 +160,8 @@ def caught(planted: Planted, seeds: int, draws: int) -> Report | None:
     """
     plan = stored(planted)
     plans = [msgspec.structs.replace(plan, seed=plan.seed + number) for number in range(seeds)]
-    drawn_plans = sorted(map(drawn, range(draws)), key=lambda each: each.parameters.safety_seconds)
+    drawn_plans = [drawn(planted, seed) for seed in range(draws)]
+    drawn_plans.sort(key=lambda each: each.parameters.safety_seconds)
     fit = (each for each in drawn_plans if planted.needs is None or planted.needs(each))
     for each in chain(plans, fit):
         report = simulate_broken(planted, each)

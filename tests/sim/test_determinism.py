@@ -34,9 +34,9 @@ ROOT = Path(__file__).resolve().parents[2]
 def plan_of(seed: int) -> Plan:
     plan = draw(seed)
     seconds = min(plan.parameters.safety_seconds, SAFETY_SECONDS)
-    return msgspec.structs.replace(
-        plan, parameters=msgspec.structs.replace(plan.parameters, safety_seconds=seconds)
-    )
+    parameters = msgspec.structs.replace(plan.parameters, safety_seconds=seconds)
+    accident = plan.accident if parameters.members == 3 else None  # larger clusters take too long
+    return msgspec.structs.replace(plan, parameters=parameters, accident=accident)
 
 
 def write_log(plan: Plan, write: object) -> str:

@@ -50,9 +50,9 @@ def mixed(earlier: None, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def without_old_copies(plan: Plan) -> Plan:
-    """Leave out the old copies of data, because members of the previous release do not notice them."""
+    """Leave out the old copies and accidents, because members of the previous release do not notice them."""
     faults = tuple(fault for fault in plan.faults if fault.kind != "old_copy")
-    return msgspec.structs.replace(plan, faults=faults)
+    return msgspec.structs.replace(plan, faults=faults, accident=None)
 
 
 def plans(workload: str) -> Iterator[Plan]:

@@ -96,6 +96,7 @@ def _read_seeds(ctx: click.Context, parameter: click.Parameter, text: str | None
     multiple=True,
     help="Run only seeds with this number of members; can be repeated.",
 )
+@click.option("--short", is_flag=True, help="Run only seeds with the shortest phase of faults.")
 @click.option(
     "--failures",
     type=click.Path(path_type=Path, file_okay=False),
@@ -112,6 +113,7 @@ def run(
     jobs: int | None,
     workload: str | None,
     members: tuple[int, ...],
+    short: bool,
     failures: Path,
     keep_going: bool,
     limit: float,
@@ -138,7 +140,7 @@ def run(
             number = 100
     elif not isinstance(seeds, range) and number is None and not seconds:
         raise UsageError("the range of seeds has no end: add --count or --seconds")
-    plans, total = _plans(seeds, number, workload, members)
+    plans, total = _plans(seeds, number, workload, members, short)
     jobs = min(jobs or os.cpu_count() or 1, total or 256)
     with Progress(total, seconds, jobs) as progress:
         campaign = _Campaign(progress, failures, FAILURES_MAX if keep_going else 1)
@@ -150,7 +152,7 @@ def run(
 
 
 def _plans(
-    seeds: Iterable[int], number: int | None, workload: str | None, members: tuple[int, ...]
+    seeds: Iterable[int], number: int | None, workload: str | None, members: tuple[int, ...], short: bool
 ) -> tuple[Iterator[Plan], int | None]:
     """The plans of a campaign, and their number, if known."""
     from oarlock.sim.campaigns.pool import plans_of
@@ -160,7 +162,7 @@ def _plans(
     if workload is not None and workload not in WORKLOADS:
         known = ", ".join(sorted(WORKLOADS))
         raise UsageError(f"unknown workload {workload!r}; use one of {known}")
-    plans = plans_of(seeds, workload=workload, members=members)
+    plans = plans_of(seeds, workload=workload, members=members, short=short)
     if number is not None:
         plans = islice(plans, number)
     if isinstance(seeds, range) and len(seeds) == 1:
@@ -170,7 +172,7 @@ def _plans(
         return iter(drawn), len(drawn)
     if not isinstance(seeds, range):
         return plans, number
-    filtered = workload is not None or bool(members)
+    filtered = workload is not None or bool(members) or short
     return plans, None if filtered else min(len(seeds), number or len(seeds))
 
 
@@ -213,6 +215,9 @@ class _Campaign:
         tally = self._progress.tally
         if self.interrupted:
             click.echo("interrupted: unfinished seeds are not counted")
+        if tally.accidents:
+            counts = ", ".join(f"{kind} {seeds:,}" for kind, seeds in sorted(tally.accidents.items()))
+            click.echo(f"accidents: {counts}")
         click.echo(self._progress.account())
         if tally.failed:
             return FAILED

@@ -59,6 +59,8 @@ class Recording:
         self._running: dict[str, Raft] = {}
         self._stops = -1.0, 0
         """The latest moment in which processes stopped, and the number of events before."""
+        self._is_over = False
+        """Whether the final accident has begun. The page cannot show several histories."""
         self._requests = 0
         self._open: dict[tuple[str, str], int] = {}
         """Requests without an answer: by client and text, their numbers."""
@@ -74,8 +76,9 @@ class Recording:
     def line(self, text: str) -> None:
         """Take a line of the simulation's event log: it has what no core knows."""
         line = Line.parse(text)
-        if line.kind == "plan":
+        if line.kind == "plan" or (self._is_over and line.kind != "check"):
             return
+        self._is_over |= (line.kind, line.text) == ("phase", "accident")
         self._now = max(self._now, line.time)
         if line.kind == "fault":
             self._recorder.add("story", 0, f"Fault: {line.text.partition(', ')[0]}.", "")

@@ -8,6 +8,7 @@ exactly.
 - `engine`: the simulated world, and the members in it
 - `checks`: what must hold in every run
 - `workloads`: what clients ask, and the models that know the right answers
+- `accidents`: what misleads many members at once, such as volumes that are mounted late
 - `simulation`: runs one plan with all of these
 - `campaigns`: runs many seeds, stores the plans that fail, and simplifies them
 - `machine_tests`: `storm`, which tests a user's own state machine

@@ -46,8 +46,15 @@ FaultKind = Literal[
 ]
 KINDS: tuple[FaultKind, ...] = get_args(FaultKind)
 
+Accident = Literal["late_volumes", "rewind", "restore", "force_flag", "poison", "store_damage"]
+ACCIDENTS: tuple[Accident, ...] = get_args(Accident)
+"""See `oarlock.sim.accidents`."""
+_ACCIDENT_WEIGHTS = {"kv": (5, 3, 3, 3, 4, 4), "etcd": (2, 3, 3, 3, 6, 6), "sessions": (2, 1, 1, 1, 0, 0)}
+"""The last two need a store. Each accident follows at least one seed in seven."""
+
 _DATA: tuple[FaultKind, ...] = ("lose_data", "old_copy", "small_disk")
 """Kinds that are drawn apart from the others."""
+SAFETY_SECONDS = (4.0, 8.0, 15.0)
 LEADER = "leader"
 """Target that stands for the current leader."""
 _SHOWN_MAX = 40
@@ -134,6 +141,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     parameters: Parameters = Parameters()
     faults: Annotated[tuple[Fault, ...], Meta(max_length=10_000)] = ()
     """Ordered by time."""
+    accident: Accident | None = None
+    """What happens after the verdict."""
     format: int = FORMAT
 
 
@@ -149,7 +158,7 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
         keys=chance.randint(1, 6),
         think_seconds=chance.choice((0.01, 0.03, 0.1)),
         request_timeout=chance.choice((0.5, 2.0, 5.0)),
-        safety_seconds=chance.choice((4.0, 8.0, 15.0)),
+        safety_seconds=chance.choice(SAFETY_SECONDS),
         election_timeout=election_timeout,
         heartbeat_interval=election_timeout / chance.choice((5, 10)),
         lease_reads=chance.random() < 0.25,
@@ -173,7 +182,10 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
         unlogged_renewals=random.Random(f"{seed}/plan/leases").random() < 0.5,
     )
     faults = _draw_faults(parameters, chance) + _draw_losses(parameters, random.Random(f"{seed}/plan/data"))
-    return Plan(seed=seed, parameters=parameters, faults=tuple(sorted(faults, key=lambda fault: fault.at)))
+    faults = tuple(sorted(faults, key=lambda fault: fault.at))
+    weights = _ACCIDENT_WEIGHTS.get(parameters.workload)
+    accident = random.Random(f"{seed}/plan/accident").choices(ACCIDENTS, weights)[0] if weights else None
+    return Plan(seed=seed, parameters=parameters, faults=faults, accident=accident)
 
 
 def _draw_faults(parameters: Parameters, chance: random.Random) -> tuple[Fault, ...]:
@@ -243,6 +255,8 @@ def describe(plan: Plan) -> Iterator[str]:
         yield f"    {_fault(fault)}"
     if len(plan.faults) > _SHOWN_MAX:
         yield f"    and {len(plan.faults) - _SHOWN_MAX} more"
+    if plan.accident:
+        yield f"  {'accident':<20} {plan.accident}"
 
 
 def in_short(plan: Plan) -> str:

@@ -7,6 +7,8 @@ no guarantee may be violated: the checkers observe every event.
 limit, a leader must be elected, every member must apply what was committed, and requests must be answered.
 
 **Verdict.** The requests and answers of all clients are checked together: they must be linearizable.
+
+**Accident.** Finally, one of `oarlock.sim.accidents` may happen to the cluster.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ class Report(msgspec.Struct, frozen=True):
     failure: str | None
     """Description of a failure in one line, or None."""
     phase: str
-    """Phase in which the run ended: safety, liveness or verdict."""
+    """Phase in which the run ended: safety, liveness, verdict or accident."""
     seconds: float
     """Simulated seconds."""
     digest: str
@@ -134,6 +136,8 @@ class Simulation:
             self._safety(cluster)
             self._liveness(cluster)
             self._verdict(cluster)
+            if plan.accident is not None:
+                self._accident(cluster, plan.accident)
         except _Failed:
             pass
         except Stuck as stuck:
@@ -240,6 +244,17 @@ class Simulation:
         if judgement.problem is not None:
             self._fail(judgement.problem)
             raise _Failed
+
+    def _accident(self, cluster: Cluster, kind: str) -> None:
+        from oarlock.sim.accidents import Accidents  # here, because `storm` also works without LMDB
+
+        for member in cluster.members.values():
+            if member.damaged:  # bit rot only shows at a start, and must not add to the accident
+                member.kill()
+                member.start()
+        self._demand(self._has_recovered, lambda: f"the cluster has not recovered: {self._state()};")
+        self._begin("accident")
+        Accidents(cluster, self._fail, self._run_until, self._demand).run(kind)
 
     # ── inside ─────────────────────────────────────────────────────────────────────────────────────
 

@@ -59,7 +59,7 @@ class MixedMember(SimMember):
 
     def _runs_earlier_release(self) -> bool:
         """Whether the current process runs the previous release."""
-        founds = self._founding is not None and not self.took_part and self.id == self._number
+        founds = self.founding is not None and not self.took_part and self.id == self.number
         if not (founds or self.settled_as == self.id) or self.damaged or self.upgraded:
             return False
         if any(each.damaged for each in self._cluster) and all(each.earlier for each in self._helpers()):
@@ -76,7 +76,7 @@ class MixedMember(SimMember):
 
     def _helpers(self) -> list[MixedMember]:
         """The other members that a returning one can ask: a founding member only knows the other founders."""
-        others = [each for each in self._cluster if each is not self and each._founding]
+        others = [each for each in self._cluster if each is not self and each.founding]
         return [each for each in others if each.alive and not each.damaged]
 
     def _upgrade_another(self) -> None:
@@ -91,14 +91,14 @@ class MixedMember(SimMember):
         storage, replica = before("storage"), before("replica")
         parameters = self.parameters
         files = self._mount.files
-        found = storage.DataDir.identity(self._directory, files)
-        self.id = self._number if found is None else found.ids[1]
-        founds = self._founding is not None and self.id in self._founding.voters
+        found = storage.DataDir.identity(self.directory, files)
+        self.id = self.number if found is None else found.ids[1]
+        founds = self.founding is not None and self.id in self.founding.voters
         self._parts = parts
         self.openings += 1
         boot = self.world.stream(f"{self.name}/boot {self._boots}").getrandbits(128)
         data_dir = storage.DataDir.open(
-            self._directory, cluster_id=CLUSTER_ID, member_id=self.id, boot_id=f"{boot:032x}", files=files
+            self.directory, cluster_id=CLUSTER_ID, member_id=self.id, boot_id=f"{boot:032x}", files=files
         )
         parts.push(lambda kind, error, traceback: data_dir.close(clean=error is None))
         self.machine = machine = self.observer.watch(self, View(self._open_earlier_machine(data_dir)))
@@ -134,7 +134,7 @@ class MixedMember(SimMember):
                 heartbeat_interval=parameters.heartbeat_interval,
                 lease_reads=parameters.lease_reads,
             ),
-            initial=earlier(self._founding) if founds else None,
+            initial=earlier(self.founding) if founds else None,
             storage=log,
             transport=transport,
             snapshots=snapshots,
@@ -186,7 +186,8 @@ class _EarlierNode:
         except Exception as error:
             await self._parts.__aexit__(type(error), error, None)
             raise
-        self.opening = SimpleNamespace(runtime=runtime, storage=self._member.storage)
+        admission = SimpleNamespace(fork="")
+        self.opening = SimpleNamespace(runtime=runtime, storage=self._member.storage, admission=admission)
         self.on_state(State.SERVING)
         return runtime
 

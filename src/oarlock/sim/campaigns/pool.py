@@ -23,7 +23,7 @@ import msgspec
 from oarlock.errors import InvariantViolated
 from oarlock.sim.campaigns.worker import Outcome
 from oarlock.sim.engine.scratch import ScratchDirectory
-from oarlock.sim.plan import Plan, draw
+from oarlock.sim.plan import SAFETY_SECONDS, Plan, draw
 
 SECONDS_MAX = 180.0
 """Seconds of real time for one plan. A run takes about a second."""
@@ -183,6 +183,8 @@ class Tally(msgspec.Struct):
     calls: int = 0
     """Number of client requests."""
     faults: int = 0
+    accidents: dict[str, int] = {}
+    """Number of simulations in which each kind has happened."""
 
     @property
     def done(self) -> int:
@@ -199,6 +201,8 @@ class Tally(msgspec.Struct):
         if outcome.report is not None:
             self.simulated_seconds += outcome.report.seconds
             self.calls += outcome.report.calls
+            if outcome.report.phase == "accident" and (kind := outcome.plan.accident):
+                self.accidents[kind] = self.accidents.get(kind, 0) + 1
         self.faults += len(outcome.plan.faults)
 
 
@@ -230,11 +234,14 @@ async def run_all(
 
 
 def plans_of(
-    seeds: Iterable[int], *, workload: str | None = None, members: Iterable[int] = ()
+    seeds: Iterable[int], *, workload: str | None = None, members: Iterable[int] = (), short: bool = False
 ) -> Iterator[Plan]:
     """Yield the plans of these seeds, but only those with this workload and one of these numbers of members.
 
     Seeds are skipped instead of changing their plans, so a seed's number alone is enough to replay it.
+
+    Args:
+        short: whether to skip all but those with the shortest safety phase.
     """
     sizes = tuple(members)
     for seed in seeds:
@@ -243,7 +250,8 @@ def plans_of(
             continue
         if sizes and plan.parameters.members not in sizes:
             continue
-        yield plan
+        if not short or plan.parameters.safety_seconds == min(SAFETY_SECONDS):
+            yield plan
 
 
 def fresh_seed() -> int:

@@ -107,6 +107,8 @@ class Checkers:
         runtime = member.runtime
         if runtime is None:
             return
+        if member.fork:
+            self._on_violation(f"{member.name} reports a fork: {member.fork}")
         raft = runtime.raft
         try:
             check(raft)

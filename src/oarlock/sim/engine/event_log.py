@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 LEGEND: dict[str, str] = {
     "plan": "what the seed determined",
-    "phase": "the run's phases: safety (with faults), liveness (healed), verdict",
+    "phase": "the run's phases: safety (with faults), liveness (healed), verdict, accident",
     "start": "a process starts, or starts again",
     "ready": "a member has recovered its stored data, and takes part",
     "stop": "a process ends: it was killed, lost power, or stopped on its own",

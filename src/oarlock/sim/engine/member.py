@@ -28,6 +28,7 @@ from oarlock.node.ports import Application, Bootstrap, Environment, NodeSettings
 from oarlock.node.rules import State
 from oarlock.raft import Configuration, Member, NodeId
 from oarlock.runtime import Host, OwnEntry, Runtime, RuntimeLimits
+from oarlock.runtime.status import Status
 from oarlock.sim.engine.disk import Disk, DiskWorker, Flip
 from oarlock.sim.engine.loop import Killed, ProcessLoop
 from oarlock.sim.engine.setting import CLUSTER_ID, Setting
@@ -64,6 +65,8 @@ class SimMember(Application):
             stored data.
         took_part: whether the member has ever taken part in its cluster.
         lost: whether the member's data are lost or old, until it returns with a new ID.
+        force_flag: whether its processes get `--force-new-cluster`.
+        expected: the errors that an accident explains.
     """
 
     def __init__(
@@ -80,7 +83,7 @@ class SimMember(Application):
         self.observer = setting.observer
         self.disk = disk
         self.name = f"n{number}"
-        self._number = number
+        self.number = number
         self.id: NodeId = number
         self.host = setting.network.host(self.name)
         self.runtime: Runtime | None = None
@@ -88,6 +91,8 @@ class SimMember(Application):
         self.transport: SimTransport | None = None
         self.storage: DiskStorage | None = None
         self.lost = False
+        self.force_flag = False
+        self.expected: tuple[type[Exception], ...] = ()
         self.took_part = False
         self.removed = False
         self.starts = 0
@@ -96,8 +101,8 @@ class SimMember(Application):
         self.wanted = True
         """Whether a supervisor restarts the process if it ends on its own."""
         self._setting = setting
-        self._directory = setting.directory / self.name
-        self._founding = founding
+        self.directory = setting.directory / self.name
+        self.founding = founding
         self._addresses = addresses
         self._next_id = number + _NEXT_ID
         self._stored_id: NodeId = number
@@ -133,6 +138,23 @@ class SimMember(Application):
     def damaged(self) -> bool:
         """Whether the member's data are lost, old or damaged. Then it has to return with a new ID."""
         return self.lost or bool(self.disk.flips and self.disk.rotten())
+
+    @property
+    def halted(self) -> bool:
+        return self.node is not None and self.node.state is State.HALTED
+
+    @property
+    def fork(self) -> str:
+        """Why the member has left its cluster, whose leader lacks committed entries; otherwise ""."""
+        opening = self.node and self.runtime and self.node.opening
+        return opening.admission.fork if opening else ""
+
+    def status(self) -> Status | None:
+        """Return what the member's process reports, if it has one."""
+        process, node, found = self.host.process, self.node, list[Status]()
+        if process is not None and node is not None:
+            process.enter(lambda: found.append(node.status()))
+        return found[0] if found else None
 
     def log(self, kind: str, text: str) -> None:
         self.world.note(self.name, kind, text)
@@ -178,24 +200,24 @@ class SimMember(Application):
     def lose_data(self) -> None:
         """Lose the whole data directory. The process must have ended."""
         self._newest = None
-        self._replace_data(MemoryFiles())
+        self.replace_data(MemoryFiles())
 
     def return_to(self, copy: MemoryFiles) -> None:
         """Replace the data by an earlier copy. The process must have ended."""
         self._newest = self.disk.files
-        self._replace_data(copy)
+        self.replace_data(copy)
 
-    def _replace_data(self, files: MemoryFiles) -> None:
+    def replace_data(self, files: MemoryFiles) -> None:
         """Put other files on the disk, without the store, which the member can always rebuild."""
         self.lost = True
         self.disk.replace(files)
         self._boots += 1
         self._store_synced = True
-        shutil.rmtree(self._directory, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)
 
     def _tear_store(self) -> int:
         """Damage the store, if the state machine has one. Return the number of lost changes."""
-        directory = self._directory / "kv"
+        directory = self.directory / "kv"
         if not (directory / STORE_FILE).exists():
             return 0
         from oarlock.sim.engine.torn_store import tear  # here, because `storm` also works without LMDB
@@ -299,17 +321,18 @@ class SimMember(Application):
 
     def _make_node(self, loop: ProcessLoop) -> Node:
         parameters, world, process = self.parameters, self.world, f"{self.name}/{self.starts}"
-        founding, own_url = self._founding, url_of(self.name)
+        founding, own_url = self.founding, url_of(self.name)
         settings = NodeSettings(
             name=self.name,
             peer_urls=(own_url,),
-            data_dir=self._directory,
-            bootstrap=None if founding is None else Bootstrap(CLUSTER_ID, self._number, founding),
+            data_dir=self.directory,
+            bootstrap=None if founding is None else Bootstrap(CLUSTER_ID, self.number, founding),
             join=tuple(url for url in self._addresses() if url != own_url and founding is None),
             config=self._setting.core_config(1),
-            own=OwnEntry(name=self.name, priority=self._setting.priority(self._number)),
+            own=OwnEntry(name=self.name, priority=self._setting.priority(self.number)),
             policy=self._setting.snapshot_policy,
             limits=RuntimeLimits(request_timeout=parameters.request_timeout),
+            force_new_cluster=self.force_flag,
         )
         replica, storage = world.stream(f"{process}/replica"), world.stream(f"{process}/storage")
         environment = Environment(
@@ -336,7 +359,7 @@ class SimMember(Application):
 
     async def _make_transport(self, cluster_id: int, member_id: NodeId, _: OnRoundTrip) -> SimTransport:
         self.id = member_id
-        if member_id not in (self._stored_id, self._number):
+        if member_id not in (self._stored_id, self.number):
             self._returned(member_id)
         self.transport = SimTransport(
             self.network, self.host, member_id, lambda _: self.observer.stepped(self), cluster_id=cluster_id
@@ -374,6 +397,8 @@ class SimMember(Application):
         reason = _described(error)
         if isinstance(error, UsageError | Stopped) and self.runtime is None:
             pass  # the members that it asked do not know it, or it was stopped while it waited for them
+        elif isinstance(error, self.expected):
+            pass
         elif not isinstance(error, StorageError):
             self._on_bug(f"{self.name}: {reason}")
         elif self.disk.errors > self._errors_before and isinstance(error, DiskFailure | DataDirError):
@@ -402,7 +427,7 @@ class SimMember(Application):
     def _put_back(self) -> None:
         self._clean_up()
         if self._newest is not None:
-            self._replace_data(self._newest)
+            self.replace_data(self._newest)
             self.lost, self._newest = False, None
         self._start_again()
 
@@ -439,7 +464,7 @@ class SimMember(Application):
     def _close_machine(self) -> None:
         if self.machine is not None:
             self.machine.close()
-            self.machine = None
+            self.machine = self.runtime = None
             self._store_synced = True
 
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:

@@ -1,0 +1,131 @@
+"""Bugs planted in a member's life cycle. Only accidents reveal them: see `oarlock.sim.accidents`."""
+
+from __future__ import annotations
+
+from oarlock.etcd.upkeep.healing import Healing
+from oarlock.node import force_new_cluster, quarantine, rules
+from oarlock.node.admission import Admission
+from tests.raft.mutation import Mutation
+from tests.sim.planting import Planted
+
+
+def _always(name: str, rule: str, function: object, result: str) -> Mutation:
+    """Return a mutation that lets a function give the same result in every case."""
+    assert callable(function)
+    assert function.__doc__ is not None
+    first = '"""' + function.__doc__.splitlines()[0]
+    return Mutation(name, rule, function, first, f"return {result}\n    {first}")
+
+
+_ANY_HISTORY = _always(
+    "histories_not_compared",
+    "members of different histories refuse each other",
+    rules.relation,
+    "Relation.SAME",
+)
+
+NODE = tuple(
+    Planted(mutation, "node", accident=accident, also=tuple(also))  # type: ignore[arg-type]
+    for accident, mutation, *also in (
+        ("late_volumes", _ANY_HISTORY),
+        (
+            "late_volumes",
+            Mutation(
+                "data_deleted_instead_of_quarantined",
+                "a replaced member keeps its data",
+                quarantine.set_aside,
+                "if is_empty or",
+                "if True or",
+            ),
+        ),
+        (
+            "late_volumes",
+            _always(
+                "every_quarantine_redundant",
+                "a quarantine is deleted only if the cluster has committed all of it",
+                rules.is_redundant,
+                "True",
+            ),
+        ),
+        (
+            "late_volumes",
+            _always(
+                "suspicion_never_examined_again",
+                "a member uses its data again when the right volume is mounted",
+                rules.is_proven,
+                "True",
+            ),
+        ),
+        (
+            "late_volumes",
+            Mutation(
+                "sole_founder_never_gives_way",
+                "a member that has bootstrapped alone returns to the cluster that calls it",
+                Admission._is_alone,
+                "return configuration.ids",
+                "return False and configuration.ids",
+            ),
+        ),
+        (
+            "rewind",
+            Mutation(
+                "fork_ignored",
+                "a member whose leader lacks committed entries leaves the cluster",
+                Admission.forked,
+                "if self.fork:",
+                "if True:",
+            ),
+            _always("landmarks_not_compared", "members compare committed entries", rules.has_forked, "False"),
+        ),
+        (
+            "restore",
+            Mutation(
+                "restored_member_gives_way",
+                "only a history that began without anybody's decision gives way",
+                rules.yields_to,
+                "if ours.origin != Origin.BOOTSTRAP:\n        return None",
+                "if ours.origin == Origin.RESTORE:\n        return Cause.SUPERSEDED",
+            ),
+        ),
+        (
+            "force_flag",
+            Mutation(
+                "force_flag_obeyed_while_others_answer",
+                "--force-new-cluster has no effect while another member runs",
+                rules.obeys_force_flag,
+                " and not others_answer",
+                "",
+            ),
+        ),
+        (
+            "force_flag",
+            Mutation(
+                "force_flag_never_disarmed",
+                "--force-new-cluster has no effect if the previous start had it, too",
+                force_new_cluster.remember_flag,
+                "if given != (",
+                "if False and (",
+            ),
+        ),
+        (
+            "poison",
+            Mutation(
+                "poison_counted_as_damage",
+                "an entry that fails twice is a bug: the member halts, and keeps its data",
+                rules.remedy,
+                "return Remedy.HALT",
+                "return Remedy.REPLACE",
+            ),
+        ),
+        (
+            "store_damage",
+            Mutation(
+                "damaged_store_not_rebuilt",
+                "a member whose store differs from the majority's rebuilds it",
+                Healing.differs,
+                "self._go(",
+                "(",
+            ),
+        ),
+    )
+)

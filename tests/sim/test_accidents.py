@@ -1,0 +1,34 @@
+"""Accidents are drawn often enough, and counted. `mutations_node` shows that their checks can fail."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import msgspec
+import pytest
+
+from oarlock.sim.campaigns.pool import Tally, plans_of
+from oarlock.sim.campaigns.worker import run_plan
+from oarlock.sim.plan import ACCIDENTS, Accident, draw
+from tests.sim.planting import quiet
+from tests.sim.sample_plans import QUIET
+
+
+def test_each_accident_follows_more_than_one_seed_in_eight() -> None:
+    counts = Counter(plan.accident for plan in plans_of(range(3_000), short=True))
+    assert set(counts) == set(ACCIDENTS)
+    assert min(counts.values()) > counts.total() / 8
+
+
+def test_a_users_state_machine_meets_no_accident() -> None:
+    assert draw(1, workload="machine").accident is None
+
+
+@pytest.mark.parametrize("accident", ACCIDENTS)
+def test_a_cluster_survives_an_accident_which_is_counted(accident: Accident) -> None:
+    with quiet():
+        outcome = run_plan(msgspec.structs.replace(QUIET, accident=accident))
+    assert outcome.passed, "\n".join(outcome.lines[-30:])
+    tally = Tally()
+    tally.add(outcome)
+    assert tally.accidents == {accident: 1}
