@@ -85,29 +85,48 @@ from pathlib import Path
 import google_crc32c
 from oarlock.client import Client
 from oarlock.kv.file.environment import INITIAL_MAP_BYTES
-from oarlock.server.processes import ProcessCluster
+from oarlock.server.processes import OARLOCK, ProcessCluster
+from oarlock.server.restoring import restore
+from oarlock.server.settings import load_settings
 
 assert google_crc32c.implementation == "c" or sys.argv[2] == "any"
 
+async def check(client, values, lease, first):
+    assert [pair.value for pair in (await client.get("0", prefix=True)).kvs] == values
+    found = await client.get("leased", prefix=True, revision=first)
+    assert [pair.value for pair in found.kvs] == [b"old", b"old"]
+    await client.lease_revoke(lease)
+    assert not (await client.get("leased", prefix=True)).kvs
+
 async def main():
     values = [os.urandom(1 << 20) for _ in range(2 * INITIAL_MAP_BYTES >> 20)]
-    cluster = ProcessCluster(Path(sys.argv[1]), 1)
+    cluster, backup = ProcessCluster(Path(sys.argv[1]), 1), Path(sys.argv[1], "backup.db")
     async with cluster, Client(cluster.endpoints, timeout=60) as client:
         for number, value in enumerate(values):
             revision = (await client.put(f"{number:03}", value)).header.revision
         await client.compact(revision)
+        lease = (await client.lease_grant(600)).id
+        for value in ("old", "new"):
+            for key in ("leased1", "leased2"):
+                await client.put(key, value, lease=lease)
         await client.defragment()
-        await client.snapshot(Path(sys.argv[1], "backup.db"))
+        await client.snapshot(backup)
         cluster.kill()
         cluster.start()
-        assert [pair.value for pair in (await client.get("", prefix=True)).kvs] == values
+        await check(client, values, lease, revision + 2)
+    restored = Path(sys.argv[1], "restored")
+    restored.mkdir()
+    cluster = ProcessCluster(restored, 1)
+    await asyncio.to_thread(restore, backup, load_settings(cluster.members[0].command[len(OARLOCK) :], {}))
+    async with cluster, Client(cluster.endpoints, timeout=60) as client:
+        await check(client, values, lease, revision + 2)
 
 asyncio.run(main())
 """
 
 
 def try_server(python: Path, directory: Path, *, fast_checksums: bool) -> None:
-    """Run the demo, and a member whose store grows."""
+    """Run the demo, and a member whose store grows, is defragmented and is restored."""
     (directory / "growing_store.py").write_text(SERVER_TRIAL)
     with tempfile.TemporaryDirectory(dir=directory) as data:
         run(python, "growing_store.py", Path(data), "c" if fast_checksums else "any", cwd=directory)

@@ -271,6 +271,8 @@ class Store(ReadableFile):
                 raise StorageError(f"{self.path}: the store was closed or replaced meanwhile")
         except BaseException as error:
             self._end_rewrite()
+            if isinstance(error, DAMAGE):
+                self.on_damage(error)
             if isinstance(error, lmdb.Error | OSError):
                 raise StorageError(f"{self.path}: cannot copy the key-value store: {error}") from error
             raise

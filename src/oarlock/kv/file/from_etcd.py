@@ -147,7 +147,7 @@ class _Import:
             self._index.add(entries)
         with txn.cursor(tables.index) as cursor:
             while left > 0 and (entries := list(islice(self._entries, _AT_ONCE))):
-                cursor.putmulti(entries, append=True)
+                cursor.putmulti(entries)  # with `append`, lmdb before version 3 skips duplicates
                 left -= len(entries) * _ENTRY_BYTES
         if left > 0:
             self._finish()

@@ -15,6 +15,7 @@ from pathlib import Path
 import lmdb
 
 from oarlock.errors import StorageError
+from oarlock.kv.errors import StoreDamaged
 from oarlock.kv.file import environment, free_pages
 from oarlock.kv.file.environment import DATA_FILE
 from oarlock.kv.file.snapshot import Prepared
@@ -103,8 +104,10 @@ def _copy(source: lmdb.Environment, target: lmdb.Environment, file: Path) -> Gen
             while some := list(_some(records)):
                 end = target.info()["last_pgno"] * target.stat()["psize"]
                 environment.read_in(opened.fileno(), end, end + 4 * _STEP_BYTES)
-                with target.begin(write=True) as writing, writing.cursor(getattr(new, name)) as copy:
-                    copy.putmulti(some, append=True)
+                # Before version 3, lmdb only appends duplicates to the transaction's default table.
+                with target.begin(getattr(new, name), write=True) as writing, writing.cursor() as copy:
+                    if copy.putmulti(some, append=True)[1] < len(some):  # it skips what it cannot append
+                        raise StoreDamaged(f"the key-value store is damaged: table {name} is out of order")
                 yield True
 
 
