@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import os
 import shutil
@@ -132,3 +133,20 @@ async def test_a_directory_in_which_etcd_has_run_is_refused(restored: Settings, 
     with pytest.raises(DataDirError, match="only imports directly after a restore"):
         import_from_etcd(restored)
     assert [path.name for path in restored.data_dir.iterdir()] == ["member"]
+
+
+async def test_writes_of_etcd_after_the_import_are_not_overlooked(
+    restored: Settings, etcd_binary: str
+) -> None:
+    os.utime(restored.data_dir / "member/snap/db", (1, 1))  # the restore was some time ago
+    await asyncio.to_thread(import_from_etcd, restored)
+    flags = (f"--data-dir={restored.data_dir}",)
+    async with (
+        ProcessCluster(restored.data_dir.parent, 1, program=[etcd_binary], flags=flags) as etcd,
+        Client(etcd.endpoints, timeout=PATIENCE) as client,
+    ):
+        await client.put("k", "only in etcd")
+    with pytest.raises(DataDirError, match="etcd has run here since"):
+        import_from_etcd(restored)
+    shutil.rmtree(restored.data_dir / "member")
+    import_from_etcd(restored)

@@ -75,7 +75,14 @@ def _import(settings: Settings, theirs: Path) -> None:
         if not has_data:
             raise
         restored = None  # damaged leftovers must not stop a member with data of its own
+    before = read_file(files, directory / IMPORTED, _Imported)
     if restored is None:
+        if has_data and before is not None and database.exists() and before.database != _stamp(database):
+            raise DataDirError(
+                f"{directory}: etcd has run here since the import, and this member lacks what etcd "
+                f"wrote. To keep the member's data, remove {theirs}. To use etcd's, give this member another "
+                f"--data-dir, and create that with `oarlock snapshot restore {database}`"
+            )
         if has_data:
             return
         raise DataDirError(
@@ -83,9 +90,7 @@ def _import(settings: Settings, theirs: Path) -> None:
             "restore. Give this member another --data-dir, and create that from etcd's data with "
             f"`oarlock snapshot restore {database}` (docs/guide/space.md#coming-from-etcd)"
         )
-    status = database.stat()
-    done = _Imported((status.st_size, int(status.st_mtime)), complete=True)
-    before = read_file(files, directory / IMPORTED, _Imported)
+    done = _Imported(_stamp(database), complete=True)
     if has_data and (before is None or before.database != done.database):
         raise DataDirError(
             f"{directory}: has this member's data, and a restore of etcd that was not imported. To keep the "
@@ -105,6 +110,11 @@ def _import(settings: Settings, theirs: Path) -> None:
         log.info("imported revision %d from %s, which is no longer needed", made.revision, theirs)
     if before != done:
         write_file(files, directory, IMPORTED, done)
+
+
+def _stamp(database: Path) -> tuple[int, int]:
+    status = database.stat()
+    return status.st_size, int(status.st_mtime)
 
 
 def _as_restored(settings: Settings, restored: Restoration, theirs: Path) -> Settings:
