@@ -20,9 +20,17 @@ def test_the_version_has_an_option(oarlock: Oarlock) -> None:
     assert oarlock("--version") == oarlock("version")
 
 
-def test_the_warning_about_the_first_election_says_what_the_member_does() -> None:
-    [warning] = load_settings(["--initial-election-tick-advance=false"], {}).warnings
-    assert warning.endswith("stands for election early, except with --lease-reads")
+@pytest.mark.parametrize(
+    ("flag", "end"),
+    [
+        ("initial-election-tick-advance=false", "stands for election early, except with --lease-reads"),
+        ("experimental-enable-lease-checkpoint", "the leader changes, except with --unlogged-renewals"),
+        ("experimental-stop-grpc-service-on-defrag", "during defragmentation, and other requests wait"),
+    ],
+)
+def test_the_warning_about_an_ignored_flag_says_what_the_member_does(flag: str, end: str) -> None:
+    [warning] = load_settings([f"--{flag}"], {}).warnings
+    assert warning.endswith(end)
 
 
 def test_a_transaction_may_have_cr_line_ends_and_is_told_about_odd_spaces(

@@ -217,3 +217,21 @@ def test_no_wait_outlasts_its_timeout_while_a_command_blocks_the_background_thre
         assert next(watch).kv.value == b"1"  # the poll that was given up has not taken it
         with client.lock("l", timeout=PATIENCE):
             pass
+
+
+EVENTLET = """
+import eventlet; eventlet.monkey_patch()
+import sys
+from oarlock import UsageError
+from oarlock.sync import Client
+
+try:
+    Client(sys.argv[1], timeout=1).get("k")
+except UsageError as error:
+    print(error)
+"""
+
+
+def test_eventlet_is_refused_at_once(tmp_path: Path, peers: str) -> None:
+    [said] = output_of(EVENTLET, tmp_path, peers.removeprefix("a="))
+    assert said.endswith("does not work with eventlet's green threads: use gevent, or threads")

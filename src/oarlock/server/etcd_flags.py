@@ -21,7 +21,8 @@ _REASONS: dict[str, str] = {
         backend-bbolt-freelist-type backend-batch-interval backend-batch-limit memory-mlock
         experimental-memory-mlock experimental-txn-mode-write-with-shared-buffer
         bootstrap-defrag-threshold-megabytes experimental-bootstrap-defrag-threshold-megabytes""",
-    "a member keeps serving during defragmentation": "experimental-stop-grpc-service-on-defrag",
+    "a member serves serializable reads during defragmentation, and other requests wait": """
+        experimental-stop-grpc-service-on-defrag""",
     "compaction always runs in small steps": """
         compaction-batch-limit experimental-compaction-batch-limit compaction-sleep-interval
         experimental-compaction-sleep-interval""",
