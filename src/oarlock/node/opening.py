@@ -26,7 +26,7 @@ from oarlock.node.history import HISTORY, LANDMARKS, HistoryKeeper, logged_id, r
 from oarlock.node.ports import GROUP, Application, Environment, NodeSettings, NodeTransport
 from oarlock.node.replacement import Successions
 from oarlock.node.suspicion import PEERS, Peers, remembered_peers
-from oarlock.raft import Configuration, NodeId, Role
+from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.raft.succession import is_vacant
 from oarlock.raft.types import Change
 from oarlock.runtime import LogStorage, Runtime, SnapshotStorage
@@ -120,6 +120,9 @@ class Opening:
             skip=settings.skip_bootstrap_check,
             history=self.history,
         )
+        # Peers that call are dialed before the log is loaded. They need this address if the log drops it.
+        itself = Member(member_id, "", settings.peer_urls)
+        transport.set_members(GROUP, [itself])
         parts.push_async_callback(transport.close)
         await transport.start()
         self.machine = application.open(directory, parts)
@@ -131,7 +134,7 @@ class Opening:
             storage=self.storage,
             snapshots=snapshots,
             transport=transport,
-            peers=settings.peers if invitation is None else invitation.members,
+            peers=(itself, *settings.peers) if invitation is None else invitation.members,
             own=settings.own,
             policy=settings.policy,
             group=GROUP,

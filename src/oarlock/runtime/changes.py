@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 import msgspec
@@ -24,7 +24,7 @@ from oarlock.errors import ChangeReason, ChangeRefused, NotLeader, RequestError,
 from oarlock.raft import Configuration, Index, NodeId, Raft, Role, Term
 from oarlock.raft.messages import ChangeMembershipReply
 from oarlock.raft.succession import taking_seats
-from oarlock.raft.types import NOBODY, Change
+from oarlock.raft.types import NOBODY, Change, Member
 from oarlock.runtime.conditions import Conditions
 from oarlock.runtime.settings import Host, OwnEntry
 
@@ -48,6 +48,7 @@ class Changes:
         first_number: number of the first request. It has to be random, so that after a restart, answers to
             old requests do not match new ones.
         removed: a future that is done once this member was removed from the cluster.
+        peers: the members with the addresses that were given when this one started.
     """
 
     def __init__(
@@ -58,6 +59,7 @@ class Changes:
         *,
         first_number: int,
         removed: asyncio.Future[str],
+        peers: Sequence[Member] = (),
     ) -> None:
         self._raft = raft
         self._conditions = conditions
@@ -65,8 +67,9 @@ class Changes:
         self._clock = host.clock
         self._wake = host.wake
         self._removed = removed
-        own = raft.configuration.member(raft.id)
-        self._peer_urls = () if own is None else own.peer_urls
+        # A vacant seat has no address in the log, so then the one from the settings counts.
+        entries = (member for member in (*raft.configuration.members, *peers) if member.id == raft.id)
+        self._peer_urls = next((member.peer_urls for member in entries if member.peer_urls), ())
         self._asked: dict[int, asyncio.Future[ChangeMembershipReply]] = {}
         self._applied: deque[tuple[Index, Term]] = deque(maxlen=64)
         """The latest configuration entries that were applied here."""

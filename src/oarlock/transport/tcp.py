@@ -181,7 +181,7 @@ class TcpTransport:
     def set_members(self, group: int, members: Iterable[Member]) -> None:
         """Set the members of a group. Connections to other peers are closed, unless they are connected to us.
 
-        If our own entry is among the members, its URLs are what we tell the peers that we dial.
+        If our own entry is among the members and has URLs, they are what we tell the peers we dial.
 
         Raises:
             UsageError: a peer URL is invalid, or is https without certificates. Nothing was changed.
@@ -193,7 +193,7 @@ class TcpTransport:
             if member.id != self._node_id
         }
         own = next((member for member in members if member.id == self._node_id), None)
-        if own is not None and len("".join(own.peer_urls).encode()) <= HELLO_URL_BYTES_MAX:
+        if own is not None and 0 < len("".join(own.peer_urls).encode()) <= HELLO_URL_BYTES_MAX:
             self._own_urls = own.peer_urls
         self._update_links()
         for member in members:
