@@ -8,6 +8,7 @@ from itertools import count
 
 import pytest
 
+from oarlock.errors import StorageError
 from oarlock.node import quarantine
 from oarlock.node.force_new_cluster import recover
 from oarlock.node.rules import Cause, Extent, is_redundant
@@ -73,6 +74,20 @@ async def test_an_interrupted_move_is_finished_and_loses_nothing(tmp_path, volum
         assert DataDir.identity(target).ids == (7, 3)
         assert not any((path / "wal").iterdir())
     assert steps > 4
+
+
+@pytest.mark.parametrize("name", ["snapshots/backup.db", "wal/notes.txt"])
+async def test_a_quarantine_with_an_operators_file_is_never_deleted(tmp_path, name):
+    await make(tmp_path)
+    (tmp_path / name).write_text("mine")
+    target = quarantine.set_aside(RealFiles(), tmp_path, STALE, 0)
+    for path in (target / name, target / "copy"):
+        path.write_text("mine")
+        with pytest.raises(StorageError, match="not a member's data"):
+            quarantine.delete(RealFiles(), target)
+        path.unlink()
+    quarantine.delete(RealFiles(), target)
+    assert not target.exists()
 
 
 async def test_a_member_waits_if_the_disk_cannot_hold_both_copies(tmp_path):

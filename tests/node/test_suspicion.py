@@ -12,12 +12,12 @@ from oarlock.errors import DataDirError, DataLost, Stopped
 from oarlock.node.force_new_cluster import recover
 from oarlock.node.marks import Mark
 from oarlock.node.rules import Cause, State
-from oarlock.node.suspicion import PEERS, Peers, Suspicion, store_suspicion, stored_suspicion
+from oarlock.node.suspicion import PEERS, Peers, Suspected, Suspicion, store_suspicion, stored_suspicion
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import write_file
 from tests.node.parts import NOWHERE, node_in
 from tests.node.test_force_new_cluster import make, suspect
-from tests.polling import PATIENCE
+from tests.polling import PATIENCE, comes_true
 
 
 @asynccontextmanager
@@ -63,6 +63,34 @@ async def test_a_suspicion_ends_when_the_right_volume_is_mounted(tmp_path, suspi
     finally:
         await node.close()
     assert stored_suspicion(tmp_path) is None
+
+
+async def test_damaged_landmarks_are_no_reason_for_a_suspicion(tmp_path):
+    await make(tmp_path)
+    (tmp_path / "LANDMARKS").write_bytes(b"")
+    node = node_in(tmp_path)
+    try:
+        assert (await asyncio.wait_for(node.start(), PATIENCE)).node_id == 3
+    finally:
+        await node.close()
+
+
+async def test_a_member_with_a_wrong_state_stays_out_of_service(tmp_path, monkeypatch):
+    monkeypatch.setattr("oarlock.node.node.ROUND_SECONDS", 0.0)
+    await make(tmp_path)
+    node, states = node_in(tmp_path), []
+    await node.start()
+    node.on_state = states.append
+    recovering = asyncio.create_task(node.recover(Suspected(Suspicion("it differs", cause=Cause.DIVERGED))))
+
+    async def has_asked() -> None:
+        assert "keeps asking" in node.status().waiting or recovering.done()
+
+    await comes_true(has_asked)
+    node.stop()
+    await asyncio.gather(recovering, return_exceptions=True)
+    await node.close()
+    assert states == [State.STARTING, State.SUSPECT]
 
 
 async def test_a_member_that_knows_the_others_has_had_a_log(tmp_path):

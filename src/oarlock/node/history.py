@@ -71,7 +71,7 @@ def read_history(files: Files, directory: Path, member_id: NodeId, cluster_id: i
         cluster_id: None for any.
 
     Raises:
-        DataLost: a file is damaged.
+        DataLost: HISTORY is damaged.
         OSError: a file cannot be read.
     """
 
@@ -87,7 +87,11 @@ def read_history(files: Files, directory: Path, member_id: NodeId, cluster_id: i
             return None
         return found.history
 
-    history, landmarks = read(HISTORY), read(LANDMARKS)
+    history, landmarks = read(HISTORY), None
+    try:
+        landmarks = read(LANDMARKS)
+    except DataLost as damaged:
+        _log.warning("%s is damaged, and is rebuilt from the log: %s", LANDMARKS, damaged)
     return (
         history if history is None or landmarks is None else replace(history, landmarks=landmarks.landmarks)
     )

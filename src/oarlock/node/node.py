@@ -159,8 +159,10 @@ class Node:
                 is_fresh = suspicion is not None
                 suspicion = suspicion or await self._examine(path)
                 if suspicion is not None:
-                    # Its peers may be down for a moment, which must not bring an ended cluster back.
-                    limit = None if is_fresh and suspicion.cause is Cause.SUPERSEDED else seconds
+                    # Peers may be down for a moment, which must not bring back an ended cluster or a state
+                    # that is known to be wrong. Only the next start examines these again.
+                    is_known = is_fresh and suspicion.cause in (Cause.SUPERSEDED, Cause.DIVERGED)
+                    limit = None if is_known else seconds
                     invitation = await self._seek_replacement(path, suspicion, limit)
                     if invitation is None:
                         seconds = min(2 * seconds, ROUND_SECONDS_MAX)

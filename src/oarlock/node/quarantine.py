@@ -8,6 +8,7 @@ That a majority works without some data does not show that the majority has it. 
 from __future__ import annotations
 
 import errno
+import re
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -37,6 +38,8 @@ _FILES = (LANDMARKS, HISTORY, "FOUNDING", "LAST_USE", "IDENTITY")
 _PARTS = ("wal", "snapshots", "kv")
 """These directories stay where they are, because each may be a volume."""
 _NO_DATA = (RESERVE_NAME, PREPARED_NAME)
+_OWN_NAME = re.compile(r"(\d{20}\.log|[0-9a-f-]{16,}\.(snap|part|tmp)|(data|lock)\.mdb)(\.later|\.tmp)*")
+"""The names of the files that a member writes into these directories."""
 _COPY_BYTES = 1 << 20
 
 
@@ -96,7 +99,7 @@ def set_aside(files: Files, directory: Path, suspicion: Suspicion, now: int) -> 
             else:
                 _move(owner, path, target / path.relative_to(directory))
         clear_suspicion(files, directory)
-        if is_empty or not _size(files, target, _PARTS):
+        if (is_empty or not _size(files, target, _PARTS)) and not _has_foreign_files(files, target):
             delete(files, target)
             return None
     except OSError as error:
@@ -122,9 +125,11 @@ def delete(files: Files, quarantine: Path) -> None:
     """Delete a quarantine. Its record goes last, so that an interrupted deletion is repeated.
 
     Raises:
-        StorageError: somebody uses the quarantine.
+        StorageError: somebody uses the quarantine, or it has files that no member has written.
         OSError: the disk failed.
     """
+    if _has_foreign_files(files, quarantine):
+        raise StorageError(f"{quarantine} has files that are not a member's data")
     held = DataDir.locked(quarantine, files, create=True)
     try:
         for owner, path in _data(files, quarantine):
@@ -134,6 +139,20 @@ def delete(files: Files, quarantine: Path) -> None:
         shutil.rmtree(quarantine, ignore_errors=True)
     finally:
         held.close(clean=False)
+
+
+def _has_foreign_files(files: Files, quarantine: Path) -> bool:
+    """Return whether there is anything that an operator may have put there, such as a backup."""
+    known = {*_FILES, *_PARTS, RECORD, "LOCK"}
+    if any(name.removesuffix(".tmp") not in known for name in _names(files, quarantine)):
+        return True
+    names = (name for part in _PARTS for name in _names(_owner(files, part), quarantine / part))
+    return not all(map(_OWN_NAME.fullmatch, names))
+
+
+def _owner(files: Files, part: str) -> Files:
+    """Return the file system of a part of the data: the store is always on the real one."""
+    return RealFiles() if part == "kv" else files
 
 
 def _extent(files: Files, directory: Path, applied_index: int) -> Extent | None:
@@ -172,9 +191,9 @@ def _names(files: Files, directory: Path) -> list[str]:
 def _data(
     files: Files, directory: Path, parts: tuple[str, ...] = (*_PARTS, "")
 ) -> Iterator[tuple[Files, Path]]:
-    """Yield each file of the data, with its file system: the store is always on the real one."""
+    """Yield each file of the data, with its file system."""
     for part in parts:
-        owner = RealFiles() if part == "kv" else files
+        owner = _owner(files, part)
         names = _names(owner, directory / part)
         for name in names if part else [name for name in _FILES if name in names]:
             if not (directory / part / name).is_dir():
