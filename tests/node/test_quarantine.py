@@ -11,6 +11,7 @@ import pytest
 from oarlock.errors import StorageError
 from oarlock.node import quarantine
 from oarlock.node.force_new_cluster import recover
+from oarlock.node.history import write_history
 from oarlock.node.rules import Cause, Extent, is_redundant
 from oarlock.node.suspicion import Suspicion, stored_suspicion
 from oarlock.storage import DataDir, RealFiles
@@ -88,6 +89,18 @@ async def test_a_quarantine_with_an_operators_file_is_never_deleted(tmp_path, na
         path.unlink()
     quarantine.delete(RealFiles(), target)
     assert not target.exists()
+
+
+@pytest.mark.parametrize("log_id", [99, 98, 0])
+async def test_only_a_log_of_the_same_history_can_be_redundant(tmp_path, log_id):
+    await make(tmp_path)
+    (tmp_path / "other" / "wal").mkdir(parents=True)
+    write_history(RealFiles(), tmp_path / "other", 3, History(7, 99))
+    write_history(RealFiles(), tmp_path, 3, History(7, log_id))
+    shutil.copy(tmp_path / "other" / "HISTORY", tmp_path)
+    quarantine.set_aside(RealFiles(), tmp_path, STALE, 0)
+    (record,) = quarantine.quarantines(RealFiles(), tmp_path).values()
+    assert is_redundant(record.cause, record.extent, CLUSTER) is (log_id == 99)
 
 
 async def test_a_member_waits_if_the_disk_cannot_hold_both_copies(tmp_path):

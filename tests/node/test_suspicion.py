@@ -10,13 +10,16 @@ import pytest
 
 from oarlock.errors import DataDirError, DataLost, Stopped
 from oarlock.node.force_new_cluster import recover
+from oarlock.node.history import write_history
 from oarlock.node.marks import Mark
 from oarlock.node.rules import Cause, State
 from oarlock.node.suspicion import PEERS, Peers, Suspected, Suspicion, store_suspicion, stored_suspicion
+from oarlock.raft.types import Snapshot
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import write_file
+from oarlock.wire.handshake import History
 from tests.node.parts import NOWHERE, node_in
-from tests.node.test_force_new_cluster import make, suspect
+from tests.node.test_force_new_cluster import THREE, make, suspect
 from tests.polling import PATIENCE, comes_true
 
 
@@ -63,6 +66,26 @@ async def test_a_suspicion_ends_when_the_right_volume_is_mounted(tmp_path, suspi
     finally:
         await node.close()
     assert stored_suspicion(tmp_path) is None
+
+
+async def test_a_log_of_another_history_is_left_to_an_operator(tmp_path):
+    await make(tmp_path)
+    write_history(RealFiles(), tmp_path, 3, History(7, 98))
+    other = (tmp_path / "wal" / "HISTORY").read_bytes()
+    write_history(RealFiles(), tmp_path, 3, History(7, 99))
+    (tmp_path / "wal" / "HISTORY").write_bytes(other)
+    async with suspecting(tmp_path) as node:
+        assert "the log belongs to history 62, but the other files to 63. Mount" in node.status().waiting
+
+
+async def test_a_doubted_store_is_kept_if_it_cannot_be_rebuilt(tmp_path):
+    await make(tmp_path, snapshot=Snapshot(5, 2, THREE))
+    (tmp_path / "kv" / "data.mdb").write_text("the last copy")
+    (tmp_path / "LAST_USE").unlink()
+    (snapshot,) = (tmp_path / "snapshots").glob("*.snap")
+    snapshot.write_bytes(snapshot.read_bytes().replace(b"state", b"wrong"))
+    async with suspecting(tmp_path):
+        assert (tmp_path / "kv" / "data.mdb").exists()
 
 
 async def test_damaged_landmarks_are_no_reason_for_a_suspicion(tmp_path):

@@ -13,8 +13,10 @@ from typing import Any
 import pytest
 
 from oarlock.errors import DataDirError, DiskFull
-from oarlock.storage import DataDir, MemoryFiles
+from oarlock.raft.types import Configuration, HardState, Snapshot
+from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, MemoryFiles
 from oarlock.storage.datadir import current_boot_id
+from oarlock.testing.storage_suite import store
 
 
 def open_dir(path: Path, **changes: Any) -> DataDir:
@@ -198,12 +200,15 @@ def test_an_unwritable_path_is_refused(tmp_path: Path) -> None:
     ("boot", "clean", "kept"),
     [("boot-1", False, True), ("boot-1", True, True), ("boot-2", True, True), ("boot-2", False, False)],
 )
-def test_the_store_is_kept_in_the_same_boot_or_after_a_clean_shutdown(
+async def test_the_store_is_kept_in_the_same_boot_or_after_a_clean_shutdown(
     tmp_path: Path, boot: str, clean: bool, kept: bool
 ) -> None:
     directory = open_dir(tmp_path)
     (directory.kv_dir / "data.mdb").write_bytes(b"store")
-    (directory.wal_dir / "00000000000000000001.log").write_bytes(b"log")
+    log = DiskStorage(directory.wal_dir, segment_bytes=1 << 20)
+    log.load()
+    await store(log, HardState(1, 1, 0), ())
+    await log.close()
     directory.close(clean=clean)
     again = open_dir(tmp_path, boot_id=boot)
     assert again.boot_id_matches == (boot == "boot-1")
@@ -268,7 +273,7 @@ def test_snapshots_are_kept_when_the_store_is_deleted(tmp_path: Path) -> None:
     """The store is rebuilt from them."""
     directory = open_dir(tmp_path)
     (directory.kv_dir / "data.mdb").write_bytes(b"store")
-    (directory.snapshots_dir / "0000000000000001.snap").write_bytes(b"snapshot")
+    DiskSnapshots(directory.snapshots_dir).write(Snapshot(1, 1, Configuration()), [b"state"])
     directory.close(clean=False)
     again = open_dir(tmp_path, boot_id="boot-2")
     assert again.store_discarded

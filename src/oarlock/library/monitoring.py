@@ -100,6 +100,8 @@ def serve_pages(
         task.add_done_callback(lambda _: task.cancelled() or task.exception())  # `listen` reports it
         return task
 
+    parts.callback(lambda: listening.cache_info().currsize and listening().cancel())
+
     async def listen() -> None:
         try:
             await listening()

@@ -18,6 +18,7 @@ import asyncio
 import logging
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -29,8 +30,9 @@ from oarlock.errors import DataLost
 from oarlock.node import rules
 from oarlock.node.bootstrap import FOUNDING_INDEX
 from oarlock.node.marks import MEMBERS_MAX
-from oarlock.node.rules import Relation, Side
-from oarlock.raft import Index, NodeId, Raft
+from oarlock.node.rules import Cause, Relation, Side
+from oarlock.node.suspicion import Suspected, Suspicion
+from oarlock.raft import NOBODY, Index, NodeId, Raft
 from oarlock.raft.log import RaftLog
 from oarlock.runtime.status import CHOOSE_A_HISTORY, Conflict, HistoryStatus, hexadecimal
 from oarlock.storage.datadir import read_file, write_file
@@ -99,7 +101,26 @@ def read_history(files: Files, directory: Path, member_id: NodeId, cluster_id: i
 
 def write_history(files: Files, directory: Path, member_id: NodeId, history: History) -> None:
     """Store a member's history, except for its landmarks. Raises OSError."""
-    write_file(files, directory, HISTORY, HistoryFile.of(member_id, replace(history, landmarks=())))
+    content = HistoryFile.of(member_id, replace(history, landmarks=()))
+    if history.id and history.id != id_of_log(files, directory):
+        write_file(files, directory / "wal", HISTORY, content)
+    write_file(files, directory, HISTORY, content)
+
+
+def id_of_log(files: Files, directory: Path) -> int:
+    """Return the history ID in `wal/`, which may be another volume than before; 0 if there is none."""
+    with suppress(DataLost):
+        found = read_file(files, directory / "wal" / HISTORY, HistoryFile)
+        if found is not None and found.checksum == _checksum(found.member_id, found.history):
+            return found.history.id
+    return 0
+
+
+def check_log_belongs(history: History, log_id: int) -> None:
+    """Raise `Suspected` if the log has another history ID than the other files."""
+    if log_id and history.id and log_id != history.id:
+        reason = f"the log belongs to history {log_id:x}, but the other files to {history.id:x}"
+        raise Suspected(Suspicion(reason, cause=Cause.MIXED))
 
 
 def describe(history: History) -> HistoryStatus:
@@ -203,12 +224,12 @@ class HistoryKeeper:
                 volume than before.
         """
         log, stored = raft.log, self._history
-        logged = logged_id(raft)
-        if logged and stored.id and logged != stored.id:
-            raise DataLost(f"the log belongs to history {logged:x}, but the other files to {stored.id:x}")
+        check_log_belongs(stored, logged_id(raft))
         found = [landmark_at(log, each.index) for each in stored.landmarks]
-        ends_early = stored.landmarks and stored.landmarks[-1].index > log.last_index
-        if ends_early or rules.has_forked(stored.landmarks, filter(None, found)):
+        if rules.has_forked(stored.landmarks, filter(None, found)):
+            reason = "the log has other entries than this member has committed"
+            raise Suspected(Suspicion(reason, cause=Cause.MIXED))
+        if stored.landmarks and stored.landmarks[-1].index > log.last_index:
             raise DataLost(
                 f"the log lacks entries up to index {stored.landmarks[-1].index}, which this member has "
                 "committed: is another volume mounted than before?"
@@ -239,7 +260,8 @@ class HistoryKeeper:
 
     def refuse(self, peer: NodeId, theirs: History, relation: Relation) -> None:
         """Record that a peer belongs to another history or to a fork, and end its connection."""
-        if not self.one_is_empty(theirs):
+        # A superseded member says so itself, and only has to be added again.
+        if not (self.one_is_empty(theirs) or self._is_superseded_by(theirs)):
             now = asyncio.get_running_loop().time()
             is_news = peer not in self._conflicts or self._conflicts[peer][2] < now
             _remember(self._conflicts, peer, (theirs, relation, now + CONFLICT_SECONDS))
@@ -247,6 +269,10 @@ class HistoryKeeper:
                 _log.error("%s: %s", self._conflict(peer).text, CHOOSE_A_HISTORY)
         self._peers.pop(peer, None)
         self.on_conflict(peer)
+
+    def _is_superseded_by(self, theirs: History) -> bool:
+        has_leader = self._raft is not None and self._raft.leader_id != NOBODY
+        return rules.supersedes(theirs, self._history) and not has_leader
 
     def one_is_empty(self, theirs: History) -> bool:
         """Return whether this member or a peer has merely lost its directory, so that nobody has to choose.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -185,8 +185,10 @@ class Node:
         if isinstance(error, Halt):
             _log.error("%s", error)
             self._enter(State.HALTED, str(error))
-            async with self._waiting_for(None):
-                await asyncio.Event().wait()
+            path = self._settings.data_dir
+            with nullcontext() if path is None else locked(self._files, path):
+                async with self._waiting_for(None):
+                    await asyncio.Event().wait()
         suspicion, path = self._suspicion_of(error), self._settings.data_dir
         if path is None or not self._others(path, suspicion):
             raise error
@@ -249,7 +251,9 @@ class Node:
                 return Suspicion(f"{path}: this member was in a cluster, but has no data", cause=Cause.EMPTY)
             return None
         if not rules.is_proven(suspicion.cause):
-            if suspicion.cause is Cause.UNREADABLE and suspicion.applied_index == 0:
+            if suspicion.cause is Cause.MIXED or (
+                suspicion.cause is Cause.UNREADABLE and suspicion.applied_index == 0
+            ):
                 clear_suspicion(files, path)  # opening the data shows whether it is still true
                 return None
             return suspicion  # the process that found it had to end: ask for one round
@@ -316,11 +320,11 @@ class Node:
 
     def _obstacle(self, path: Path, suspicion: Suspicion) -> str:
         """Return why this member does not ask for a new ID yet, or ""."""
+        order = f"stop it, run `oarlock member replace --data-dir {path}`, and start it again"
+        if suspicion.cause is Cause.MIXED:
+            return f"Mount the volumes that belong together. To replace this member instead, {order}"
         if not self._settings.auto_replace and suspicion.cause is not Cause.ORDERED:
-            return (
-                "Automatic replacement is off. To replace this member, stop it, run `oarlock member replace "
-                f"--data-dir {path}`, and start it again"
-            )
+            return f"Automatic replacement is off. To replace this member, {order}"
         return quarantine.lack_of_space(self._files, path)
 
     async def _ask(

@@ -22,7 +22,16 @@ from oarlock.node import quarantine, rules
 from oarlock.node.admission import Admission
 from oarlock.node.background_files import BackgroundFiles
 from oarlock.node.force_new_cluster import remember_flag
-from oarlock.node.history import HISTORY, LANDMARKS, HistoryKeeper, logged_id, read_history, write_history
+from oarlock.node.history import (
+    HISTORY,
+    LANDMARKS,
+    HistoryKeeper,
+    check_log_belongs,
+    id_of_log,
+    logged_id,
+    read_history,
+    write_history,
+)
 from oarlock.node.ports import GROUP, Application, Environment, NodeSettings, NodeTransport
 from oarlock.node.replacement import Successions
 from oarlock.node.suspicion import PEERS, Peers, remembered_peers
@@ -216,9 +225,12 @@ class Opening:
             return None
         cluster_id, member_id = self._identity
         try:
-            return read_history(self._files, directory.path, member_id, cluster_id)
+            stored = read_history(self._files, directory.path, member_id, cluster_id)
+            if stored is not None:
+                check_log_belongs(stored, id_of_log(self._files, directory.path))
         except OSError as error:
             raise unusable(directory.path, error) from None
+        return stored
 
     def _new_history(
         self, invitation: Invitation | None, incarnations: Incarnations, is_new: bool

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from oarlock.errors import DataDirError, StorageError, UsageError
 from oarlock.node.force_new_cluster import check_owner, examine, locked
+from oarlock.node.quarantine import RECORD
 from oarlock.node.rules import Cause
 from oarlock.node.suspicion import (
     PEERS,
@@ -68,6 +69,8 @@ def _is_alone(files: Files, path: Path) -> bool:
 def _check(path: Path) -> None:
     try:
         check_owner(path, False)
+        if (path / RECORD).exists():
+            raise DataDirError(f"{path}: this is a quarantine: give the member's own data directory")
         if not any((path / name).exists() for name in ("IDENTITY", PEERS, "wal")):
             raise DataDirError(f"{path}: this is not a member's data directory")
     except OSError as error:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import StorageError, WireError
 from oarlock.node.bootstrap import FOUNDING_INDEX
-from oarlock.node.history import HISTORY, LANDMARKS, read_history
+from oarlock.node.history import HISTORY, LANDMARKS, id_of_log, read_history
 from oarlock.node.rules import Cause, Extent
 from oarlock.node.suspicion import Suspicion, clear_suspicion, store_suspicion
 from oarlock.storage import DataDir, DiskSnapshots, RealFiles
@@ -38,7 +38,9 @@ _FILES = (LANDMARKS, HISTORY, "FOUNDING", "LAST_USE", "IDENTITY")
 _PARTS = ("wal", "snapshots", "kv")
 """These directories stay where they are, because each may be a volume."""
 _NO_DATA = (RESERVE_NAME, PREPARED_NAME)
-_OWN_NAME = re.compile(r"(\d{20}\.log|[0-9a-f-]{16,}\.(snap|part|tmp)|(data|lock)\.mdb)(\.later|\.tmp)*")
+_OWN_NAME = re.compile(
+    r"(\d{20}\.log|[0-9a-f-]{16,}\.(snap|part|tmp)|(data|lock)\.mdb|HISTORY)(\.later|\.tmp)*"
+)
 """The names of the files that a member writes into these directories."""
 _COPY_BYTES = 1 << 20
 
@@ -58,7 +60,7 @@ class Record(msgspec.Struct, frozen=True):
 def lack_of_space(files: Files, directory: Path) -> str:
     """Return why the disk cannot hold both the data and its replacement, or "". Raises `StorageError`."""
     try:
-        size = _size(files, directory)
+        size = 0 if _is_blank(_extent(files, directory, 0)) else _size(files, directory)
         # Data on other volumes is copied to this one, and its replacement needs the space that this frees.
         free = files.space(directory).free
     except OSError as error:
@@ -86,7 +88,6 @@ def set_aside(files: Files, directory: Path, suspicion: Suspicion, now: int) -> 
     try:
         # What an interrupted move has left is never deleted: volumes may have been exchanged since.
         extent = None if suspicion.quarantine else _extent(files, directory, suspicion.applied_index)
-        is_empty = extent is not None and max(extent.last.index, extent.commit_index) <= FOUNDING_INDEX
         name = suspicion.quarantine or _new_name(files, directory, now)
         target = directory / QUARANTINE / name
         store_suspicion(files, directory, replace(suspicion, quarantine=name))
@@ -99,7 +100,7 @@ def set_aside(files: Files, directory: Path, suspicion: Suspicion, now: int) -> 
             else:
                 _move(owner, path, target / path.relative_to(directory))
         clear_suspicion(files, directory)
-        if (is_empty or not _size(files, target, _PARTS)) and not _has_foreign_files(files, target):
+        if (_is_blank(extent) or not _size(files, target, _PARTS)) and not _has_foreign_files(files, target):
             delete(files, target)
             return None
     except OSError as error:
@@ -110,10 +111,16 @@ def set_aside(files: Files, directory: Path, suspicion: Suspicion, now: int) -> 
 def quarantines(files: Files, directory: Path) -> dict[Path, Record]:
     """Return the quarantines in a data directory, oldest first."""
     found = {}
-    for name in _names(files, directory / QUARANTINE):
+    try:
+        names = _names(files, directory / QUARANTINE)
+    except OSError:
+        return {}  # nothing is deleted then, and a running member does not depend on it
+    for name in names:
         path = directory / QUARANTINE / name
         try:
             record = read_file(files, path / RECORD, Record)
+        except NotADirectoryError:
+            continue
         except (StorageError, OSError) as error:
             record = Record(Cause.UNREADABLE, str(error), 0, 0, None)
         if record is not None:
@@ -139,6 +146,10 @@ def delete(files: Files, quarantine: Path) -> None:
         shutil.rmtree(quarantine, ignore_errors=True)
     finally:
         held.close(clean=False)
+
+
+def _is_blank(extent: Extent | None) -> bool:
+    return extent is not None and max(extent.last.index, extent.commit_index) <= FOUNDING_INDEX
 
 
 def _has_foreign_files(files: Files, quarantine: Path) -> bool:
@@ -168,6 +179,8 @@ def _extent(files: Files, directory: Path, applied_index: int) -> Extent | None:
         if (identity := DataDir.identity(directory, files)) is not None:
             cluster_id, member_id = identity.ids
             history = read_history(files, directory, member_id, cluster_id) or history
+    if history.id != id_of_log(files, directory):
+        history = replace(history, id=0)  # terms and indexes of another history prove nothing
     snapshot_index = DiskSnapshots(directory / "snapshots", files=files).newest_index()
     known = (commit_index, applied_index, snapshot_index, *(each.index for each in history.landmarks))
     return Extent(history, Landmark(last.index, last.term), max(known))

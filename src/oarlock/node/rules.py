@@ -178,6 +178,8 @@ class Cause(enum.StrEnum):
     """A forced recovery has ended its cluster."""
     DIVERGED = "diverged"
     """The state differs from the majority's, or is damaged, although it was rebuilt."""
+    MIXED = "mixed"
+    """The log and the other files belong to different histories or forks. Only an operator can choose."""
     ORDERED = "ordered"
     """An operator has asked for its replacement."""
 

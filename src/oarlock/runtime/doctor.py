@@ -206,8 +206,8 @@ def _stopped(case: _Case) -> Iterator[Finding]:
 
 
 _WAITING = {
-    "suspect": "if a volume is missing, mount it. Otherwise, the member is replaced once a majority of the "
-    "others runs; without one, see `oarlock member recover --help`",
+    "suspect": "if a volume is missing, mount it. A replacement needs a majority of the other members; "
+    "without one, see `oarlock member recover --help`",
     "halted": "start the member with a release that can apply the entry: its data is intact",
     "serving": CHOOSE_A_HISTORY,
 }
@@ -217,9 +217,10 @@ _WAITING = {
 def _waiting(case: _Case) -> Iterator[Finding]:
     for status in case.by_id.values():
         if status.waiting and not status.failed:
+            state = "" if status.state == "serving" else f" ({status.state})"
             yield Finding(
                 Severity.WARNING if case.progressing() else Severity.CRITICAL,
-                f"{status.name or status.id} does not participate ({status.state}): {status.waiting}",
+                f"{status.name or status.id} does not participate{state}: {status.waiting}",
                 _WAITING.get(status.state, "wait, and check that the other members run"),
                 status.id,
             )

@@ -74,7 +74,7 @@ async def _serve(settings: Settings, files: Files | None, supervisor: Supervisor
     except Stopped:
         if not stop.done():
             raise
-        log.info("stopped on %s, before joining the cluster", stop.result().name)
+        log.info("stopped on %s, while this member waited", stop.result().name)
         return 0
     supervisor.stopping()
     if stop.done():

@@ -288,9 +288,9 @@ class Server(Application):
             parts.push_async_callback(monitored.close, DRAIN_SECONDS)
             await self._listen("listen-metrics-urls", settings.listen_metrics, monitored)
 
-    async def _listen_while_waiting(self, server: grpc.Server) -> None:
-        await self._listen("listen-client-urls", self.settings.listen_client, server)
-        await self._listen("listen-metrics-urls", self.settings.listen_metrics, server)
+    async def _listen_while_waiting(self, clients: grpc.Server, monitored: grpc.Server) -> None:
+        await self._listen("listen-client-urls", self.settings.listen_client, clients)
+        await self._listen("listen-metrics-urls", self.settings.listen_metrics, monitored)
 
     async def _listen(self, flag: str, addresses: Sequence[Address], server: grpc.Server) -> None:
         # --trusted-ca-file alone does not identify users, as in etcd.

@@ -23,14 +23,14 @@ DELAY_SECONDS = 0.25
 _UNAVAILABLE = "etcdserver: no leader"
 """Clients of etcd try another member after this error."""
 
-Listen = Callable[[grpc.Server], Awaitable[None]]
+Listen = Callable[[grpc.Server, grpc.Server], Awaitable[None]]
 
 
 class WaitingRoom:
     """Serves a member's status pages until its services can listen. All other requests are refused.
 
     Args:
-        listen: lets a server listen on the member's ports.
+        listen: lets one server listen for clients, and another one for monitoring.
         hosts: see `HttpRouter`.
     """
 
@@ -38,7 +38,8 @@ class WaitingRoom:
         self, node: Node, version: Mapping[str, str], listen: Listen, hosts: tuple[str, ...]
     ) -> None:
         metrics = MetricsPage(lambda: member_metrics(node.status()))
-        self._router = HttpRouter(_refuse, metrics, StatusPages(node, version), (), hosts)
+        pages = StatusPages(node, version)
+        self._routers = HttpRouter(_refuse, metrics, pages, (), hosts), HttpRouter(pages, metrics, pages, ())
         self._listen = listen
         self._task: asyncio.Task[None] | None = None
         self._leave = asyncio.Event()
@@ -60,15 +61,17 @@ class WaitingRoom:
         try:
             await asyncio.wait_for(self._leave.wait(), DELAY_SECONDS)
         except TimeoutError:
-            server = grpc.Server()
-            server.http, server.unavailable = self._router, _UNAVAILABLE
+            clients, monitored = grpc.Server(), grpc.Server()
+            clients.http, monitored.http = self._routers
+            clients.unavailable = _UNAVAILABLE
             try:
-                await self._listen(server)
+                await self._listen(clients, monitored)
                 await self._leave.wait()
             except UsageError as error:
                 log.warning("%s", error)  # the services report it, too
             finally:
-                await server.close(0.0)
+                await clients.close(0.0)
+                await monitored.close(0.0)
 
 
 def _refuse(exchange: Exchange) -> None:

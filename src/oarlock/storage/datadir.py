@@ -14,7 +14,7 @@
     LOST          only while the member suspects its data (`oarlock.node.suspicion`)
     PEERS         the addresses of the other members, in case the log is lost
     quarantine/   the data from before the member was replaced (`oarlock.node.quarantine`)
-    wal/          the write-ahead log
+    wal/          the write-ahead log, and a copy of HISTORY, because it may be a volume of its own
     snapshots/    the newest snapshot, and perhaps an unfinished one
     kv/           the state machine's store, derived from log and snapshot; only synced when it is closed
 
@@ -43,6 +43,8 @@ from oarlock.errors import DECODE_ERRORS, DataDirError, DataLost, DiskFailure, N
 from oarlock.storage import space
 from oarlock.storage.disk import disk_failure
 from oarlock.storage.files import FULL, Exchanged, Files, Lock, RealFiles
+from oarlock.storage.recovery import recover
+from oarlock.storage.snapshots import DiskSnapshots
 from oarlock.storage.store_mark import StoreMark, reason_for_doubt, remove_mark
 
 FORMAT_VERSION = 1
@@ -337,7 +339,24 @@ class DataDir:
         self.store_discarded = True
         if self._has_marks:
             remove_mark(self.kv_dir)  # first, because the reason for doubt may not be found a second time
+        self.check_store_can_be_rebuilt()
         clear_store(self.kv_dir)
+
+    def check_store_can_be_rebuilt(self) -> None:
+        """Read the snapshot and the log, because the store may be the last copy if they are damaged.
+
+        Raises:
+            StorageError: they cannot be read.
+        """
+        snapshot = DiskSnapshots(self.snapshots_dir, files=self._files).newest()
+        try:
+            if self.has_log():
+                index = 0 if snapshot is None else snapshot.index
+                _, tail = recover(self._files, self.wal_dir, snapshot_index=index, repair=False)
+                if tail is not None:
+                    tail.file.close()
+        except OSError as error:
+            raise unusable(self.path, error) from None
 
     def read(self, name: str, kind: type[T]) -> T | None:
         """Return the content of a small file; None if there is none. Raises `DataDirError`."""
@@ -381,9 +400,10 @@ def _store_files(kv_dir: Path) -> list[Path]:
 
 def _has_log(path: Path, files: Files) -> bool:
     try:
-        return any(name != "lost+found" for name in files.list_dir(path / "wal"))  # that is of a new volume
+        names = files.list_dir(path / "wal")
     except FileNotFoundError:
         return False
+    return any(name != "lost+found" and not name.startswith("HISTORY") for name in names)
 
 
 def _never_begun(path: Path, files: Files, name: str = "IDENTITY") -> bool:

@@ -24,6 +24,12 @@ _log = logging.getLogger("oarlock.etcd")
 S = TypeVar("S", bound=Store)
 
 
+def _destroy(directory: DataDir) -> None:
+    if not directory.store_discarded:
+        directory.check_store_can_be_rebuilt()
+    Store.destroy(directory.kv_dir)
+
+
 class StoreKeeper:
     """Opens one member's store, has it compared with the others, and decides what its failures mean."""
 
@@ -39,13 +45,13 @@ class StoreKeeper:
     def open(self, directory: DataDir, open_store: Callable[[Path], S]) -> S:
         """Open the store. If it cannot be read, it is deleted, and rebuilt from the snapshot and the log."""
         if self._must_rebuild:
-            Store.destroy(directory.kv_dir)
+            _destroy(directory)
             self._must_rebuild = False
         try:
             store = open_store(directory.kv_dir)
         except DataDirError as error:
             _log.warning("%s; rebuilding it from the log", error)
-            Store.destroy(directory.kv_dir)
+            _destroy(directory)
             store = open_store(directory.kv_dir)
         self._opened, self._had_data = (directory, store), store.applied_index > 0
         return store
