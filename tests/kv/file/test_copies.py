@@ -5,12 +5,19 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
+from contextlib import closing
+from itertools import chain
 from pathlib import Path
 
 import pytest
 
 from oarlock.errors import StorageError
+from oarlock.etcd_pb import rpc_pb2
 from oarlock.kv import Store
+from oarlock.kv.budget import Budget
+from oarlock.kv.reads import PIECE_BYTES
 from oarlock.kv.records import revision_key
 from tests.kv.conftest import Feeder, pairs, put_command
 
@@ -41,3 +48,34 @@ async def test_a_flipped_bit_does_not_cost_all_later_records(tmp_path: Path) -> 
         assert kv.keys(b"299") == [b"299"]
     finally:
         kv.store.close()
+
+
+async def test_a_snapshot_that_is_installed_ends_a_rewrite(kv: Feeder, tmp_path: Path) -> None:
+    kv.put(b"k", b"old")
+    with closing(Store.open(tmp_path / "leader")) as store:
+        Feeder(store).apply(put_command(b"k", b"old"), put_command(b"k", b"new"))
+        with closing(store.capture()) as capture:
+            prepared = kv.store.prepare(capture.chunks())
+    rewriting = asyncio.create_task(kv.store.rewrite())
+    await asyncio.sleep(0)
+    kv.store.install(prepared, prepared.applied_index)
+    with pytest.raises(StorageError, match="replaced meanwhile"):
+        await rewriting
+    assert pairs(kv.range(b"k"))[0].value == b"new"
+    assert not [path for path in kv.store.path.iterdir() if path.is_dir()]
+
+
+async def test_a_large_read_continues_in_a_rewritten_store(kv: Feeder) -> None:
+    kv.apply(*(put_command(b"%d" % number, bytes(PIECE_BYTES)) for number in range(3)))
+    request = rpc_pb2.RangeRequest(key=b"0", range_end=b"9")
+    expected = kv.store.range(request).kvs
+    with kv.store.keeping_history():
+        unread = kv.store.range_in_thread(request, Budget(0, math.inf)).unread
+        assert unread is not None
+        pieces = kv.store.read_on(unread)
+        first = next(pieces)
+        kv.delete(b"0", b"9")
+        kv.compact(kv.store.revision)
+        kv.store.remove_compacted()
+        await kv.store.rewrite()
+        assert [*first, *chain.from_iterable(pieces)] == expected
