@@ -101,6 +101,14 @@ async def mix_up(replica: oarlock.Replica[Counter], blocking: sync.Replica[Count
     total = await replica.submit(Counter.add(5))  # E: arg-type|call-arg
     await replica.submit(Counter().add, 5)  # E: arg-type|call-arg
 
+@pytest.fixture(autouse=True)
+def same_recursion_limit():
+    """Undo mypy's change of the limit, on which later tests in this process depend."""
+    limit = sys.getrecursionlimit()
+    yield
+    sys.setrecursionlimit(limit)
+
+
 def call(client: sync.Client) -> None:
     keys: list[bytes] = [pair.key for pair in client.get("k", prefix=True).kvs]
     revision: int = client.put("k", "v", timeout=1).header.revision

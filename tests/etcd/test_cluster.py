@@ -46,7 +46,8 @@ async def client(server: Server) -> AsyncIterator[Client]:
     async with Client(f"{HOST}:{server.settings.listen_client[0].port}", timeout=60) as opened:
 
         async def told() -> bool:
-            return bool((await opened.members()).members[0].client_urls)
+            has_urls = (await opened.members()).members[0].client_urls
+            return bool(has_urls and server.replica.committed_configuration.history)
 
         await eventually(told)
         yield opened

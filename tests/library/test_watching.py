@@ -172,7 +172,9 @@ def test_health_says_why_a_member_cannot_serve_requests(ports: PortReservation) 
     assert not lonely.health()
     assert "was not started" in lonely.health().reason
     with lonely:
-        assert lonely.health() == ({"health": "false", "reason": "this member knows no leader"}, 503)
+        page, status = lonely.health()
+        assert (page["health"], status) == ("false", 503)
+        assert "It waits for b at" in page["reason"]
     assert lonely.health().reason == "this member has stopped: it was closed"
 
 

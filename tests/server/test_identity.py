@@ -153,6 +153,7 @@ async def test_flags_that_contradict_the_stored_members_give_a_warning(
 async def test_a_founding_member_that_crashed_before_it_had_a_log_founds_the_cluster(place: Place) -> None:
     settings = place.settings("a")
     first = await place.start(settings)
+    await first.replica.barrier()
     await place.stop(first)
     shutil.rmtree(settings.data_dir / "wal")
     shutil.rmtree(settings.data_dir / "kv")
@@ -272,20 +273,24 @@ async def test_a_member_that_founded_alone_and_lost_its_data_returns_when_the_ot
         await until_voter(client, "b")
     await place.stop(first)
     shutil.rmtree(first.settings.data_dir)
-    start = asyncio.create_task(place.start(first.settings))
+    forgetful = Server(first.settings)
 
-    async def called() -> None:
-        assert start.done() or "this member's data names no other" in caplog.text
+    async def live() -> None:
+        await forgetful.start()
+        await forgetful.recover(await forgetful.replica.failed)
 
-    await comes_true(called)
-    if start.done():  # otherwise, the other member has called before this one served clients
-        forgetful = await start
-        error = await asyncio.wait_for(asyncio.shield(forgetful.replica.failed), PATIENCE)
-        assert isinstance(error, DataLost)
-        await place.stop(forgetful)
-        start = asyncio.create_task(place.start(first.settings))
-    with pytest.raises(TimeoutError):  # it waits for a majority, which a cluster of two members has lost
-        await asyncio.wait_for(start, 3)
+    async def waits() -> None:
+        """It needs a majority, which a cluster of two members has lost."""
+        assert "this member's data names no other" in caplog.text
+        assert forgetful.node.status().state == "suspect"
+
+    living = asyncio.create_task(live())
+    try:
+        await comes_true(waits)
+    finally:
+        forgetful.stop()
+        await asyncio.gather(living, return_exceptions=True)
+        await forgetful.close()
 
 
 async def test_the_first_list_of_members_has_the_client_addresses_of_all(place: Place) -> None:

@@ -126,7 +126,7 @@ def test_a_snapshot_can_be_restored_into_any_empty_directory(
     assert directory.clean_shutdown
     directory.close(clean=True)
     assert not {path.name for path in target.iterdir()} - {
-        *("IDENTITY", "LAST_USE", "LOCK", "wal", "snapshots", "kv", "lost+found")
+        *("FORCED", "HISTORY", "IDENTITY", "LAST_USE", "LOCK", "wal", "snapshots", "kv", "lost+found")
     }
     assert not (target / "kv" / "file").exists()
 

@@ -213,7 +213,7 @@ class Opening:
             return initial
         if history is None or history.origin != Origin.BOOTSTRAP or history.id or len(initial.members) > 1:
             return None
-        if [*dict(history.incarnations)] != [member_id] or self._settings.skip_bootstrap_check:
+        if bootstrap.sole_cluster_id is None or bootstrap.sole_cluster_id(member_id) != cluster_id:
             return None
         # It began alone, and its address has changed since, as a container's may.
         return Configuration(voters=(member_id,), members=(replace(initial.members[0], id=member_id),))

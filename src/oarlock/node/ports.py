@@ -32,6 +32,8 @@ class Bootstrap(msgspec.Struct, frozen=True):
     cluster_id: int
     member_id: NodeId
     configuration: Configuration
+    sole_cluster_id: Callable[[NodeId], int] | None = None
+    """If IDs follow from addresses: returns the ID of the cluster that a member begins alone."""
 
 
 class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -34,7 +34,11 @@ def bootstrap_of(settings: Settings) -> Bootstrap | None:
         return None
     configuration = initial_configuration(settings)
     member_id = etcd.member_id(settings.advertise_peer_urls, settings.initial_cluster_token)
-    return Bootstrap(etcd.cluster_id(configuration.voters), member_id, configuration)
+    return Bootstrap(etcd.cluster_id(configuration.voters), member_id, configuration, _sole_cluster_id)
+
+
+def _sole_cluster_id(member_id: int) -> int:
+    return etcd.cluster_id((member_id,))
 
 
 def warn_of_others(settings: Settings, runtime: Runtime, token: str) -> None:
@@ -56,7 +60,7 @@ def warn_of_others(settings: Settings, runtime: Runtime, token: str) -> None:
     initial = bootstrap.configuration
     is_initial = runtime.cluster_id == bootstrap.cluster_id and runtime.node_id in initial.voters
     # A member that began alone may have another address since, as a container does.
-    has_moved = len(initial.voters) == 1 and etcd.cluster_id((runtime.node_id,)) == runtime.cluster_id
+    has_moved = len(initial.voters) == 1 and _sole_cluster_id(runtime.node_id) == runtime.cluster_id
     flagged = {frozenset(member.peer_urls) for member in initial.members}
     stored = {frozenset(member.peer_urls) for member in runtime.configuration.members}
     if not (is_initial or has_moved) and flagged != stored:
