@@ -101,14 +101,6 @@ async def mix_up(replica: oarlock.Replica[Counter], blocking: sync.Replica[Count
     total = await replica.submit(Counter.add(5))  # E: arg-type|call-arg
     await replica.submit(Counter().add, 5)  # E: arg-type|call-arg
 
-@pytest.fixture(autouse=True)
-def same_recursion_limit():
-    """Undo mypy's change of the limit, on which later tests in this process depend."""
-    limit = sys.getrecursionlimit()
-    yield
-    sys.setrecursionlimit(limit)
-
-
 def call(client: sync.Client) -> None:
     keys: list[bytes] = [pair.key for pair in client.get("k", prefix=True).kvs]
     revision: int = client.put("k", "v", timeout=1).header.revision
@@ -209,7 +201,9 @@ def test_mypy_accepts_the_guides_and_finds_wrong_calls(programs: Path) -> None:
     options = ["--config-file", str(configuration), "--cache-dir", str(programs / "cache")]
     # Without the web servers, whose libraries take mypy long.
     files = [str(path) for path in programs.glob("*.py") if not path.name.startswith("web_")]
+    limit = sys.getrecursionlimit()
     report, complaints, _ = api.run([*files, *options, "--no-error-summary"])
+    sys.setrecursionlimit(limit)  # mypy raises it, and later tests in this process depend on it
     assert complaints == ""
     found: dict[tuple[str, int], set[str]] = {}
     for line in report.splitlines():
