@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -17,7 +17,9 @@ from pathlib import Path
 import pytest
 
 from oarlock.errors import OarlockError
-from oarlock.raft.types import Entry, EntryKind, HardState
+from oarlock.raft.membership import decode_configuration, encode_configuration, planned
+from oarlock.raft.succession import succession
+from oarlock.raft.types import Entry, EntryKind, HardState, Recovered
 from oarlock.server.processes import OARLOCK, MemberProcess, http_get, http_status
 from oarlock.storage import DiskStorage
 from tests.integration import poisoned_member
@@ -218,24 +220,56 @@ async def test_a_cluster_waits_for_the_volumes_of_its_logs_and_says_so(cluster: 
     assert sum(kept) >= 2
 
 
+async def append_to_log(
+    data: Path, make: Callable[[Recovered], tuple[HardState | None, list[Entry]]]
+) -> None:
+    """Put a stopped member into a state that a running one is in for too short a time to kill it then."""
+    log = DiskStorage(data / "wal")
+    durable: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
+    log.append(*make(log.load()), durable.set_result)
+    assert await durable is None
+    await log.close()
+
+
+async def test_a_member_whose_volume_came_just_after_it_asked_takes_its_seat_back(cluster: Cluster) -> None:
+    """The others carry out its request for a new ID while it runs with the old one, and it restarts."""
+    keys = await fill(cluster)
+    late = int((await status_of(cluster.members[2]))["id"], 16)
+
+    async def logs_are_final() -> None:
+        statuses = [await status_of(member) for member in cluster.members]
+        assert all(each["client_urls"] for each in statuses[0]["configuration"]["members"])
+        assert len({status[index] for status in statuses for index in ("stored_index", "commit_index")}) == 1
+
+    await comes_true(logs_are_final)
+    cluster.kill()
+
+    def add_successor(stored: Recovered) -> tuple[None, list[Entry]]:
+        last = stored.entries[-1]
+        before = decode_configuration(
+            [e for e in stored.entries if e.kind == EntryKind.CONFIGURATION][-1].data
+        )
+        after = planned(before, succession(before, before.member(late), 99), lambda learner: False)
+        entry = Entry(
+            last.index + 1, last.term, EntryKind.CONFIGURATION, encode_configuration(after), last.time
+        )
+        return None, [entry]
+
+    for member in cluster.members:
+        await append_to_log(data_of(member), add_successor)
+    cluster.start()
+    await cluster.serves(keys)
+    assert "has taken its own seat back" in cluster.members[2].log_file.read_text()
+
+
 # ── stale copies ─────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def add_tail(data: Path, entries: int, term: int) -> None:
-    """Give a leader's log an uncommitted tail, and let it learn of a later term that has yet to truncate it.
-
-    A real member is in this state for too short a time to copy its data then.
-    """
-    log = DiskStorage(data / "wal")
-    stored = log.load()
+def long_tail(term: int, stored: Recovered) -> tuple[HardState, list[Entry]]:
+    """Give a leader an uncommitted tail, and let it learn of a later term that has yet to truncate it."""
     last = stored.entries[-1]
-    tail = [
-        Entry(last.index + 1 + each, last.term, EntryKind.NOOP, b"", last.time) for each in range(entries)
-    ]
-    durable: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
-    log.append(HardState(term, commit_index=stored.hard_state.commit_index), tail, durable.set_result)
-    assert await durable is None
-    await log.close()
+    tail = [Entry(last.index + 1 + each, last.term, EntryKind.NOOP, b"", last.time) for each in range(100)]
+    return HardState(term, commit_index=stored.hard_state.commit_index), tail
 
 
 async def test_a_stale_copy_is_noticed_although_its_log_is_longer(cluster: Cluster) -> None:
@@ -249,7 +283,7 @@ async def test_a_stale_copy_is_noticed_although_its_log_is_longer(cluster: Clust
     keys |= await cluster.write(victim, "later")
     await cluster.serves(keys)
     victim.kill()
-    await add_tail(copy, 100, await term_of(leader))
+    await append_to_log(copy, partial(long_tail, await term_of(leader)))
     put_back(victim, copy)
     victim.start()
     status = await shows(victim, lambda status: status["leader"])

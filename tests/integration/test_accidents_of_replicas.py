@@ -11,6 +11,7 @@ from tests.integration.test_accidents import (  # noqa: F401
     test_a_cluster_waits_for_the_volumes_of_its_logs_and_says_so,
     test_a_leader_whose_writes_were_lost_keeps_them_and_reports_it,
     test_a_member_does_not_write_to_a_volume_that_is_mounted_while_it_runs,
+    test_a_member_whose_volume_came_just_after_it_asked_takes_its_seat_back,
     test_a_member_without_data_refuses_a_backup,
     test_a_restored_cluster_serves_beside_a_member_of_the_old_one,
     test_a_sole_founder_returns_to_the_cluster_that_grew_from_it,

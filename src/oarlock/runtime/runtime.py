@@ -250,7 +250,12 @@ class Runtime:
             on_installed=self._snapshots.installed,
         )
         self._changes = Changes(
-            raft, host, self._conditions, first_number=host.random.getrandbits(48), removed=self.removed
+            raft,
+            host,
+            self._conditions,
+            first_number=host.random.getrandbits(48),
+            removed=self.removed,
+            peers=self._peers,
         )
         self._addresses = Addresses(raft, self._transport, group, self._peers)
         self._transport.connection_observers.append(self._turning_points.connection)
