@@ -321,9 +321,9 @@ async def test_the_newest_of_restored_machines_keeps_what_only_it_has(cluster: C
     *older, newest = cluster.members
     own, theirs = await restore_machines(cluster)
     assert await read_unless_refused(cluster, newest) is None
+    await persist(partial(keeps, cluster, newest, own))
     with pytest.raises(FAILURES):
         await cluster.read(newest)
-    await keeps(cluster, newest, own)
     await cluster.serves(theirs, older)
     assert all(conflict["forked"] for conflict in (await status_of(newest))["conflicts"])
     assert "acknowledged writes are missing on one side" in await doctor(*older)
