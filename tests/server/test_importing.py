@@ -18,6 +18,7 @@ from oarlock.etcd_pb import kv_pb2
 from oarlock.server import importing
 from oarlock.server.importing import IMPORTED, import_from_etcd
 from oarlock.server.processes import ProcessCluster
+from oarlock.server.restoring import restore
 from oarlock.server.settings import Settings, load_settings
 from oarlock.storage import DataDir
 from tests.polling import PATIENCE
@@ -39,6 +40,16 @@ def backup(path: Path) -> Path:
 def etcdutl_restore(etcd_binary: str, saved: Path, *flags: str) -> None:
     command = [Path(etcd_binary).with_name("etcdutl"), "snapshot", "restore", saved, *flags]
     subprocess.run(command, check=True, capture_output=True)
+
+
+def restored_cluster(directory: Path, etcd_binary: str, *more: str) -> ProcessCluster:
+    saved = backup(directory / "saved")
+    cluster = ProcessCluster(directory, flags=("--unsafe-no-fsync",))
+    for member in cluster.members:
+        flags = dict(zip(member.command, member.command[1:], strict=False))
+        names = ("--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls")
+        etcdutl_restore(etcd_binary, saved, *(f"{name}={flags[name]}" for name in names), *more)
+    return cluster
 
 
 def etcds_files(directory: Path) -> dict[Path, tuple[int, int]]:
@@ -85,7 +96,7 @@ def test_a_member_that_lost_its_data_does_not_go_back_to_the_restore_by_itself(r
 def test_an_interrupted_import_continues(
     restored: Settings, monkeypatch: pytest.MonkeyPatch, finishes: bool
 ) -> None:
-    real = importing.restore
+    real = importing.create_directory
 
     def interrupted(*arguments: object, **options: object) -> None:
         if finishes:
@@ -93,7 +104,7 @@ def test_an_interrupted_import_continues(
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):  # noqa: PT012
-        patched.setattr(importing, "restore", interrupted)
+        patched.setattr(importing, "create_directory", interrupted)
         import_from_etcd(restored)
     import_from_etcd(restored)
     assert DataDir.identity(restored.data_dir) is not None
@@ -102,13 +113,8 @@ def test_an_interrupted_import_continues(
 async def test_a_cluster_starts_from_etcds_restore_whatever_its_flags_say(
     tmp_path: Path, etcd_binary: str
 ) -> None:
-    saved = backup(tmp_path / "saved")
-    cluster = ProcessCluster(tmp_path, flags=("--unsafe-no-fsync",))
+    cluster = restored_cluster(tmp_path, etcd_binary, "--initial-cluster-token=only-for-the-restore")
     for member in cluster.members:
-        flags = dict(zip(member.command, member.command[1:], strict=False))
-        names = ("--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls")
-        given = [f"{name}={flags[name]}" for name in names]
-        etcdutl_restore(etcd_binary, saved, *given, "--initial-cluster-token=only-for-the-restore")
         start = member.command.index("--initial-cluster")
         del member.command[start : start + 4]  # as in etcd's manual
     with (tmp_path / "m2/member/snap/db").open("ab") as file:
@@ -150,3 +156,25 @@ async def test_writes_of_etcd_after_the_import_are_not_overlooked(
         import_from_etcd(restored)
     shutil.rmtree(restored.data_dir / "member")
     import_from_etcd(restored)
+
+
+def test_the_cluster_id_does_not_depend_on_how_the_directory_is_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    saved = backup(tmp_path / "saved")
+    first = restore(saved, load_settings([f"--data-dir={tmp_path / 'a'}"], {}))
+    (tmp_path / "b").mkdir()
+    monkeypatch.chdir(tmp_path / "b")
+    assert restore(Path("../saved"), load_settings(["--data-dir=."], {})) == first
+
+
+async def test_a_member_of_an_imported_cluster_returns_after_it_lost_its_disk(
+    tmp_path: Path, etcd_binary: str
+) -> None:
+    cluster = restored_cluster(tmp_path, etcd_binary)
+    async with cluster, Client(cluster.endpoints[2:], timeout=PATIENCE) as client:
+        await client.put("k", "later")
+        cluster.members[2].kill()
+        shutil.rmtree(tmp_path / "m3")
+        cluster.members[2].start()
+        assert (await client.get("k")).kvs[0].value == b"later"

@@ -21,9 +21,12 @@ from msgspec.structs import replace
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, DataDirError, StorageError
 from oarlock.kv.file.etcd_log import Restoration, restoration
+from oarlock.kv.file.saved import content_fingerprint
 from oarlock.node.quarantine import QUARANTINE
+from oarlock.node.restoring import create_directory
 from oarlock.node.suspicion import LOST
-from oarlock.server.restoring import restore
+from oarlock.raft import Configuration, Member
+from oarlock.server.restoring import build_member
 from oarlock.server.settings import Settings
 from oarlock.storage import RealFiles
 from oarlock.storage.datadir import read_file, unusable, write_file
@@ -61,13 +64,13 @@ def import_from_etcd(settings: Settings) -> None:
     try:
         if any((directory / "member" / name).is_dir() for name in ("snap", "wal")):
             with _locked(directory / "member"):
-                _import(settings, directory / "member")
+                _import(directory, directory / "member")
     except OSError as error:
         raise unusable(directory, error, "cannot import etcd's data") from None
 
 
-def _import(settings: Settings, theirs: Path) -> None:
-    directory, database, files = settings.data_dir, theirs / "snap" / "db", RealFiles()
+def _import(directory: Path, theirs: Path) -> None:
+    database, files = theirs / "snap" / "db", RealFiles()
     has_data = (directory / "IDENTITY").exists()
     try:
         restored = restoration(theirs / "wal") if database.exists() else None
@@ -106,7 +109,14 @@ def _import(settings: Settings, theirs: Path) -> None:
         )
     if not has_data:
         write_file(files, directory, IMPORTED, replace(done, complete=False))
-        made = restore(database, _as_restored(settings, restored, theirs), beside=(theirs.name, IMPORTED))
+        configuration = _configuration(restored, theirs)
+        digest = content_fingerprint(database)  # the files differ from member to member
+        made = create_directory(
+            directory,
+            lambda path: build_member(path, database, digest, configuration, restored.member_id),
+            "--data-dir",
+            (theirs.name, IMPORTED),
+        )
         log.info("imported revision %d from %s, which is no longer needed", made.revision, theirs)
     if before != done:
         write_file(files, directory, IMPORTED, done)
@@ -117,20 +127,20 @@ def _stamp(database: Path) -> tuple[int, int]:
     return status.st_size, int(status.st_mtime)
 
 
-def _as_restored(settings: Settings, restored: Restoration, theirs: Path) -> Settings:
-    """Return the settings with the cluster that the restore was given."""
+def _configuration(restored: Restoration, theirs: Path) -> Configuration:
+    """Return the members that the restore was given.
+
+    They keep etcd's IDs, which follow from the restore's flags. By these, the cluster recognizes a member
+    that has lost its disk.
+    """
     try:
-        members = [json_decoder(_Member).decode(each) for each in restored.members]
-        [own] = [member for member in members if member.id == restored.member_id]
+        members = sorted(map(json_decoder(_Member).decode, restored.members), key=lambda member: member.id)
+        [_] = [member for member in members if member.id == restored.member_id]
     except DECODE_ERRORS as error:
         raise StorageError(f"{theirs}: cannot read the members in etcd's log: {error}") from None
-    return replace(
-        settings,
-        name=own.name,
-        advertise_peer_urls=own.peer_urls,
-        initial_cluster=tuple(sorted((member.name, member.peer_urls) for member in members)),
-        initial_cluster_token=f"etcd-{restored.cluster_id:x}",
-        join=(),
+    return Configuration(
+        voters=tuple(each.id for each in members),
+        members=tuple(Member(each.id, each.name, tuple(sorted(each.peer_urls))) for each in members),
     )
 
 

@@ -5,16 +5,15 @@ Revisions continue. `oarlock.node.restoring` does what the server and the librar
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from pathlib import Path
 
 import msgspec
 
 from oarlock import etcd
 from oarlock.errors import UsageError
-from oarlock.kv.file.saved import content_fingerprint, create_store, fingerprint
+from oarlock.kv.file.saved import create_store, fingerprint
 from oarlock.node.restoring import TERM, begin_with, create_directory
-from oarlock.raft.types import Snapshot
+from oarlock.raft.types import Configuration, Snapshot
 from oarlock.server.identity import initial_configuration
 from oarlock.server.settings import Settings
 from oarlock.storage import DataDir
@@ -28,9 +27,7 @@ class Restored(msgspec.Struct, frozen=True):
     revision: int
 
 
-def restore(
-    saved: Path, settings: Settings, skipped: int = 0, *, verify: bool = True, beside: Collection[str] = ()
-) -> Restored:
+def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool = True) -> Restored:
     """Create the data directory of the member `settings.name` of the cluster `settings.initial_cluster`.
 
     It blocks, so do not call it on an event loop.
@@ -38,7 +35,6 @@ def restore(
     Args:
         skipped: number of revisions to leave out. If it is not 0, all earlier revisions are compacted.
         verify: whether to check the digest of a snapshot of etcd.
-        beside: names that the data directory may already contain.
 
     Raises:
         UsageError: `settings` are for joining a cluster, or the data directory is not empty.
@@ -48,22 +44,39 @@ def restore(
         raise UsageError(
             "a member that joins a cluster gets its data from there, and cannot be restored from a snapshot"
         )
-    return create_directory(
-        settings.data_dir, lambda path: _build(path, saved, settings, skipped, verify), "--data-dir", beside
-    )
-
-
-def _build(directory: Path, saved: Path, settings: Settings, skipped: int, verify: bool) -> Restored:
     configuration = initial_configuration(settings)
     member_id = next(member.id for member in configuration.members if member.name == settings.name)
+
+    def build(path: Path) -> Restored:
+        return build_member(
+            path,
+            saved,
+            fingerprint(saved),
+            configuration,
+            member_id,
+            settings.initial_cluster_token,
+            skipped,
+            verify,
+        )
+
+    return create_directory(settings.data_dir, build, "--data-dir")
+
+
+def build_member(
+    directory: Path,
+    saved: Path,
+    digest: int,
+    configuration: Configuration,
+    member_id: int,
+    token: str = "",
+    skipped: int = 0,
+    verify: bool = True,
+) -> Restored:
+    """Write a member's data to a new directory. `digest` identifies `saved`, alike on all members."""
     # The ID differs from that of a cluster founded with these flags, and is the same on all members.
-    # A database inside the data directory was restored by etcd, and differs from member to member.
-    digest = (content_fingerprint if saved.is_relative_to(directory.parent) else fingerprint)(saved)
     content = [digest, skipped] if skipped else [digest]
     cluster_id = etcd.cluster_id([*configuration.voters, *content])
-    data_dir = DataDir.open(
-        directory, cluster_id=cluster_id, member_id=member_id, token=settings.initial_cluster_token
-    )
+    data_dir = DataDir.open(directory, cluster_id=cluster_id, member_id=member_id, token=token)
     try:
         store = create_store(saved, data_dir.kv_dir, verify=verify)
     except BaseException:

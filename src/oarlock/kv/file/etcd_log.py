@@ -102,7 +102,6 @@ def missing_writes(directory: Path, reached: int, leases: Collection[int], acces
 class Restoration(NamedTuple):
     """The new cluster that `etcdutl snapshot restore` has written to a member's log."""
 
-    cluster_id: int
     member_id: int
     members: list[bytes]
     """The description of each member, in JSON."""
@@ -128,7 +127,7 @@ def restoration(directory: Path) -> Restoration | None:
                 return None
             members.append(described)
     # A restore adds each member with an entry, and ends the log with a snapshot of these.
-    return Restoration(_number(owner, 2), _number(owner, 1), members) if 0 < covered == len(members) else None
+    return Restoration(_number(owner, 1), members) if 0 < covered == len(members) else None
 
 
 def _files(directory: Path, index: int) -> list[Path]:
