@@ -302,14 +302,24 @@ class Comparison:
         verdicts, alike = set(), all(sums == own for sums in stated.values())
         if not alike:
             self._compare_results(waiting=False)
-        for key in own:
-            values = {each: sums[key] for each, sums in stated.items() if key in sums}
-            verdicts.add(verdict := judge(runtime.configuration, runtime.node_id, values))
+        parts = [{each: sums[key] for each, sums in stated.items() if key in sums} for key in own]
+        outvoted = {
+            each
+            for values in parts
+            for each in values
+            if judge(runtime.configuration, each, values) is Verdict.WRONG
+        }
+        for values in parts:
+            verdict = judge(runtime.configuration, runtime.node_id, values)
+            sources = [each for each in self._majority(values) if each not in outvoted]
+            if verdict is Verdict.WRONG and not sources:
+                verdict = Verdict.DISPUTED  # each is wrong in another part: all would wait for each other
+            verdicts.add(verdict)
             undecided = verdict is Verdict.DISPUTED and self._awaits_others(stated) and not again
             if len(set(values.values())) > 1 and not undecided:
                 self._report(self._suspects(index), index, values, state=True)
             if verdict is Verdict.WRONG:
-                self._wrong = self._majority(values)
+                self._wrong = sources
                 self._mark(wrong=True)
                 self.trusted.clear()
                 self._awake.set()

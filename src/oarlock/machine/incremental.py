@@ -46,6 +46,13 @@ def is_incremental(machine: object) -> bool:
     return False
 
 
+def own_attributes(machine: object) -> list[str]:
+    """Return the attributes that a subclass has added to an `Incremental`, which `_freeze` omits."""
+    battery = next(base for base in type(machine).__mro__ if "_freeze" in vars(base))
+    known = {"_readers", *vars(battery())}
+    return [name for name in vars(machine) if name not in known and name[:2] != "__"]
+
+
 def freeze(machine: Any) -> tuple[Frozen, list[bool]]:
     """Return the state of an `Incremental`, and a list to clear when it is no longer read."""
     reading = [True]

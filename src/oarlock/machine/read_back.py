@@ -6,6 +6,7 @@ initial state, which is then compared with the original.
 
 from __future__ import annotations
 
+from collections.abc import Container
 from copy import copy, deepcopy
 from itertools import islice
 from typing import Any
@@ -67,10 +68,14 @@ def changed_attribute(machine: StateMachine, restored: StateMachine) -> str:
     return ""
 
 
-def omitted_attribute(machine: StateMachine, restored: StateMachine) -> str:
+def omitted_attribute(
+    machine: StateMachine, restored: StateMachine, only: Container[str] | None = None
+) -> str:
     """Return the name of an attribute that `restore` has not brought back, or ""."""
     others = _attributes(restored)
     for name, value in _attributes(machine).items():
+        if only is not None and name not in only:
+            continue
         other: Any = others.get(name)
         if isinstance(value, StateMachine) and hasattr(value, "snapshot") and type(other) is type(value):
             value, other = value.snapshot(), other.snapshot()

@@ -10,6 +10,7 @@ from __future__ import annotations
 import inspect
 import typing
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache, partial
 from itertools import islice
 from typing import Any
 from zlib import crc32
@@ -21,7 +22,7 @@ from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageE
 from oarlock.machine import read_back
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.generics import hints_of
-from oarlock.machine.incremental import Frozen, freeze, is_incremental
+from oarlock.machine.incremental import Frozen, freeze, is_incremental, own_attributes
 from oarlock.machine.models import fields_of, from_fields
 from oarlock.machine.parts import Parts, parts_of
 from oarlock.machine.ports import CaptureFailed
@@ -35,7 +36,7 @@ from oarlock.machine.round_trip import (
 from oarlock.machine.schema import Defaults, Schema, checksum
 from oarlock.machine.sessions import SessionRecord, Sessions
 from oarlock.machine.unordered import in_order, unordered
-from oarlock.machine.versions import Declared, NewerVersion, declared_by
+from oarlock.machine.versions import Declared, NewerVersion, at_version, declared_by
 
 FORMAT = 1
 """The format of `Stored` while the cluster is at version 1 of its state machine."""
@@ -154,7 +155,8 @@ class SnapshotMethods:
             for name, part in parts.items()
         }
         self._incremental = is_incremental(machine)
-        self._initial = None if parts or self._incremental else read_back.spare_copy(machine)
+        copied = bool(own_attributes(machine)) if self._incremental else not parts
+        self._initial = read_back.spare_copy(machine) if copied else None
         try:
             initial = self._snapshot()
             self._blank: bytes = self._blank_state()
@@ -202,7 +204,10 @@ class SnapshotMethods:
         if self._declared.version > 1:
             tail = [version, self._defaults() if version < self._declared.version else {}]
         first = _array_header(len(head) + 1 + len(tail)) + b"".join(map(_encode, head))
-        pieces = self._pieces(lambda methods, encoded: methods._read_back(encoded, whole))
+        if whole:
+            self._check_own_attributes()
+        drop = self._dropping(version, {})
+        pieces = self._pieces(lambda methods, encoded: methods._read_back(encoded, whole, drop))
         return StateCapture(_joined([first, *pieces, *map(_encode, tail)]))
 
     def capture_state(self) -> StateCapture:
@@ -301,10 +306,22 @@ class SnapshotMethods:
             self._checked.add(kind)
         return fields
 
-    def _read_back(self, encoded: bytes, whole: bool) -> None:
+    def _check_own_attributes(self) -> None:
+        """Raise `CaptureFailed` if the subclass of a battery has state that a snapshot would lose."""
+        for part in self._parts.values():
+            part._check_own_attributes()
+        if self._incremental and (names := own_attributes(self._machine)):
+            name = names[0]
+            if self._initial is not None:
+                name = read_back.omitted_attribute(self._machine, self._initial, only=names)
+            if name:
+                lost = f"the attribute {name} would have another value"
+                raise self._unreadable(lost) from ValueError(lost)
+
+    def _read_back(self, encoded: bytes, whole: bool, drop: Callable[[str, Any], None]) -> None:
         """Raise `CaptureFailed` unless the encoded state, which is the current one, can be restored."""
         try:
-            state = self._decoder.decode(encoded)
+            state = self._decode_state(encoded, drop)
             twin: Any = None if self._initial is None else read_back.spare_copy(self._initial)
             if twin is None:
                 if whole:
@@ -357,7 +374,8 @@ class SnapshotMethods:
         try:
             stored = self._stored.decode(data)
             check_header(stored, self._name, self._declared)
-            state = self._decode_state(stored.state, self._dropping(stored.version, stored.defaults))
+            with at_version(stored.version):
+                state = self._decode_state(stored.state, self._dropping(stored.version, stored.defaults))
         except DECODE_ERRORS as error:
             raise IncompatibleCode(
                 f"the snapshot does not match {self._name}.restore: {error}. Run the code that wrote it, or "
@@ -398,8 +416,13 @@ class SnapshotMethods:
         if not self._parts:
             state = self._decoder.decode(encoded)
             if self._schema.has_fields and not self._is_complete(state, encoded):
+                derived = cache(partial(self._derived_fields, encoded))
                 for name, value in self._schema.unknown_fields(encoded):
-                    drop(name, value)
+                    try:
+                        drop(name, value)
+                    except IncompatibleCode:
+                        if (name, unordered(_encode(value))) not in derived():
+                            raise
             return state
         stored = msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw])
         for name in [name for name in stored if name not in self._parts]:
@@ -409,6 +432,18 @@ class SnapshotMethods:
             for name, part in self._parts.items()
             if name in stored
         }
+
+    def _derived_fields(self, encoded: bytes | msgspec.Raw) -> set[tuple[str, int]]:
+        """Return the fields that `restore` ignores but `snapshot` writes again, with their checksums."""
+        twin: Any = None if self._initial is None else read_back.spare_copy(self._initial)
+        if twin is None:
+            return set()
+        try:
+            twin.restore(self._decoder.decode(encoded))
+            again = _encode(twin.snapshot())
+        except Exception:  # the caller reports the field
+            return set()
+        return {(name, unordered(_encode(value))) for name, value in self._schema.unknown_fields(again)}
 
     def _is_complete(self, state: Any, encoded: bytes | msgspec.Raw) -> bool:
         """Whether a decoded state certainly has all that was encoded. This is faster than a search."""
