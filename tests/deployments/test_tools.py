@@ -34,6 +34,8 @@ def test_a_backup_begins_a_new_cluster(tmp_path: Path) -> None:
         cli("replica", "backup", old.directory / "c", second)
         with pytest.raises(Refusal, match="cannot write the backup"):
             old.call("a", "backup", tmp_path / "missing/backup")
+        with pytest.raises(Refusal, match="into the data directory"):
+            old.call("a", "backup", old.directory / "a/IDENTITY")
     oarlock.replay(machine := banks.NewCommand2(), second)
     assert machine.money == {"ann": 1001}
     assert "backup of a Replica" in cli("inspect", first)

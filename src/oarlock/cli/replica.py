@@ -44,10 +44,11 @@ def _backup(data_dir: Path, file: Path, timeout: float) -> None:
     If the member runs, the backup has every command that was answered before. If it was stopped cleanly, the
     backup has what it had applied by then.
     """
-    from oarlock.library.backups import read_backup, write_backup
+    from oarlock.library.backups import check_target, read_backup, write_backup
     from oarlock.library.orders import give_order, is_running
     from oarlock.library.replaying import newest_snapshot, read_log
 
+    check_target(file)
     if is_running(data_dir):
         give_order(data_dir, "snapshot", timeout)
     else:

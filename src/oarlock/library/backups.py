@@ -21,6 +21,7 @@ from oarlock.storage.snapshot_file import BLOCK_BYTES, BlockReader, BlockWriter,
 
 async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path) -> int:
     """Write the current state to a backup, and return its index. Raises `StorageError`."""
+    check_target(path)
     snapshot = runtime.describe_applied()
     try:
         with closing(machine.capture()) as capture:
@@ -28,6 +29,13 @@ async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path) -> int:
     except CaptureFailed as error:
         raise StorageError(f"{path}: cannot write the backup: {error}") from error
     return snapshot.index
+
+
+def check_target(path: Path) -> None:
+    """Raise `StorageError` if a backup would be inside a data directory, whose files it could replace."""
+    for directory in path.resolve().parents:
+        if os.path.exists(directory / "IDENTITY") and os.path.exists(directory / "LOCK"):
+            raise StorageError(f"{path}: cannot write the backup into the data directory {directory}")
 
 
 def _paced(chunks: Iterator[bytes]) -> Iterator[bytes]:

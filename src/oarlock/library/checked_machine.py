@@ -183,7 +183,7 @@ class CheckedMachine:
         self._advice = (
             "The code has changed, or is not deterministic. To keep what was acknowledged, "
             f"{first}; or let old entries run as they did, with oarlock.machine_version(). To accept the new "
-            f"outcome instead, remove {directory}"
+            f"outcome instead, or if the code is unchanged, remove {directory}"
         )
         self.expect(recorded)
 

@@ -55,6 +55,8 @@ def give_order(data_dir: Path, order: str, timeout: float) -> int:
                 raise OarlockError(
                     f"{data_dir}: no Replica takes the order: is it a server, or an old release?"
                 )
+            if waited > _VALID_SECONDS and not is_running(data_dir) and not done.exists():
+                raise OarlockError(f"{data_dir}: the member has ended before it had finished")
             if waited > timeout:
                 raise OarlockError(f"{data_dir}: the member has not finished within {timeout:g} s")
             time.sleep(_POLL_SECONDS)

@@ -332,7 +332,9 @@ class MachineAdapter:
     def _incompatible(self, command: Command, why: str) -> IncompatibleCode:
         return IncompatibleCode(
             f"this code cannot apply the log entry at index {command.index}: {why}. Run code that has this "
-            "command with these arguments: the member then continues"
+            "command with these arguments: the member then continues. If no code ever had it, so that "
+            "Oarlock 0.1 has answered it with CommandFailed, give the class a command of this name, and "
+            f'skip=["{mark_of(command.index, command.data)}"]'
         )
 
     # ---- Sessions
