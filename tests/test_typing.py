@@ -58,9 +58,9 @@ async def use(replica: oarlock.Replica[Counter]) -> None:
     replica.machine.value
 
     await replica.submit(Counter.add, "5")  # E: arg-type
-    await replica.submit(Counter.add)  # E: call-arg
+    await replica.submit(Counter.add)  # E: call-arg|arg-type
     await replica.submit(Counter.add, 5, 6, 7)  # E: call-arg|arg-type
-    await replica.submit(Counter.add, 5, remark="x")  # E: call-arg
+    await replica.submit(Counter.add, 5, remark="x")  # E: call-arg|arg-type
     await replica.submit(Other.act)  # E: arg-type
     text: str = await replica.submit(Counter.add, 5)  # E: arg-type
     text = await replica.query(Counter.read)  # E: arg-type

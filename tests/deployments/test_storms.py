@@ -59,7 +59,7 @@ def test_a_declared_upgrade_survives_faults(seed: int) -> None:
 )
 def test_an_undeclared_change_is_found(new: Any, message: str) -> None:
     with pytest.raises(StormFailed, match=message):
-        storm(new.__base__, upgrade_to=new, seeds=range(5), members=3, seconds=1.0, faults=[])
+        storm(new.__base__, upgrade_to=new, seeds=range(40), members=3, seconds=1.0, faults=[])
 
 
 PLANTED = [

@@ -61,6 +61,14 @@ async def test_a_voter_without_data_never_gets_its_old_id_from_a_member_that_kno
     await successions.close()
 
 
+async def test_a_member_that_has_closed_refers_a_waiting_server_to_another() -> None:
+    added = Configuration(voters=(1, 2), learners=(3,), joining=(3,), members=ALL)
+    successions, join = Successions(7, Answering(added, added)), Join(1, 1, THREE.peer_urls, "n3")
+    assert successions.answer(join).code == RefusalCode.BUSY
+    await successions.close()
+    assert successions.answer(join).code == RefusalCode.LATER
+
+
 async def test_a_new_learner_gets_the_id_with_which_it_was_added() -> None:
     added = Configuration(voters=(1, 2), learners=(3,), joining=(3,), members=ALL)
     successions = Successions(7, Answering(added, added))

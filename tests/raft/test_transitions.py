@@ -41,7 +41,7 @@ from oarlock.raft.messages import (
 from oarlock.raft.raft import Raft
 from oarlock.raft.ready import Ready
 from oarlock.raft.roles import TRANSITIONS, Role
-from oarlock.raft.types import Change, Configuration, Entry, HardState, Member, Snapshot
+from oarlock.raft.types import Change, Configuration, Entry, EntryKind, HardState, Member, Snapshot
 
 TABLE = Path(__file__).parent / "transitions.txt"
 TERM = 5
@@ -200,10 +200,12 @@ MESSAGES: dict[str, Callable[[int], Message]] = {
     "RequestVote, log behind": lambda term: RequestVote(term, OTHER, ME, 9, 1),
     "RequestVoteReply, granted": lambda term: RequestVoteReply(term, OTHER, ME, True),
     "RequestVoteReply, refused": lambda term: RequestVoteReply(term, OTHER, ME, False),
-    "AppendEntries": lambda term: AppendEntries(term, OTHER, ME, 2, 3, 1, (Entry(3, min(term, TERM)),), 7),
+    "AppendEntries": lambda term: AppendEntries(
+        term, OTHER, ME, 2, 3, 1, (Entry(3, min(term, TERM), EntryKind.NOOP),), 7
+    ),
     "AppendEntries, gap": lambda term: AppendEntries(term, OTHER, ME, 6, term, 1, (), 7),
     "AppendEntries, of leader 2": lambda term: AppendEntries(
-        term, LEADER, ME, 2, 3, 1, (Entry(3, min(term, TERM)),), 7
+        term, LEADER, ME, 2, 3, 1, (Entry(3, min(term, TERM), EntryKind.NOOP),), 7
     ),
     "AppendEntriesReply, success": lambda term: AppendEntriesReply(term, OTHER, ME, True, 3, 1),
     "AppendEntriesReply, refused": lambda term: AppendEntriesReply(term, OTHER, ME, False, 2, 1, 1, 1),

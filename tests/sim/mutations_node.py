@@ -34,8 +34,8 @@ NODE = tuple(
                 "data_deleted_instead_of_quarantined",
                 "a replaced member keeps its data",
                 quarantine.set_aside,
-                "if is_empty or",
-                "if True or",
+                "if (_is_blank(extent) or",
+                "if (True or",
             ),
         ),
         (

@@ -106,6 +106,7 @@ class Successions:
         self._has_started = has_started
         self._replacing: dict[NodeId, asyncio.Task[None]] = {}
         """The member that is being replaced, while a change is in progress."""
+        self._closed = False
         self._problem = ""
         """Why the latest change failed."""
         self._checks: dict[Join, asyncio.Task[bool]] = {}
@@ -114,7 +115,7 @@ class Successions:
     def answer(self, join: Join) -> Invitation | Refusal:
         """Answer a server that asks to join: with its identity, or with the reason for a refusal."""
         configuration, history = self._member.committed_configuration, self._history()
-        if not configuration.voters:
+        if self._closed or not configuration.voters:
             return STARTING
         if not rules.may_replace(history, join.history):
             return Refusal(
@@ -144,6 +145,7 @@ class Successions:
 
     async def close(self) -> None:
         """Stop replacing members. Idempotent."""
+        self._closed = True  # the transport is closed later, and may still ask
         for task in (*self._replacing.values(), *self._checks.values()):
             task.cancel()
             await asyncio.wait([task])

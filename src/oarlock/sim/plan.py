@@ -142,7 +142,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     faults: Annotated[tuple[Fault, ...], Meta(max_length=10_000)] = ()
     """Ordered by time."""
     accident: Accident | None = None
-    """What happens after the verdict."""
+    """The accident that follows the verdict."""
     format: int = FORMAT
 
 

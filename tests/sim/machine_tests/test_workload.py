@@ -26,6 +26,7 @@ def first_run(*, sessions: bool) -> tuple[Report, MachineWorkload]:
 def run(*, sessions: bool) -> tuple[Report, MachineWorkload]:
     parameters = Parameters(
         members=3,
+        workload="machine",
         clients=4,
         safety_seconds=2.5,
         election_timeout=0.15,
