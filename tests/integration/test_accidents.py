@@ -397,6 +397,9 @@ async def test_without_automatic_replacement_a_member_waits_for_an_order(
     async with kind(tmp_path, flags=("--auto-replace=false",)) as cluster:
         first, _, victim = cluster.members
         keys = await fill(cluster)
+        await shows(
+            first, lambda status: all(each["client_urls"] for each in status["configuration"]["members"])
+        )
         members = (await status_of(first))["configuration"]["members"]
         take_data(victim, "lost")
         victim.start()

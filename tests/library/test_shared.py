@@ -262,7 +262,8 @@ async def test_successive_event_loops_of_a_process_use_one_session(machine: Mach
         return (await anext(replica.changes(after=0))).index
 
     first, *others = [await asyncio.to_thread(asyncio.run, handle_request()) for _ in range(3)]
-    assert others == [first + 1, first + 2]
+    # A session for each would take four entries. The history ID may take one.
+    assert first < others[0] < others[1] <= first + 3
 
 
 async def test_commands_can_print_after_the_output_of_the_first_worker_was_closed(machine: Machine) -> None:

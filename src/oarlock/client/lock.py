@@ -47,7 +47,7 @@ class Lock(msgspec.Struct, frozen=True):
 
 
 def _deleted(lock: Lock) -> str:
-    return f"the key {lock.key!r} is gone: lease expired or revoked, or key deleted"
+    return f"the key {lock.key!r} is gone: lease expired or revoked, or a client deleted the key"
 
 
 class Waiting(Keys, Transactions, Watches, Leases):

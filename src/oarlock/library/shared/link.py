@@ -32,8 +32,10 @@ _log = logging.getLogger("oarlock.library")
 
 _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 1.0, 10.0
 """Time between two starts of a process that ends immediately. It doubles with each failure."""
-_ATTEMPTS_MAX = 3
+_ATTEMPTS_MAX = 6
 """How often the connection may end before the first answer. It does if the process was about to end."""
+_ENDING_SECONDS = 0.1
+"""Time for such a process to stop listening. It grows with each attempt."""
 _GRACE_SECONDS = 0.5
 """How much longer than the member a worker waits: the member knows whether a command may still be applied."""
 
@@ -161,6 +163,7 @@ class Link:
                     continue
                 attempts += 1
                 if attempts < _ATTEMPTS_MAX:
+                    await asyncio.sleep(attempts * _ENDING_SECONDS)
                     continue
                 raise Stopped("the member's process ends whenever it starts: its messages say why")
             except (OarlockError, OSError, *DECODE_ERRORS) as error:
