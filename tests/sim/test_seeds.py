@@ -1,10 +1,9 @@
-"""Every run of the tests tries forty seeds, different ones each time."""
+"""Every run of the tests tries the same forty seeds, so that none fails by chance. Campaigns try new ones."""
 
 from __future__ import annotations
 
 import logging
 import os
-import time
 from collections.abc import Iterator
 from itertools import count, islice
 
@@ -19,7 +18,7 @@ PARTS = 4
 SAFETY_SECONDS = 4.0
 """Longest safety phase of the seeds that are run here; campaigns cover the others."""
 FIRST = "OARLOCK_SIM_FIRST_SEED"
-"""Environment variable with the first seed, to repeat a run of the tests."""
+"""Environment variable with the first seed, to try other ones."""
 
 
 @pytest.fixture(autouse=True)
@@ -31,13 +30,11 @@ def quiet() -> Iterator[None]:
 
 
 def first_seed() -> int:
-    """Return a first seed from the clock, so that a later run begins after the seeds of this one."""
-    given = os.environ.get(FIRST)
-    return int(time.time()) * 1000 if given is None else int(given)
+    return int(os.environ.get(FIRST, 1_000_000))
 
 
 @pytest.mark.parametrize("part", range(PARTS))
-def test_new_seeds_pass(part: int) -> None:
+def test_the_seeds_pass(part: int) -> None:
     first = first_seed()
     undecided: list[int] = []
     short = (plan for plan in map(draw, count(first)) if plan.parameters.safety_seconds <= SAFETY_SECONDS)

@@ -19,7 +19,7 @@ import msgspec
 from oarlock.errors import Busy, DataLost, IncompatibleCode, RequestTimeout, Stopped, UsageError, WrongVersion
 from oarlock.host import OwnLoop
 from oarlock.library.assembly import Assembly
-from oarlock.library.backups import back_up
+from oarlock.library.backups import back_up, check_target
 from oarlock.library.changes import StateChange, change_since
 from oarlock.library.checked_machine import CheckedMachine
 from oarlock.library.members import disconnected_peers
@@ -385,6 +385,8 @@ class LocalAccess(Access):
         await self.barrier(min(timeout, self._assembly.limits.request_timeout), 0.0)
         if not self.read(lambda: self._machine.can_snapshot):
             raise UsageError(f"{self.commands.label} needs the methods `snapshot` and `restore` for this")
+        if backup is not None:
+            check_target(backup)
         writing = self._safeguards.snapshot() if backup is None else back_up(runtime, self._machine, backup)
         try:
             return await asyncio.wait_for(writing, timeout)

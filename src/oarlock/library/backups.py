@@ -21,7 +21,6 @@ from oarlock.storage.snapshot_file import BLOCK_BYTES, BlockReader, BlockWriter,
 
 async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path) -> int:
     """Write the current state to a backup, and return its index. Raises `StorageError`."""
-    check_target(path)
     snapshot = runtime.describe_applied()
     try:
         with closing(machine.capture()) as capture:
