@@ -107,6 +107,8 @@ def check_command(arguments: str) -> None:
     known = {"-h", "--help"} | {
         option for parameter in command.params for option in (*parameter.opts, *parameter.secondary_opts)
     }
+    if command is ROOT_COMMAND:
+        known.add("--version")  # which is handled before the options are parsed
     if command.name == "serve":
         known |= {f"--{flag}" for flag in flag_table.KNOWN}
     assert set(given) <= known, f"oarlock {arguments}: no such option: {sorted(set(given) - known)}"
