@@ -84,7 +84,7 @@ async def test_a_replay_that_only_changes_the_state_is_refused(
     async with member(Quiet()) as replica:
         await replica.submit(Quiet.deposit, "ann", 100)
         index, owner = replica.status().applied_index, int(replica.status().id, 16)
-        await holds(lambda: index in read_checksums(tmp_path / "a/checksums", owner).states)
+        await holds(lambda: max(read_checksums(tmp_path / "a/checksums", owner).states, default=0) >= index)
         await crash_image(replica, tmp_path)
     with pytest.raises(
         oarlock.IncompatibleCode, match=r"\(deposit\) leave another state.* remove .*checksums"
