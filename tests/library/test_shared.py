@@ -261,9 +261,18 @@ async def test_successive_event_loops_of_a_process_use_one_session(machine: Mach
         await replica.submit(Shop.run, "x")
         return (await anext(replica.changes(after=0))).index
 
+    async def until_history_has_an_id() -> None:
+        """Its entry would come between the commands."""
+
+        async def has_id() -> bool:
+            await replica.wait_for_leader(60)
+            return bool(replica.status().history.id)
+
+        await eventually(has_id)
+
+    await asyncio.to_thread(asyncio.run, until_history_has_an_id())
     first, *others = [await asyncio.to_thread(asyncio.run, handle_request()) for _ in range(3)]
-    # A session for each would take four entries. The history ID may take one.
-    assert first < others[0] < others[1] <= first + 3
+    assert others == [first + 1, first + 2]
 
 
 async def test_commands_can_print_after_the_output_of_the_first_worker_was_closed(machine: Machine) -> None:

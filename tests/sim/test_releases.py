@@ -56,7 +56,7 @@ def without_old_copies(plan: Plan) -> Plan:
 
 
 def plans(workload: str) -> Iterator[Plan]:
-    """Yield plans of new seeds, without the longest ones."""
+    """Yield plans from the tests' first seed on, without the longest ones."""
     for plan in (draw(seed, workload=workload) for seed in count(first_seed())):
         if plan.parameters.safety_seconds <= SAFETY_SECONDS:
             yield without_old_copies(plan)
