@@ -34,8 +34,8 @@ from typing import Any
 
 import uvloop
 
-from oarlock.bench import Load, Operation, Report, fill, run_load
-from oarlock.bench.failover import leader_endpoint, measure_failover, measure_hand_over
+from oarlock.cli.loadgen import Load, Operation, Report, fill, run_load
+from oarlock.cli.loadgen.failover import leader_endpoint, measure_failover, measure_hand_over
 from oarlock.errors import OarlockError
 from oarlock.server.processes import OARLOCK, MemberProcess, ProcessCluster
 

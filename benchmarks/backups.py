@@ -17,14 +17,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
 
-from oarlock.bbolt import write_database
-from oarlock.etcd_pb import kv_pb2
+from oarlock.rpc.etcd_pb import kv_pb2
+from oarlock.server.kv.bbolt import write_database
 
 VALUE_BYTES = 256
 EXPORT = """
 import sys
 from pathlib import Path
-from oarlock.kv.file.to_etcd import export_store
+from oarlock.server.kv.file.to_etcd import export_store
 with open(sys.argv[2], "w+b") as file:
     export_store(Path(sys.argv[1]), file)
 """

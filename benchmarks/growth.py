@@ -23,11 +23,11 @@ from typing import NamedTuple
 import uvloop
 from against_etcd import MembersCpu, etcd_binary, leader_of, resident_megabytes
 
-from oarlock.bench import Load, Operation, run_load
-from oarlock.bench.requests import TXN, key_of
+from oarlock.cli.loadgen import Load, Operation, run_load
+from oarlock.cli.loadgen.requests import TXN, key_of
 from oarlock.client.endpoints import Address
 from oarlock.errors import OarlockError
-from oarlock.etcd_pb import rpc_pb2
+from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.processes import OARLOCK, ProcessCluster
 from oarlock.sim.figures.svg import Axis, Curve, chart
 

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 from typing import Any
 
-from oarlock.grpc import Call, Channel, RpcError, Server
+from oarlock.rpc.grpc import Call, Channel, RpcError, Server
 
 METHOD = "/bench.Echo/Echo"
 

@@ -15,11 +15,11 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from oarlock.etcd.header import Headers, field
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.kv import PUT, PutResult, Store
-from oarlock.kv.commands import decode
 from oarlock.machine.ports import Command
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.api.header import Headers, field
+from oarlock.server.kv import PUT, PutResult, Store
+from oarlock.server.kv.commands import decode
 
 VALUE = bytes(range(256))
 

@@ -42,7 +42,7 @@ from typing import Any
 import uvloop
 from against_etcd import cpu_seconds, leader_of
 
-from oarlock.bench import Load, Operation, run_load
+from oarlock.cli.loadgen import Load, Operation, run_load
 from oarlock.errors import OarlockError
 from oarlock.server.processes import OARLOCK, MemberProcess, ProcessCluster, http_get
 

@@ -22,8 +22,8 @@ from pathlib import Path
 import uvloop
 from against_etcd import cpu_seconds
 
-from oarlock.bench import Load, Operation, run_load
-from oarlock.bench.failover import leader_endpoint
+from oarlock.cli.loadgen import Load, Operation, run_load
+from oarlock.cli.loadgen.failover import leader_endpoint
 from oarlock.server.processes import ProcessCluster
 
 

@@ -19,11 +19,11 @@ from pathlib import Path
 import uvloop
 from against_etcd import etcd_binary
 
-from oarlock.bench import parse_endpoint
-from oarlock.bench.requests import PUT, TXN
+from oarlock.cli.loadgen import parse_endpoint
+from oarlock.cli.loadgen.requests import PUT, TXN
 from oarlock.errors import OarlockError
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel, RpcError
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel, RpcError
 from oarlock.server.processes import OARLOCK, ProcessCluster
 
 VALUE = b"v" * 100

@@ -32,7 +32,7 @@ import uvloop
 
 from oarlock.client import Client
 from oarlock.errors import OarlockError
-from oarlock.grpc import RpcError
+from oarlock.rpc.grpc import RpcError
 from oarlock.server.processes import ProcessCluster
 
 WRITERS = 16

@@ -18,8 +18,8 @@ from pathlib import Path
 import uvloop
 from against_etcd import cpu_seconds
 
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel, ClientStream
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel, ClientStream
 from oarlock.server.processes import OARLOCK, ProcessCluster
 
 CONNECTIONS = 10

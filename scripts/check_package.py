@@ -84,9 +84,9 @@ import asyncio, os, sys
 from pathlib import Path
 import google_crc32c
 from oarlock.client import Client
-from oarlock.kv.file.environment import INITIAL_MAP_BYTES
+from oarlock.server.kv.file.environment import INITIAL_MAP_BYTES
 from oarlock.server.processes import OARLOCK, ProcessCluster
-from oarlock.server.restoring import restore
+from oarlock.server.restore import restore
 from oarlock.server.settings import load_settings
 
 assert google_crc32c.implementation == "c" or sys.argv[2] == "any"

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Regenerate src/oarlock/etcd_pb/*_pb2.py and .pyi from the .proto files next to them.
+"""Regenerate src/oarlock/rpc/etcd_pb/*_pb2.py and .pyi from the .proto files next to them.
 
 Usage: python scripts/generate_protobuf.py [--into DIRECTORY]
 
 The script needs grpcio-tools and mypy-protobuf, which are in requirements/dev.txt. The generated modules are
 committed, so users need neither. They register their descriptors in Oarlock's own pool instead of the
-process-wide one; src/oarlock/etcd_pb/pool.py explains why.
+process-wide one; src/oarlock/rpc/etcd_pb/pool.py explains why.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ import sys
 from pathlib import Path
 
 SOURCE = Path(__file__).resolve().parent.parent / "src"
-PACKAGE = "oarlock/etcd_pb"
+PACKAGE = "oarlock/rpc/etcd_pb"
 FILES = ("kv", "auth", "rpc", "lock", "election", "health")
 
 DEFAULT_POOL = "_descriptor_pool.Default().AddSerializedFile("
 OUR_POOL = "_POOL.AddSerializedFile("
 POOL_IMPORT = "from google.protobuf import descriptor_pool as _descriptor_pool\n"
-OUR_POOL_IMPORT = "from oarlock.etcd_pb.pool import POOL as _POOL\n"
+OUR_POOL_IMPORT = "from oarlock.rpc.etcd_pb.pool import POOL as _POOL\n"
 VERSION_IMPORT = "from google.protobuf import runtime_version as _runtime_version\n"
 VERSION_CHECK = re.compile(r"_runtime_version\.ValidateProtobufRuntimeVersion\(.*?\n\)\n", re.DOTALL)
 

@@ -8,62 +8,31 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 SOURCE = ROOT / "src" / "oarlock"
 
-LAYERS: dict[str, set[str]] = {
-    "errors": set(),
-    "decoders": set(),
-    "raft": {"errors"},
-    "wire": {"raft"},
-    "machine": {"decoders", "errors"},
-    "batteries": {"machine"},
-    "bbolt": {"errors"},
-    "linearizability": {"errors"},
-    "host": {"errors"},
-    "tls": {"host"},
-    "http2": {"errors", "tls"},
-    "grpc": {"http2"},
-    "etcd_pb": set(),
-    "storage": {"decoders", "raft", "wire", "host"},
-    "transport": {"raft", "wire", "tls"},
-    "runtime": {"raft", "machine"},
-    "node": {"runtime", "storage", "transport"},
-    "monitoring": {"grpc", "runtime"},
-    "kv": {"bbolt", "machine", "etcd_pb", "host"},
-    "etcd": {"kv", "node", "runtime", "grpc", "etcd_pb"},
-    "client": {"decoders", "grpc", "etcd_pb"},
-    "bench": {"client", "grpc", "etcd_pb"},
-    "server": {"etcd", "kv", "monitoring", "node", "grpc"},
-    "sim": {"node", "kv", "etcd", "etcd_pb", "linearizability"},
-    "lab": {"raft", "machine", "runtime", "sim", "client", "http2"},
-    "testing": {"storage", "transport"},
-    "cli": {"server", "library", "client", "bench", "sim", "lab"},
-    "library": {"machine", "monitoring", "node"},
-    "sync": {"client", "library"},
-    # The modules directly in `oarlock`.
-    "": {"library"},
-}
-"""Package → what it may import directly. ARCHITECTURE.md has the same table.
-"""
+ARCHITECTURE = (ROOT / "ARCHITECTURE.md").read_text()
+_ROWS = re.findall(r"^\| `([a-z0-9_/]+)` \|[^|]*\| ([^|]*) \| ([^|]*) \|$", ARCHITECTURE, re.MULTILINE)
+LAYERS = {"" if name == "oarlock" else name: set(below.split(", ")) - {"nothing"} for name, below, _ in _ROWS}
+"""Package → what it may import directly, from the tables in ARCHITECTURE.md."""
 
-PURE = ("errors", "raft", "wire", "machine", "batteries", "bbolt", "linearizability", "http2", "etcd_pb")
-IMPURE_FILES = {"http2/aio.py"}
+PURE = tuple(name for name, _, pure in _ROWS if pure.startswith("yes"))
+IMPURE_FILES = {"rpc/http2/aio.py"}
 PURE_FILES = (
-    "grpc/framing.py",
-    "grpc/metadata.py",
-    "grpc/status.py",
+    "rpc/grpc/framing.py",
+    "rpc/grpc/metadata.py",
+    "rpc/grpc/status.py",
     "lab/clients.py",
     "lab/commands.py",
     "lab/engine.py",
     "lab/examples.py",
     "lab/member.py",
     "node/bootstrap.py",
-    "node/marks.py",
+    "node/high_water_marks.py",
     "node/rules.py",
     "lab/network.py",
     "lab/play.py",
@@ -89,10 +58,13 @@ def modules() -> list[Path]:
 
 
 def package_of(path: Path) -> str:
-    parts = path.relative_to(SOURCE).parts
-    if len(parts) > 1:
-        return parts[0]
-    return "errors" if parts[0] == "errors.py" else ""
+    return layer_of(path.relative_to(SOURCE).with_suffix("").parts)
+
+
+def layer_of(parts: Sequence[str]) -> str:
+    """Return the innermost package with a row in the tables that contains a module."""
+    prefixes = ("/".join(parts[:length]) for length in range(len(parts), 0, -1))
+    return next((prefix for prefix in prefixes if prefix in LAYERS), "")
 
 
 @cache
@@ -135,22 +107,13 @@ def label(path: Path) -> str:
 
 
 def test_every_package_has_a_row_in_the_layer_table() -> None:
-    packages = {package_of(path) for path in modules()}
-    assert packages <= set(LAYERS), f"not in the table: {sorted(packages - set(LAYERS))}"
+    unlisted = [label(path) for path in modules() if not package_of(path)]
+    assert unlisted == ["__init__.py", "rpc/__init__.py"]
 
 
-def test_the_layer_table_in_architecture_md_is_this_one() -> None:
-    text = (ROOT / "ARCHITECTURE.md").read_text()
-    rows = re.findall(r"^\| `([a-z0-9_]+)` \|[^|]*\| ([^|]*) \| ([^|]*) \|$", text, re.MULTILINE)
-    documented = {"" if name == "oarlock" else name: set(below.split(", ")) for name, below, _ in rows}
-    assert documented == {name: below or {"nothing"} for name, below in LAYERS.items()}
-    assert sorted(name for name, _, pure in rows if pure.startswith("yes")) == sorted(PURE)
-
-
-def test_the_reading_order_in_architecture_md_names_every_package() -> None:
-    _, _, order = (ROOT / "ARCHITECTURE.md").read_text().partition("## Reading order")
-    for package in LAYERS:
-        assert f"`{package or 'oarlock'}" in order, f"the reading order lacks {package or 'the top level'}"
+def test_the_core_and_the_state_machines_are_pure() -> None:
+    assert {"raft", "wire", "machine", "batteries", "linearizability", "rpc/http2"} <= set(PURE)
+    assert all((SOURCE / name).is_file() for name in (*PURE_FILES, *IMPURE_FILES))
 
 
 def test_the_layer_table_has_no_cycles() -> None:
@@ -181,7 +144,7 @@ def test_imports_point_down(path: Path) -> None:
         parts = name.split(".")
         if parts[0] != "oarlock" or len(parts) == 1:
             continue
-        target = parts[1] if parts[1] in LAYERS else ""
+        target = layer_of(parts[1:])
         if package == "" and target == "":
             continue
         if target == "" and package in {"cli", "lab", "server"} and parts[1].startswith("__"):
@@ -261,7 +224,7 @@ def test_http2_uses_asyncio_in_one_file_only() -> None:
     users = {
         label(path) for path in modules() if any(name.startswith("asyncio") for _, name in imports(path))
     }
-    assert {name for name in users if name.startswith("http2/")} <= {"http2/aio.py"}
+    assert {name for name in users if name.startswith("rpc/http2/")} <= {"rpc/http2/aio.py"}
 
 
 def test_a_file_with_more_than_700_lines_is_one_class() -> None:

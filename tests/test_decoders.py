@@ -12,10 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oarlock.errors import DataDirError, StorageError, WireError
-from oarlock.kv import commands
-from oarlock.kv.errors import MalformedCommand
 from oarlock.machine import MachineAdapter
 from oarlock.raft import Configuration, Member, decode_configuration, encode_configuration
+from oarlock.server.kv import commands
+from oarlock.server.kv.errors import MalformedCommand
 from oarlock.storage import DataDir, MemoryFiles
 from oarlock.wire import decode_batch, decode_handshake, decode_messages
 from tests.library.test_replica import Counter

@@ -25,8 +25,8 @@ from oarlock.errors import NotLeader
 from oarlock.machine import at
 from oarlock.server import flag_table
 from oarlock.server.processes import HOST, PortReservation
-from tests.etcd.single import SingleMember
 from tests.polling import PATIENCE
+from tests.server.api.single import SingleMember
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])

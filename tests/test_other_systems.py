@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from oarlock.server.processes import HOST, PortReservation
-from tests.etcd.single import SingleMember
+from tests.server.api.single import SingleMember
 
 ROOT = Path(__file__).resolve().parent.parent
 

@@ -39,9 +39,9 @@ if TYPE_CHECKING:
     from oarlock.library.changes import StateChange
     from oarlock.library.leadership import ReplicaLeadership
     from oarlock.library.members import MemberInfo
-    from oarlock.library.replaying import replay
+    from oarlock.library.replay import replay
     from oarlock.library.replica import Replica
-    from oarlock.library.restoring import restore
+    from oarlock.library.restore import restore
     from oarlock.library.session import Session
     from oarlock.machine import StateMachine, command, machine_version, now, query, upgrade
     from oarlock.monitoring.health import Health
@@ -116,8 +116,8 @@ _HOMES = {
     "now": "oarlock.machine",
     "query": "oarlock.machine",
     "recover": "oarlock.node.force_new_cluster",
-    "replay": "oarlock.library.replaying",
-    "restore": "oarlock.library.restoring",
+    "replay": "oarlock.library.replay",
+    "restore": "oarlock.library.restore",
     "upgrade": "oarlock.machine",
 }
 """The modules of the names that are not from `oarlock.errors`."""

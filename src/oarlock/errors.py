@@ -30,7 +30,7 @@
     │   ├── ChangeRefused          a membership change or leadership transfer is not allowed
     │   └── Stopped                this member is stopping or has stopped
     ├── LeadershipLost             this member no longer leads, or cannot be sure: see `Replica.leadership`
-    ├── RpcError                   a gRPC call failed (in oarlock.grpc)
+    ├── RpcError                   a gRPC call failed (in oarlock.rpc.grpc)
     ├── Full                       a replicated collection is full (in oarlock.batteries)
     ├── CaptureFailed              the state could not be captured for a snapshot (in oarlock.machine)
     ├── StormFailed                a state machine has failed its test (in oarlock.sim)

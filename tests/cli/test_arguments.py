@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from oarlock.cli import run
 from oarlock.client.calls import Calls
-from oarlock.grpc import RpcError, StatusCode
+from oarlock.rpc.grpc import RpcError, StatusCode
 
 ODD = (
     *("", "-", "--", "=", ":", "a:b", ",", "é", os.fsdecode(b"\xff"), "0", "-1", "1e5", "0x1f", "0x", "1_0"),

@@ -15,7 +15,7 @@ import pytest
 from msgspec.structs import replace
 
 from oarlock.cli import run
-from tests.etcd.single import SingleMember
+from tests.server.api.single import SingleMember
 
 pytestmark = pytest.mark.processes
 ODD = "x\x1b[31m\x9b\r\nforged"

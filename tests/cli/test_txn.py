@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oarlock.cli import run, txn
-from oarlock.etcd_pb import rpc_pb2
+from oarlock.rpc.etcd_pb import rpc_pb2
 
 Typed = Callable[[bytes], tuple[int, list[rpc_pb2.TxnRequest], str]]
 

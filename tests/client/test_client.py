@@ -11,9 +11,9 @@ import pytest
 
 from oarlock.client import Client, KeyValue, prefix_end
 from oarlock.errors import OutcomeUnknown, RequestTimeout, UsageError
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Call, RpcError, Server, StatusCode
-from tests.etcd.single import SingleMember
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Call, RpcError, Server, StatusCode
+from tests.server.api.single import SingleMember
 
 Handler = Callable[[Call, bytes], None]
 UNREACHABLE = "127.0.0.1:1"

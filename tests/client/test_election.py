@@ -10,9 +10,9 @@ import pytest
 
 from oarlock.client import Client, Leadership
 from oarlock.errors import NotLeader, RequestTimeout
-from oarlock.grpc import RpcError, StatusCode
-from tests.etcd.single import SingleMember
+from oarlock.rpc.grpc import RpcError, StatusCode
 from tests.polling import PATIENCE
+from tests.server.api.single import SingleMember
 
 
 @pytest.fixture

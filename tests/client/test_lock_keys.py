@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.client import Leadership, LeaseLost, Watch
-from tests.etcd.single import SingleMember
+from tests.server.api.single import SingleMember
 
 
 @pytest.mark.parametrize("watch_is_silent", [False, True])

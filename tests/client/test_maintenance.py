@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from oarlock.client import Client
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import RpcError, Server, ServerStream
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import RpcError, Server, ServerStream
 
 STORE = bytes(range(256)) * 10
 

@@ -12,7 +12,7 @@ import pytest
 
 from oarlock.client import Client
 from oarlock.errors import UsageError
-from tests.etcd.single import SingleMember
+from tests.server.api.single import SingleMember
 
 CALLS: dict[str, Callable[[Client], Awaitable[Any]]] = {
     "put": lambda client: client.put("k", "unwanted"),

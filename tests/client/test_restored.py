@@ -12,8 +12,8 @@ import pytest
 from oarlock.cli.failure import Failure
 from oarlock.cli.mirror import Mirror, Route
 from oarlock.client import Client, Compacted
-from tests.etcd.single import SingleMember
 from tests.polling import eventually
+from tests.server.api.single import SingleMember
 
 Replace = Callable[..., Awaitable[None]]
 
@@ -26,7 +26,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[tuple[Client, Replace]]:
         async def replace(values: str, cluster_id: int = 0, compact: bool = False) -> None:
             with pytest.MonkeyPatch.context() as patch:
                 if cluster_id:
-                    patch.setattr("tests.etcd.single.cluster_id", lambda _: cluster_id)
+                    patch.setattr("tests.server.api.single.cluster_id", lambda _: cluster_id)
                 new = await stack.enter_async_context(SingleMember(tmp_path / "new"))
             async with new.client() as client:
                 for value in values:

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Sequence
 import pytest
 
 from oarlock.client import Client
-from oarlock.etcd_pb import kv_pb2, rpc_pb2
-from oarlock.grpc import Call, RpcError, Server, ServerStream, StatusCode
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.rpc.grpc import Call, RpcError, Server, ServerStream, StatusCode
 
 
 class Script:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from oarlock.client import Client, Permission
-from oarlock.grpc import RpcError, StatusCode
+from oarlock.rpc.grpc import RpcError, StatusCode
 from oarlock.server.processes import ProcessCluster
 
 pytestmark = pytest.mark.processes

@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from oarlock.etcd_pb import auth_pb2, rpc_pb2
-from oarlock.grpc import Channel, RpcError, StatusCode
+from oarlock.rpc.etcd_pb import auth_pb2, rpc_pb2
+from oarlock.rpc.grpc import Channel, RpcError, StatusCode
+from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import ProcessCluster
-from oarlock.server.trial_certificates import TrialCertificates
 from tests.compat.conftest import OURS
 
 pytestmark = pytest.mark.processes
@@ -189,7 +189,7 @@ class Side:
 
 @asynccontextmanager
 async def servers(
-    directory: Path, etcd_binary: str, certificates: TrialCertificates | None = None
+    directory: Path, etcd_binary: str, certificates: DemoCertificates | None = None
 ) -> AsyncIterator[tuple[int, int]]:
     """The ports of etcd and Oarlock, both with access control enabled."""
     program = (etcd_binary, "--unsafe-no-fsync")
@@ -245,7 +245,7 @@ async def test_refusals_equal_etcds(tmp_path: Path, etcd_binary: str, etcd_relea
 
 async def test_a_token_takes_precedence_over_the_certificates_user(tmp_path: Path, etcd_binary: str) -> None:
     """The stranger has a valid certificate but is not a user."""
-    certificates = TrialCertificates(tmp_path)
+    certificates = DemoCertificates(tmp_path)
     async with servers(tmp_path, etcd_binary, certificates) as ports:
         for name, everybody in (
             ("ann", ["nobody", "bob", "garbage"]),

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.client import Client
-from oarlock.grpc import RpcError
+from oarlock.rpc.grpc import RpcError
 from oarlock.server.processes import ProcessCluster
 
 

@@ -19,8 +19,8 @@ from pathlib import Path
 import pytest
 
 from oarlock.cli import run
+from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import ProcessCluster
-from oarlock.server.trial_certificates import TrialCertificates
 from tests.cli.conftest import all_announced
 from tests.compat.conftest import OURS
 from tests.unused import unused_url
@@ -303,7 +303,7 @@ def server(tmp_path: Path, etcd_binary: str) -> Iterator[Callable[..., str]]:
     """Starts another etcd or Oarlock at each call, and returns its endpoint."""
     running = []
 
-    def start(ours: bool = False, tls: TrialCertificates | None = None) -> str:
+    def start(ours: bool = False, tls: DemoCertificates | None = None) -> str:
         program = OURS if ours else (etcd_binary, "--log-level", "error", "--unsafe-no-fsync")
         directory = tmp_path / f"server{len(running)}"
         cluster = ProcessCluster(directory, size=1, program=program, flags=("--bcrypt-cost", "4"), tls=tls)
@@ -372,7 +372,7 @@ def test_it_prints_the_same_with_certificates_and_a_password(
     story: str, server: Callable[..., str], etcdctl: Program, tmp_path: Path
 ) -> None:
     """Both servers use TLS and require a login."""
-    tls = TrialCertificates(tmp_path)
+    tls = DemoCertificates(tmp_path)
     sessions = []
     for ours in (False, True):
         endpoint = server(ours, tls)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
 
-from oarlock.etcd_pb import auth_pb2, kv_pb2, rpc_pb2
+from oarlock.rpc.etcd_pb import auth_pb2, kv_pb2, rpc_pb2
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -54,10 +54,10 @@ def test_the_script_writes_the_committed_files(tmp_path: Path) -> None:
 def test_a_program_can_also_import_another_etcd_client() -> None:
     """The client aetcd registers the same full names in protobuf's process-wide pool."""
     code = (
-        "import aetcd.rpc as theirs; from oarlock.etcd_pb import rpc_pb2 as ours;"
+        "import aetcd.rpc as theirs; from oarlock.rpc.etcd_pb import rpc_pb2 as ours;"
         "data = theirs.PutRequest(key=b'k', value=b'v', lease=7).SerializeToString();"
         "assert ours.PutRequest.FromString(data).lease == 7"
     )
-    for order in (code, "from oarlock.etcd_pb import rpc_pb2;" + code):
+    for order in (code, "from oarlock.rpc.etcd_pb import rpc_pb2;" + code):
         run = subprocess.run([sys.executable, "-c", order], capture_output=True, text=True, timeout=60)
         assert run.returncode == 0, run.stderr

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from oarlock.client import Client
-from oarlock.grpc import RpcError
+from oarlock.rpc.grpc import RpcError
 from oarlock.server.processes import ProcessCluster
 from tests.compat.test_command_line import comparable
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from oarlock.client import Client, LeaseLost, txn
-from oarlock.grpc import RpcError
+from oarlock.rpc.grpc import RpcError
 from oarlock.server.processes import ProcessCluster
 from tests.polling import eventually
 

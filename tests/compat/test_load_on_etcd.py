@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.bench import Load, Operation, fill, run_load
+from oarlock.cli.loadgen import Load, Operation, fill, run_load
 from oarlock.server.processes import ProcessCluster
 
 

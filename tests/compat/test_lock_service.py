@@ -10,8 +10,8 @@ import pytest
 from google.protobuf.message import Message
 
 from oarlock.client import Client
-from oarlock.etcd_pb import election_pb2, lock_pb2
-from oarlock.grpc import Channel, RpcError, StatusCode
+from oarlock.rpc.etcd_pb import election_pb2, lock_pb2
+from oarlock.rpc.grpc import Channel, RpcError, StatusCode
 from oarlock.server.processes import ProcessCluster
 from tests.polling import eventually
 

@@ -15,8 +15,8 @@ import pytest
 from google.protobuf.message import Message
 from prometheus_client.parser import text_string_to_metric_families
 
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel
 from oarlock.server.processes import HOST, ProcessCluster
 from tests.compat.conftest import OURS
 

@@ -12,10 +12,10 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel
+from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import ProcessCluster
-from oarlock.server.trial_certificates import TrialCertificates
 from tests.compat.conftest import OURS, in_memory
 from tests.compat.sequences import kv
 from tests.compat.sequences.every import draw
@@ -44,7 +44,7 @@ async def running(etcd_binary: str, release: tuple[int, ...], secure: bool = Fal
     """
     async with AsyncExitStack() as stack:
         directory = stack.enter_context(in_memory())
-        tls = TrialCertificates(directory) if secure else None
+        tls = DemoCertificates(directory) if secure else None
         root = tls.context(tls.authority.issue("root", hosts=())) if tls else None
         servers = []
         for name, program in (

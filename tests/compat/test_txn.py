@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from oarlock.client import Client, DeleteResponse, GetResponse, PutResponse, TxnResponse, txn
-from oarlock.grpc import RpcError
+from oarlock.rpc.grpc import RpcError
 
 pytestmark = pytest.mark.processes
 

@@ -16,12 +16,12 @@ from typing import Any
 
 import pytest
 
-from oarlock.etcd_pb import kv_pb2, rpc_pb2
-from oarlock.grpc import Channel
-from oarlock.kv import COMPACT
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.rpc.grpc import Channel
+from oarlock.server.kv import COMPACT
 from oarlock.server.processes import ProcessCluster
-from tests.etcd.single import SingleMember
 from tests.polling import eventually
+from tests.server.api.single import SingleMember
 
 KEYS = [b"a", b"a\0", b"ab", b"b", b"bb", b"c", b"\0", b"\xff", b"k" * 479, b"k" * 600]
 ENDS = [b"", b"", b"\0", b"b", b"bb", b"c", b"a", b"l"]

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.library import comparison, watchdog
+from oarlock.library import replica_check, watchdog
 from oarlock.library.checksum_files import ChecksumFiles, read_checksums
-from oarlock.runtime.doctor import diagnose
+from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
 from tests.deployments import banks
 from tests.deployments.banks import Accounts, Bank
@@ -79,8 +79,8 @@ class QuietWithFee(Accounts):
 async def test_a_replay_that_only_changes_the_state_is_refused(
     member: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(comparison, "INTERVAL", 0.02)
-    monkeypatch.setattr(comparison, "STATE_INTERVAL", 0.02)
+    monkeypatch.setattr(replica_check, "INTERVAL", 0.02)
+    monkeypatch.setattr(replica_check, "STATE_INTERVAL", 0.02)
     async with member(Quiet()) as replica:
         await replica.submit(Quiet.deposit, "ann", 100)
         index, owner = replica.status().applied_index, int(replica.status().id, 16)

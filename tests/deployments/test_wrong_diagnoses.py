@@ -11,7 +11,7 @@ import pytest
 
 import oarlock
 from oarlock.batteries import Counter, Dict, Parts
-from oarlock.library import comparison
+from oarlock.library import replica_check
 from oarlock.server.processes import HOST, PortReservation
 from tests.deployments.test_safeguards import holds
 from tests.polling import PATIENCE
@@ -138,8 +138,8 @@ class Erratic(Parts):
 async def test_members_that_are_all_contradicted_continue(
     urls: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(comparison, "INTERVAL", 0.02)
-    monkeypatch.setattr(comparison, "STATE_INTERVAL", 0.1)
+    monkeypatch.setattr(replica_check, "INTERVAL", 0.02)
+    monkeypatch.setattr(replica_check, "STATE_INTERVAL", 0.1)
     async with AsyncExitStack() as stack:
         replicas = []
         for name in urls:

@@ -23,7 +23,7 @@ from pathlib import Path
 
 import yaml
 
-from oarlock.bench.failover import leader_endpoint
+from oarlock.cli.loadgen.failover import leader_endpoint
 from oarlock.server.processes import OARLOCK, MemberProcess, ProcessCluster
 from tests.integration.kubernetes_api import API_SERVER, Api, api_server
 from tests.integration.kubernetes_pods import controllers, place_pods

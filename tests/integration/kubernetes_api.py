@@ -11,8 +11,8 @@ from pathlib import Path
 from ssl import SSLContext
 from typing import Any
 
+from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import HOST, MemberProcess, PortReservation
-from oarlock.server.trial_certificates import TrialCertificates
 from tests.polling import PATIENCE
 
 API_SERVER = "kube-apiserver"
@@ -104,7 +104,7 @@ class Api:
 @asynccontextmanager
 async def api_server(directory: Path, endpoints: Sequence[str], *flags: str) -> AsyncIterator[Api]:
     """Run an API server whose etcd has these endpoints."""
-    certificates = TrialCertificates(directory)
+    certificates = DemoCertificates(directory)
     ports = PortReservation()
     port = ports.take()
     certificate, key = certificates.server.cert_file, certificates.server.key_file

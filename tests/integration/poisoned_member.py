@@ -6,7 +6,7 @@ import os
 import struct
 import sys
 
-from oarlock.kv import store
+from oarlock.server.kv import store
 from oarlock.server.serve import run
 from oarlock.server.settings import load_settings
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from oarlock.client import Client
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel, RpcError, StatusCode
-from oarlock.kv import Store
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel, RpcError, StatusCode
+from oarlock.server.kv import Store
 from oarlock.server.processes import HOST, MemberProcess, ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import leader_of

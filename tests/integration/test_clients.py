@@ -12,7 +12,7 @@ import aetcd
 import grpc
 import pytest
 
-from oarlock.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.processes import HOST, ProcessCluster
 from tests.polling import PATIENCE
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.client import Client
-from oarlock.kv import Store
+from oarlock.server.kv import Store
 from oarlock.server.processes import MemberProcess, ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import agreed_hash

@@ -9,7 +9,7 @@ import pytest
 
 from oarlock.client import Client, Compacted
 from oarlock.errors import StorageError
-from oarlock.kv.file.saved import create_store
+from oarlock.server.kv.file.from_backup import create_store
 from oarlock.server.processes import OARLOCK, MemberProcess, ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.polling import PATIENCE

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.bench import Load, Operation, Report, parse_endpoint, run_load
-from oarlock.bench.requests import PUT
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel, RpcError, StatusCode
+from oarlock.cli.loadgen import Load, Operation, Report, parse_endpoint, run_load
+from oarlock.cli.loadgen.requests import PUT
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel, RpcError, StatusCode
 from oarlock.server.processes import MemberProcess, ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.memory import Memory, rounded

@@ -1,6 +1,6 @@
 """Members keep serving, with bounded memory, although some peers or clients send invalid data.
 
-`tests/http2/hostile.py` has the same attacks for the HTTP/2 layer alone.
+`tests/rpc/http2/hostile.py` has the same attacks for the HTTP/2 layer alone.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.bench.requests import PUT
+from oarlock.cli.loadgen.requests import PUT
 from oarlock.client import Client
-from oarlock.etcd_pb import rpc_pb2
+from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.processes import HOST, MemberProcess, ProcessCluster
-from tests.http2 import hostile
 from tests.integration.memory import Memory
 from tests.polling import PATIENCE, comes_true, eventually
+from tests.rpc.http2 import hostile
 
 pytestmark = pytest.mark.processes
 

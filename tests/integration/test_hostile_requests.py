@@ -8,14 +8,14 @@ import struct
 import pytest
 
 from oarlock.client import Client
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel, RpcError, StatusCode
-from oarlock.http2 import frames
-from oarlock.http2.frames import frame
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel, RpcError, StatusCode
+from oarlock.rpc.http2 import frames
+from oarlock.rpc.http2.frames import frame
 from oarlock.server.processes import HOST, ProcessCluster
-from tests.http2 import hostile
 from tests.integration.test_hostile import send, serving
 from tests.polling import PATIENCE
+from tests.rpc.http2 import hostile
 
 pytestmark = pytest.mark.processes
 

@@ -17,8 +17,8 @@ import pytest
 
 from oarlock.client import Client
 from oarlock.errors import OarlockError
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel
 from oarlock.server.processes import ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import leader_of

@@ -14,9 +14,9 @@ import pytest
 
 from oarlock.client import Client
 from oarlock.errors import OutcomeUnknown
-from oarlock.grpc import RpcError
+from oarlock.rpc.grpc import RpcError
 from oarlock.server.processes import ProcessCluster
-from oarlock.storage.store_mark import TRANSACTION_NS
+from oarlock.storage.dirty_marker import TRANSACTION_NS
 from tests.integration.conftest import UNSYNCED
 from tests.polling import PATIENCE, comes_below, eventually
 

@@ -13,7 +13,7 @@ import pytest
 from oarlock.cli.failure import Failure
 from oarlock.cli.mirror import PAGE_KEYS, Mirror, Route, check_apart
 from oarlock.client import Client, GetResponse, txn
-from oarlock.grpc.channel import MAX_RESPONSE
+from oarlock.rpc.grpc.channel import MAX_RESPONSE
 from oarlock.server.processes import ProcessCluster
 from oarlock.server.settings import load_settings
 from tests.integration.conftest import UNSYNCED

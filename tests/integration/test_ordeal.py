@@ -13,7 +13,7 @@ FAULTS = ("copy", "directory", "log", "disk", "kill")
 
 
 def test_a_cluster_heals_without_help() -> None:
-    command = [sys.executable, "-m", "tests.integration.ordeal", "--members", "3", "--interval", "1"]
+    command = [sys.executable, "-m", "tests.integration.soak", "--members", "3", "--interval", "1"]
     done = subprocess.run(
         [*command, "--seconds", f"{len(FAULTS)}", "--faults", *FAULTS], capture_output=True, text=True
     )

@@ -21,17 +21,17 @@ from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
 from oarlock.client import Client
-from oarlock.etcd_pb import kv_pb2, rpc_pb2
-from oarlock.kv import Store, commands
-from oarlock.kv.file.environment import DATA_FILE
-from oarlock.kv.file.saved import create_store
-from oarlock.kv.file.to_etcd import export_store
 from oarlock.machine.ports import Command
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.server.kv import Store, commands
+from oarlock.server.kv.file.environment import DATA_FILE
+from oarlock.server.kv.file.from_backup import create_store
+from oarlock.server.kv.file.to_etcd import export_store
 from oarlock.server.processes import ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.test_exchange import restore
-from tests.kv.test_equality import Log
 from tests.polling import PATIENCE
+from tests.server.kv.test_equality import Log
 
 ROUNDS = int(os.environ.get("ROUNDS", "0"))
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(60 * (ROUNDS + 2))]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.client import Client
-from oarlock.grpc import RpcError
+from oarlock.rpc.grpc import RpcError
 from oarlock.server.processes import MemberProcess, ProcessCluster, http_get, http_status
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import agreed_hash

@@ -17,10 +17,10 @@ from pathlib import Path
 import grpc
 import pytest
 
-from oarlock.bench import parse_endpoint
-from oarlock.bench.requests import PUT
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel
+from oarlock.cli.loadgen import parse_endpoint
+from oarlock.cli.loadgen.requests import PUT
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel
 from oarlock.server.processes import HOST, MemberProcess, PortReservation, ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import leader_of

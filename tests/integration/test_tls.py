@@ -19,10 +19,10 @@ import pytest
 
 from oarlock.client import Client
 from oarlock.errors import OutcomeUnknown
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import RpcError, StatusCode
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import RpcError, StatusCode
+from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import HOST, MemberProcess, ProcessCluster
-from oarlock.server.trial_certificates import TrialCertificates
 from oarlock.tls import Certificates, common_name
 from oarlock.tls.authority import Authority
 from tests.integration.conftest import UNSYNCED, _running, run_program
@@ -33,13 +33,13 @@ pytestmark = pytest.mark.processes
 
 
 @pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> TrialCertificates:
-    return TrialCertificates(tmp_path_factory.mktemp("certificates"))
+def certificates(tmp_path_factory: pytest.TempPathFactory) -> DemoCertificates:
+    return DemoCertificates(tmp_path_factory.mktemp("certificates"))
 
 
 @pytest.fixture(scope="module")
 def secure(
-    tmp_path_factory: pytest.TempPathFactory, certificates: TrialCertificates
+    tmp_path_factory: pytest.TempPathFactory, certificates: DemoCertificates
 ) -> Iterator[ProcessCluster]:
     yield from _running(ProcessCluster(tmp_path_factory.mktemp("secure"), tls=certificates, flags=UNSYNCED))
 
@@ -51,7 +51,7 @@ async def test_the_python_client_works_with_tls(secure: ProcessCluster) -> None:
 
 
 def test_etcdctl_works_with_tls(
-    secure: ProcessCluster, certificates: TrialCertificates, etcdctl_binary: str
+    secure: ProcessCluster, certificates: DemoCertificates, etcdctl_binary: str
 ) -> None:
     etcdctl = (etcdctl_binary, "--endpoints", ",".join(secure.endpoints), *certificates.client_flags)
     assert run_program(*etcdctl, "put", "etcdctl", "1").stdout == "OK\n"
@@ -60,7 +60,7 @@ def test_etcdctl_works_with_tls(
 
 
 async def test_keys_are_mirrored_to_a_cluster_with_tls(
-    secure: ProcessCluster, certificates: TrialCertificates
+    secure: ProcessCluster, certificates: DemoCertificates
 ) -> None:
     flags = certificates.client_flags
     command = (sys.executable, "-m", "oarlock.cli", "make-mirror", "--endpoints", secure.endpoints[0], *flags)
@@ -76,7 +76,7 @@ async def test_keys_are_mirrored_to_a_cluster_with_tls(
             await mirror.wait()
 
 
-def test_grpcio_works_with_tls(secure: ProcessCluster, certificates: TrialCertificates) -> None:
+def test_grpcio_works_with_tls(secure: ProcessCluster, certificates: DemoCertificates) -> None:
     mine = certificates.client
     files = (mine.trusted_ca_file, mine.key_file, mine.cert_file)
     credentials = grpc.ssl_channel_credentials(*(Path(file).read_bytes() for file in files))
@@ -90,7 +90,7 @@ def test_grpcio_works_with_tls(secure: ProcessCluster, certificates: TrialCertif
 
 
 def test_the_command_line_and_curl_accept_the_same_certificates(
-    secure: ProcessCluster, certificates: TrialCertificates
+    secure: ProcessCluster, certificates: DemoCertificates
 ) -> None:
     endpoint = secure.endpoints[0]
     curl = ("curl", "-sS", *certificates.client_flags, f"https://{endpoint}/health")
@@ -163,7 +163,7 @@ async def name_shown_by(member: MemberProcess) -> str:
 
 
 async def test_certificates_are_renewed_under_load_and_invalid_ones_are_ignored(
-    secure: ProcessCluster, certificates: TrialCertificates
+    secure: ProcessCluster, certificates: DemoCertificates
 ) -> None:
     writers = Writers(secure)
     async with writers.running():
@@ -181,7 +181,7 @@ async def test_certificates_are_renewed_under_load_and_invalid_ones_are_ignored(
         shutil.move(f"{good}.good", good)
 
 
-async def test_elections_and_snapshots_work_with_tls(tmp_path: Path, certificates: TrialCertificates) -> None:
+async def test_elections_and_snapshots_work_with_tls(tmp_path: Path, certificates: DemoCertificates) -> None:
     flags = (*UNSYNCED, "--snapshot-count", "50")
     async with ProcessCluster(tmp_path, tls=certificates, flags=flags) as cluster:
         writers = Writers(cluster)
@@ -219,7 +219,7 @@ async def test_elections_and_snapshots_work_with_tls(tmp_path: Path, certificate
     ],
 )
 async def test_clients_without_a_valid_certificate_are_refused_with_the_reason(
-    secure: ProcessCluster, certificates: TrialCertificates, tmp_path: Path, who: str, problem: str
+    secure: ProcessCluster, certificates: DemoCertificates, tmp_path: Path, who: str, problem: str
 ) -> None:
     trust = str(certificates.authority.file)
     shown = {

@@ -13,8 +13,8 @@ import pytest
 
 from oarlock.client import Client, txn
 from oarlock.errors import OutcomeUnknown, RequestTimeout
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel
 from oarlock.server.processes import HOST, ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import leader_of, status_of, write_keys

@@ -25,13 +25,13 @@ from functools import partial
 from itertools import pairwise
 from typing import Any
 
-from oarlock.bench import parse_endpoint
-from oarlock.bench.failover import leader_endpoint
-from oarlock.bench.requests import PUT, RANGE
 from oarlock.cli.demo_check import agreed_contents
+from oarlock.cli.loadgen import parse_endpoint
+from oarlock.cli.loadgen.failover import leader_endpoint
+from oarlock.cli.loadgen.requests import PUT, RANGE
 from oarlock.client import Client as EtcdClient
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel, RpcError, StatusCode
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel, RpcError, StatusCode
 from oarlock.server.processes import MemberProcess, http_get
 from tests.polling import PATIENCE
 

@@ -14,8 +14,8 @@ from oarlock.client import Client
 from oarlock.errors import UsageError
 from oarlock.lab.live import Live
 from oarlock.lab.site import Site
+from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import MemberProcess, ProcessCluster
-from oarlock.server.trial_certificates import TrialCertificates
 from tests.lab.test_site import ask
 from tests.polling import PATIENCE, comes_below, comes_true
 
@@ -133,7 +133,7 @@ async def test_keys_and_values_never_reach_the_page_or_the_ticket(three: Process
 
 
 async def test_a_cluster_with_client_certificates_is_shown_with_those(tmp_path: Path) -> None:
-    tls = TrialCertificates(tmp_path)
+    tls = DemoCertificates(tmp_path)
     cluster = ProcessCluster(tmp_path / "cluster", size=1, flags=UNSYNCED, tls=tls)
     known = Live(cluster.endpoints, tls.context(protocols=()))
     unknown = Live([f"https://{cluster.endpoints[0]}"])

@@ -13,7 +13,7 @@ import pytest
 from tests.polling import eventually
 
 import oarlock
-from oarlock.library import comparison
+from oarlock.library import replica_check
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
 from oarlock.server.processes import HOST, PortReservation
@@ -51,7 +51,7 @@ class Raffle(oarlock.StateMachine):
 @pytest.fixture(autouse=True)
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("INTERVAL", "STATE_INTERVAL", "_STATE_SHARE"):
-        monkeypatch.setattr(comparison, name, 0.05)
+        monkeypatch.setattr(replica_check, name, 0.05)
 
 
 @asynccontextmanager

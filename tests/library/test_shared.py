@@ -22,13 +22,13 @@ import oarlock
 from oarlock.batteries import Dict, Full, Parts
 from oarlock.library import handover
 from oarlock.library.changes import StateChanges
-from oarlock.library.shared import blueprint
-from oarlock.library.shared.blueprint import Blueprint
+from oarlock.library.shared import type_reference
 from oarlock.library.shared.failures import Failure
 from oarlock.library.shared.service import REQUESTS_MAX
+from oarlock.library.shared.type_reference import TypeReference
 from oarlock.server.processes import PortReservation
 
-if blueprint.in_member:  # its process imports this file
+if type_reference.in_member:  # its process imports this file
     handover.HANDOVER_SECONDS = 0.1
 
 
@@ -344,11 +344,11 @@ def test_a_machine_that_another_process_cannot_build_is_refused(
         Dict[str, int],
         Dict[str, list[tuple[int, ...]] | None],
         Dict[Literal["red", "green"], dict[str, Any]],
-        Dict[int, Blueprint],
+        Dict[int, TypeReference],
     ],
 )
 def test_a_blueprint_names_the_class_and_its_types(kind: Any) -> None:
-    assert Blueprint.of(kind()).find() == kind
+    assert TypeReference.of(kind()).find() == kind
 
 
 def test_the_state_cannot_be_read_in_a_worker(tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ from oarlock.cli import run
 from oarlock.lab.live import Live
 from oarlock.library.monitoring import page_address, page_urls
 from oarlock.library.shared import access as shared_access
-from oarlock.runtime.turning_points import History
+from oarlock.runtime.cluster_events import EventHistory
 from oarlock.server.processes import HOST, PortReservation, http_get
 from oarlock.sync import Replica
 from oarlock.tls.authority import Authority
@@ -191,7 +191,7 @@ async def test_the_pages_need_no_thread_and_end_with_the_replica(ports: PortRese
             assert (await http_get(port, "/health"))[0] == 200
 
         await comes_true(ready)
-        for page, kind in (("/status", oarlock.Status), ("/turning-points", History)):
+        for page, kind in (("/status", oarlock.Status), ("/turning-points", EventHistory)):
             status, body = await http_get(port, page)
             assert (status, msgspec.json.decode(body, type=kind).id) == (200, replica.status().id)
             assert b"secret" not in body

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from oarlock.node import rules
-from oarlock.node.bootstrap import RollCall
-from oarlock.node.marks import HighWaterMarks
+from oarlock.node.bootstrap import BootstrapQuorum
+from oarlock.node.high_water_marks import HighWaterMarks
 from oarlock.raft.log import RaftLog
 from tests.model.properties import (
     HEALS,
@@ -284,7 +284,7 @@ NEEDED = {
         "restarts",
         SERVES,
     ),
-    Clause("both other founders confirm", RollCall._needed, "return max(1,", "return min(1,"): (
+    Clause("both other founders confirm", BootstrapQuorum._needed, "return max(1,", "return min(1,"): (
         "interrupted bootstrap",
         HEALS,
     ),

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import combinations, permutations
 
-from oarlock.node.marks import Mark
+from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.rules import Cause, State
 from oarlock.raft import Role
 from oarlock.raft.messages import AppendEntriesReply
@@ -557,7 +557,9 @@ class LifeCycle:
 
     def _order_replacement(self, world: World, place: int) -> World | None:
         disk = world.members[place].disk
-        return disk and world.put(Member(place, disk.but(given_up=True, lost=(Cause.ORDERED, Mark()))))
+        return disk and world.put(
+            Member(place, disk.but(given_up=True, lost=(Cause.ORDERED, HighWaterMark())))
+        )
 
     def _restore(self, world: World, place: int, places: Iterable[int] = PLACES) -> World:
         """Replace a directory by one that is restored from the one backup."""

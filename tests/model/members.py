@@ -14,17 +14,17 @@ from msgspec.structs import replace
 from oarlock import raft
 from oarlock.errors import LogForked
 from oarlock.node import rules
-from oarlock.node.bootstrap import FOUNDING_INDEX, RollCall
-from oarlock.node.marks import HighWaterMarks, Mark
+from oarlock.node.bootstrap import FOUNDING_INDEX, BootstrapQuorum
+from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.rules import Cause, Extent, Position, Relation, Remedy, Side, State
 from oarlock.raft import Role
 from oarlock.raft.log import RaftLog
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, Message, RequestVote, RequestVoteReply
-from oarlock.raft.types import EntryKind, LogBase
+from oarlock.raft.types import CompactedPrefix, EntryKind
 from oarlock.wire.handshake import History, Landmark
 from tests.model.world import Damage, Disk, Entry, Log, Member, Wal, member_at
 
-_NO_MARK = Mark()
+_NO_MARK = HighWaterMark()
 _REOPENINGS_MAX = 3
 
 
@@ -105,21 +105,21 @@ class Members:
     def remedy(self, rebuilt: bool, damaged: bool, entry: int) -> Remedy:
         return rules.remedy(rebuilt=rebuilt, damaged=damaged, entry=entry, failed_before=entry * rebuilt)
 
-    def suspect(self, member: Member, cause: Cause, mark: Mark = _NO_MARK) -> Member:
+    def suspect(self, member: Member, cause: Cause, mark: HighWaterMark = _NO_MARK) -> Member:
         disk = member.disk.but(lost=(cause, mark)) if self.is_proven(cause) else member.disk
         return Member(member.place, disk, State.SUSPECT, cause)
 
     def is_proven(self, cause: Cause) -> bool:
         return rules.is_proven(cause)
 
-    def still_stands(self, cause: Cause, mark: Mark, own: Position | None) -> bool:
+    def still_stands(self, cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
         return rules.still_stands(cause, mark, own)
 
     def obeys_force_flag(self, disk: Disk | None, others_answer: bool) -> bool:
         disarmed = disk is not None and disk.forced
         return bool(disk) and rules.obeys_force_flag(disarmed=disarmed, others_answer=others_answer)
 
-    # ── histories: `HistoryKeeper` ─────────────────────────────────────────────────────────────────
+    # ── histories: `HistoryTracker` ─────────────────────────────────────────────────────────────────
 
     def _landmark(self, entry: Entry) -> Landmark:
         return Landmark(entry.index, entry.term, 0 if self.compacts else entry.content)
@@ -215,7 +215,7 @@ class Members:
             caller = self._confirm(caller, to)
         return caller, listener, welcome and caller.listens and listener.listens
 
-    def is_stale(self, own: Position, mark: Mark) -> bool:
+    def is_stale(self, own: Position, mark: HighWaterMark) -> bool:
         return rules.is_stale(own, mark)
 
     def knows_no_caller(self, disk: Disk, directed: bool) -> bool:
@@ -238,7 +238,7 @@ class Members:
 
     def _confirm(self, member: Member, founder: int) -> Member:
         confirmed_by = member.confirmed_by | {founder}
-        roll = RollCall(member.disk.member, member.disk.config.voters)
+        roll = BootstrapQuorum(member.disk.member, member.disk.config.voters)
         for each in confirmed_by:
             roll.bound(each, takes_part=False)
         if not roll.complete:
@@ -252,7 +252,7 @@ class Members:
         marks = self._marks(member.marks, message, member.disk.wal)
         return learn_term(member.but(marks=marks), message.term)
 
-    def _marks(self, known: tuple[tuple[int, Mark], ...], message: Message, wal: Wal) -> tuple:
+    def _marks(self, known: tuple[tuple[int, HighWaterMark], ...], message: Message, wal: Wal) -> tuple:
         marks = HighWaterMarks()
         marks._known.update(known)
         marks.heard([message], wal.term, _position(wal).term_at)
@@ -297,7 +297,7 @@ class Members:
         disk = follower.disk
         base = len(disk.applied) if self.compacts else 0
         own = RaftLog(
-            _real(disk.log[base:]), len(disk.applied), LogBase(base, base and disk.log[base - 1].term)
+            _real(disk.log[base:]), len(disk.applied), CompactedPrefix(base, base and disk.log[base - 1].term)
         )
         # The leader goes back from the first entry of its term, until the terms agree or it has no entries.
         earlier = [each for each in log if each.term < log[-1].term]

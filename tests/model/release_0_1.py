@@ -6,7 +6,7 @@ docstring names the original.
 
 from __future__ import annotations
 
-from oarlock.node.marks import Mark
+from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.rules import Cause, Position, Relation, Remedy
 from oarlock.wire.handshake import History
 from tests.model.members import Members, is_alone
@@ -38,7 +38,7 @@ class OldMembers(Members):
         """`Founding._check_caller` only hears of callers that expect this member's ID."""
         return directed and is_alone(disk)
 
-    def is_stale(self, own: Position, mark: Mark) -> bool:
+    def is_stale(self, own: Position, mark: HighWaterMark) -> bool:
         """`memories.is_old_copy`."""
         return (own.term, own.last_index) < (mark.term, mark.index)
 
@@ -46,7 +46,7 @@ class OldMembers(Members):
         """`lost_data.give_up` writes LOST for every cause."""
         return True
 
-    def still_stands(self, cause: Cause, mark: Mark, own: Position | None) -> bool:
+    def still_stands(self, cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
         """`server.identity.identify` never opens a directory that has LOST."""
         return True
 

@@ -11,7 +11,7 @@ from typing import Any, Self
 
 import msgspec
 
-from oarlock.node.marks import Mark
+from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.rules import Cause, State
 from oarlock.raft import Role
 from oarlock.wire.handshake import History
@@ -96,7 +96,7 @@ class Disk(Value):
     """The incarnation of an initial member that has not participated yet."""
     bound: tuple[tuple[int, int | None], ...] = ()
     """The file FOUNDING: the first incarnation that was heard of each other initial member."""
-    lost: tuple[Cause, Mark] | None = None
+    lost: tuple[Cause, HighWaterMark] | None = None
     forced: bool = False
     damage: Damage = Damage.NONE
     quarantines: tuple[tuple[Cause, Disk], ...] = ()
@@ -127,7 +127,7 @@ class Member(Value):
     """STARTING: the process does not run. A start is one step."""
     cause: Cause | None = None
     role: Role = Role.FOLLOWER
-    marks: tuple[tuple[int, Mark], ...] = ()
+    marks: tuple[tuple[int, HighWaterMark], ...] = ()
     confirmed_by: frozenset[int] = frozenset()
     ahead: tuple[tuple[int, Log], ...] = ()
     """For each place whose member had committed more than this one at their handshake: its entries."""

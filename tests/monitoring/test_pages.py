@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from oarlock.errors import RequestTimeout, Stopped
 from oarlock.monitoring.health import catch_up
 from oarlock.monitoring.pages import StatusPages
+from oarlock.runtime.cluster_events import EventHistory
 from oarlock.runtime.status import AlarmStatus, Status
-from oarlock.runtime.turning_points import History
 from tests.runtime.test_doctor import status
 
 
@@ -20,8 +20,8 @@ class Member:
     def status(self) -> Status:
         return self.now
 
-    def turning_points(self, since: str = "") -> History:
-        return History(id="2", now=0.0, mark=since, points=())
+    def turning_points(self, since: str = "") -> EventHistory:
+        return EventHistory(id="2", now=0.0, mark=since, points=())
 
 
 def test_a_member_is_ready_once_it_has_caught_up() -> None:

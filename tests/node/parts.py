@@ -8,7 +8,7 @@ from oarlock.machine import MachineAdapter, StateMachine
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings
 from oarlock.raft import Config
-from oarlock.runtime import OwnEntry
+from oarlock.runtime import MemberAttributes
 from oarlock.transport import TcpTransport
 
 NOWHERE = ("http://127.0.0.1:1", "http://127.0.0.1:2")
@@ -35,7 +35,7 @@ def node_in(path, **settings):
     """Return a member that knows one other member, which does not run."""
     defaults = {"name": "m3", "peer_urls": NOWHERE[:1], "join": NOWHERE[1:], "bootstrap": None}
     return Node(
-        NodeSettings(data_dir=path, config=Config(id=1), own=OwnEntry(), **defaults | settings),
+        NodeSettings(data_dir=path, config=Config(id=1), own=MemberAttributes(), **defaults | settings),
         Plain(),
         ENVIRONMENT,
     )

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.node.bootstrap import RollCall
+from oarlock.node.bootstrap import BootstrapQuorum
 from oarlock.raft.messages import AppendEntries, PreVote
 from oarlock.storage import Incarnations
 
@@ -31,7 +31,7 @@ class Founder:
 
     def start(self) -> None:
         """Start the founder again with its data directory."""
-        self.roll = RollCall(self.own, range(1, self.size + 1))
+        self.roll = BootstrapQuorum(self.own, range(1, self.size + 1))
         if self.old and not self.takes_part:
             self.begin()
 
@@ -97,7 +97,7 @@ def test_a_first_start_succeeds_in_any_order_and_with_crashes(size: int, order: 
 
 @pytest.mark.parametrize(("size", "needed"), [(1, 0), (2, 1), (3, 2), (4, 2), (5, 3), (6, 4), (7, 5)])
 def test_the_number_of_confirmations_depends_on_the_number_of_founders(size: int, needed: int) -> None:
-    roll = RollCall(1, range(1, size + 1))
+    roll = BootstrapQuorum(1, range(1, size + 1))
     for other in range(2, needed + 2):
         assert not roll.complete
         assert roll.missing == list(range(other, size + 1))
@@ -106,7 +106,7 @@ def test_the_number_of_confirmations_depends_on_the_number_of_founders(size: int
 
 
 def test_one_of_three_founders_may_have_an_older_release_if_the_cluster_is_new() -> None:
-    roll = RollCall(1, (1, 2, 3))
+    roll = BootstrapQuorum(1, (1, 2, 3))
     roll.unaware(3)
     roll.bound(2, False)
     roll.heard(AppendEntries(2, 3, 1, 7, 2, 7))
@@ -116,7 +116,7 @@ def test_one_of_three_founders_may_have_an_older_release_if_the_cluster_is_new()
 
 
 def test_a_bound_founder_that_takes_part_shows_that_the_cluster_is_new() -> None:
-    roll = RollCall(1, (1, 2, 3))
+    roll = BootstrapQuorum(1, (1, 2, 3))
     roll.unaware(3)
     roll.bound(2, False)
     roll.heard(AppendEntries(2, 2, 1, 7, 2, 7))
@@ -124,7 +124,7 @@ def test_a_bound_founder_that_takes_part_shows_that_the_cluster_is_new() -> None
 
 
 def test_two_of_three_founders_with_an_older_release_are_too_many() -> None:
-    roll = RollCall(1, (1, 2, 3))
+    roll = BootstrapQuorum(1, (1, 2, 3))
     roll.unaware(3)
     assert not roll.hopeless
     roll.unaware(2)

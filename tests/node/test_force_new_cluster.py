@@ -20,7 +20,7 @@ from oarlock.node.rules import Cause
 from oarlock.node.suspicion import Suspicion, store_suspicion, stored_suspicion
 from oarlock.raft import Configuration, Member, bootstrap
 from oarlock.raft.membership import decode_configuration, encode_configuration
-from oarlock.raft.types import Entry, EntryKind, HardState, LogBase, Recovered, Snapshot
+from oarlock.raft.types import CompactedPrefix, Entry, EntryKind, HardState, Recovered, Snapshot
 from oarlock.storage import DataDir, DiskSnapshots, DiskStorage
 from oarlock.storage.files import RealFile, RealFiles
 from oarlock.testing.storage_suite import store
@@ -158,7 +158,7 @@ async def test_a_snapshot_that_the_log_lacks_replaces_the_log(tmp_path: Path) ->
     survivor = recover(tmp_path)
     assert (survivor.term, survivor.index, survivor.others) == (4, 9, MEMBERS[1:2])
     log = log_in(tmp_path)
-    assert log.base == LogBase(9, 4)
+    assert log.base == CompactedPrefix(9, 4)
     alone = encode_configuration(replace(ALONE, history=survivor.cluster_id))
     assert [*log.entries] == [Entry(10, 5, EntryKind.CONFIGURATION, alone, 900)]
 

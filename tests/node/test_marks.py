@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from oarlock.node.marks import HighWaterMarks, Mark
+from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.rules import Position, is_stale
 from oarlock.raft.messages import AppendEntriesReply, RequestVoteReply
 from tests.raft.alone import acknowledge, established, sent
@@ -47,7 +47,7 @@ def test_entries_that_a_leader_has_only_sent_are_no_promise():
 def test_a_copy_from_before_a_truncation_is_stale_although_its_log_is_longer():
     """The member has learned term 3, and the leader then replaces its uncommitted entries of term 2."""
     mark = marks_after([AppendEntriesReply(3, 2, 1, True, 3)], 3, [1, 1, 3]).of(2)
-    assert mark == Mark(3, 3, 3)
+    assert mark == HighWaterMark(3, 3, 3)
     assert is_stale(position(3, [1, 1, 2, 2, 2]), mark)
     assert not is_stale(position(3, [1, 1, 3]), mark)
     assert not is_stale(position(4, [1, 1, 4]), mark), "a later leader may replace the entry"

@@ -10,13 +10,13 @@ import pytest
 
 from oarlock.errors import UsageError
 from oarlock.node import replacement
-from oarlock.node.replacement import Successions, keep_asking
+from oarlock.node.replacement import JoinHandler, keep_asking
 from oarlock.raft.membership import after_joint, planned
 from oarlock.raft.succession import succession, taking_seats
 from oarlock.raft.types import Change, Configuration, Member
 from oarlock.transport.addresses import Address
 from oarlock.transport.joining import ask_to_join
-from oarlock.wire.handshake import Invitation, Join, Refusal, RefusalCode
+from oarlock.wire.handshake import HelloRejected, Join, JoinResponse, RejectionCode
 
 ONE, TWO, THREE = [Member(number, f"n{number}", (f"http://n{number}:2380",)) for number in (1, 2, 3)]
 ALL = (ONE, TWO, THREE)
@@ -39,13 +39,15 @@ class Answering:
         self.committed_configuration = planned(self._new, change, lambda learner: True)
 
 
-async def join_cluster(ask, urls=URLS, lost=False) -> Invitation:
+async def join_cluster(ask, urls=URLS, lost=False) -> JoinResponse:
     once = partial(ask_to_join, urls, THREE.peer_urls, "n3", successor=99, lost=lost, ask=ask)
     return await keep_asking(once, print, for_ever=False)
 
 
-def asking(successions: Successions) -> Callable[[Address, Join], asyncio.Future[Invitation | Refusal]]:
-    async def ask(address: Address, join: Join) -> Invitation | Refusal:
+def asking(
+    successions: JoinHandler,
+) -> Callable[[Address, Join], asyncio.Future[JoinResponse | HelloRejected]]:
+    async def ask(address: Address, join: Join) -> JoinResponse | HelloRejected:
         return successions.answer(join)
 
     return ask
@@ -54,7 +56,7 @@ def asking(successions: Successions) -> Callable[[Address, Join], asyncio.Future
 async def test_a_voter_without_data_never_gets_its_old_id_from_a_member_that_knows_it_as_a_learner() -> None:
     learner = Configuration(voters=(1, 2), learners=(3,), joining=(3,), members=ALL)
     member = Answering(learner, Configuration(voters=(1, 2, 3), members=ALL))
-    successions = Successions(7, member)
+    successions = JoinHandler(7, member)
     returned = await join_cluster(ask=asking(successions))
     assert returned.member_id != 3
     assert member.committed_configuration.voters == (1, 2, 3), "the lost member keeps its seat"
@@ -63,15 +65,15 @@ async def test_a_voter_without_data_never_gets_its_old_id_from_a_member_that_kno
 
 async def test_a_member_that_has_closed_refers_a_waiting_server_to_another() -> None:
     added = Configuration(voters=(1, 2), learners=(3,), joining=(3,), members=ALL)
-    successions, join = Successions(7, Answering(added, added)), Join(1, 1, THREE.peer_urls, "n3")
-    assert successions.answer(join).code == RefusalCode.BUSY
+    successions, join = JoinHandler(7, Answering(added, added)), Join(1, 1, THREE.peer_urls, "n3")
+    assert successions.answer(join).code == RejectionCode.BUSY
     await successions.close()
-    assert successions.answer(join).code == RefusalCode.LATER
+    assert successions.answer(join).code == RejectionCode.LATER
 
 
 async def test_a_new_learner_gets_the_id_with_which_it_was_added() -> None:
     added = Configuration(voters=(1, 2), learners=(3,), joining=(3,), members=ALL)
-    successions = Successions(7, Answering(added, added))
+    successions = JoinHandler(7, Answering(added, added))
     joined = await join_cluster(ask=asking(successions))
     assert joined.member_id == 3
     await successions.close()
@@ -82,7 +84,7 @@ async def test_a_server_with_the_address_of_a_running_member_does_not_wait_until
 ) -> None:
     monkeypatch.setattr(replacement, "ASK_SECONDS", 0.1)
     voters = Configuration(voters=(1, 2, 3), members=ALL)
-    successions = Successions(7, Answering(voters, voters, running=3))
+    successions = JoinHandler(7, Answering(voters, voters, running=3))
     with pytest.raises(UsageError, match="does another server have the same peer URL"):
         await join_cluster(lost=True, ask=asking(successions))
     await successions.close()
@@ -93,8 +95,8 @@ async def test_a_lost_learner_does_not_take_its_old_id_from_an_older_release(
 ) -> None:
     monkeypatch.setattr(replacement, "REFUSED_SECONDS", 0.05)
 
-    async def ask(address: Address, join: Join) -> Invitation | Refusal:
-        return Invitation(7, 3, ALL)
+    async def ask(address: Address, join: Join) -> JoinResponse | HelloRejected:
+        return JoinResponse(7, 3, ALL)
 
     with pytest.raises(UsageError, match="cannot replace member 3"):
         await join_cluster(lost=True, ask=ask)
@@ -103,10 +105,12 @@ async def test_a_lost_learner_does_not_take_its_old_id_from_an_older_release(
 async def test_a_single_refusal_after_a_long_wait_is_not_final(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replacement, "REFUSED_SECONDS", 0.05)
     monkeypatch.setattr(replacement, "_PAUSE_SECONDS", 0.01)
-    answers = [Refusal("wait", RefusalCode.LATER)] * 20 + [Refusal("it does not know this server yet")]
+    answers = [HelloRejected("wait", RejectionCode.LATER)] * 20 + [
+        HelloRejected("it does not know this server yet")
+    ]
 
-    async def ask(address: Address, join: Join) -> Invitation | Refusal:
-        return answers.pop(0) if answers else Invitation(7, join.successor, (Member(join.successor, "n3"),))
+    async def ask(address: Address, join: Join) -> JoinResponse | HelloRejected:
+        return answers.pop(0) if answers else JoinResponse(7, join.successor, (Member(join.successor, "n3"),))
 
     assert (await join_cluster(urls=URLS[:1], ask=ask)).cluster_id == 7
 

@@ -9,7 +9,7 @@ import pytest
 
 from oarlock.errors import DataLost
 from oarlock.node.admission import Admission
-from oarlock.node.history import HistoryKeeper
+from oarlock.node.history import HistoryTracker
 from oarlock.raft.types import Configuration
 from oarlock.storage import Incarnations
 from oarlock.testing.transport_suite import GROUP
@@ -22,7 +22,7 @@ NEW = History(78, 1002, Origin.RECOVERY, parent=(77, 1001))
 
 
 def guard(transport: TcpTransport, history: History) -> Admission:
-    keeper = HistoryKeeper(transport.node_id, history)
+    keeper = HistoryTracker(transport.node_id, history)
     return Admission(Incarnations(None, ()), transport, patience=30, history=keeper)
 
 

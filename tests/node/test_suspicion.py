@@ -10,10 +10,17 @@ import pytest
 
 from oarlock.errors import DataDirError, DataLost, Stopped
 from oarlock.node.force_new_cluster import recover
+from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.history import write_history
-from oarlock.node.marks import Mark
 from oarlock.node.rules import Cause, State
-from oarlock.node.suspicion import PEERS, Peers, Suspected, Suspicion, store_suspicion, stored_suspicion
+from oarlock.node.suspicion import (
+    PEERS,
+    PeersFileContent,
+    Suspected,
+    Suspicion,
+    store_suspicion,
+    stored_suspicion,
+)
 from oarlock.raft.types import Snapshot
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import write_file
@@ -49,13 +56,14 @@ async def test_nobody_can_use_the_data_while_its_member_asks_for_a_new_id(tmp_pa
 
 async def test_a_suspicion_stands_while_the_data_lacks_what_a_peer_has_seen(tmp_path):
     await make(tmp_path)
-    store_suspicion(RealFiles(), tmp_path, Suspicion("stale", cause=Cause.STALE, mark=Mark(2, 6, 2)))
+    store_suspicion(RealFiles(), tmp_path, Suspicion("stale", cause=Cause.STALE, mark=HighWaterMark(2, 6, 2)))
     async with suspecting(tmp_path):
         assert stored_suspicion(tmp_path) is not None
 
 
 @pytest.mark.parametrize(
-    "suspicion", [Suspicion("stale", cause=Cause.STALE, mark=Mark(2, 5, 2)), Suspicion("the log is missing")]
+    "suspicion",
+    [Suspicion("stale", cause=Cause.STALE, mark=HighWaterMark(2, 5, 2)), Suspicion("the log is missing")],
 )
 async def test_a_suspicion_ends_when_the_right_volume_is_mounted(tmp_path, suspicion):
     await make(tmp_path)
@@ -119,7 +127,7 @@ async def test_a_member_with_a_wrong_state_stays_out_of_service(tmp_path, monkey
 async def test_a_member_that_knows_the_others_has_had_a_log(tmp_path):
     """The log may be on a volume of its own, which is replaced by an empty one."""
     await make(tmp_path)
-    write_file(RealFiles(), tmp_path, PEERS, Peers(NOWHERE))
+    write_file(RealFiles(), tmp_path, PEERS, PeersFileContent(NOWHERE))
     shutil.rmtree(tmp_path / "wal")
     (tmp_path / "wal" / "lost+found").mkdir(parents=True)
     with pytest.raises(DataLost, match="the log is missing"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from oarlock.raft.ready import Ready
-from oarlock.raft.types import NOBODY, Entry, HardState, Index, LogBase, StoredSnapshot, Term
+from oarlock.raft.types import NOBODY, CompactedPrefix, Entry, HardState, Index, StoredSnapshot, Term
 from tests.raft.checkers import Violation
 from tests.raft.machine import Dump
 
@@ -19,7 +19,7 @@ class Disk:
 
     def __init__(self, state: HardState, entries: Sequence[Entry]) -> None:
         self.state = state
-        self.base = LogBase()
+        self.base = CompactedPrefix()
         self.entries = list(entries)
         self.snapshots: dict[Index, tuple[StoredSnapshot, Dump]] = {}
         """The latest few snapshots, oldest first."""
@@ -76,7 +76,7 @@ class Disk:
 
     def _replace_log(self, index: Index, term: Term) -> list[Entry]:
         cut = [entry for entry in self.entries if entry.index > index]
-        self.base = LogBase(index, term)
+        self.base = CompactedPrefix(index, term)
         self.entries.clear()
         return cut
 
@@ -91,7 +91,7 @@ class Disk:
         if index <= self.base.index or term is None or index > self.covered:
             return
         del self.entries[: index - self.base.index]
-        self.base = LogBase(index, term)
+        self.base = CompactedPrefix(index, term)
 
     def recover(self) -> list[Entry]:
         """Finish an installation: if a newer snapshot was stored before a crash, it replaces the log now."""

@@ -173,7 +173,7 @@ CHAPTER_3 = (
         "machine.Machine",
         (
             "runtime/test_runtime.py::test_a_state_machine_that_kept_its_state_gets_only_the_missing_entries",
-            "kv/test_store.py::test_state_and_applied_index_survive_reopening",
+            "server/kv/test_store.py::test_state_and_applied_index_survive_reopening",
         ),
     ),
     Rule(
@@ -420,7 +420,7 @@ CHAPTER_5 = (
     Rule(
         "5",
         "each server compacts its log independently",
-        "snapshots.Snapshots.taken snapshots.trim",
+        "snapshots.SnapshotState.taken snapshots.trim",
         (
             "runtime/test_snapshots.py::test_every_member_writes_snapshots_and_deletes_the_log_before_them",
             *raft("snapshots::test_5_applied_entries_are_removed_except_for_the_last_ones"),
@@ -429,7 +429,7 @@ CHAPTER_5 = (
     Rule(
         "5",
         "index and term of the last discarded entry, and the latest configuration, are kept",
-        "types.Snapshot types.LogBase",
+        "types.Snapshot types.CompactedPrefix",
         raft(
             "snapshots::test_5_the_configuration_survives_the_removal_of_its_entry",
             "log::test_a_log_knows_the_term_of_its_base_and_nothing_before_it",
@@ -447,7 +447,7 @@ CHAPTER_5 = (
     Rule(
         "5.1",
         "snapshots are sent in chunks, in order",
-        "runtime.snapshot_fetching.Fetching",
+        "runtime.snapshot_fetcher.SnapshotFetcher",
         (
             "runtime/test_snapshots.py::test_an_interrupted_transfer_resumes",
             "integration/test_lagging.py::test_members_catch_up_by_snapshots",
@@ -468,7 +468,7 @@ CHAPTER_5 = (
     Rule(
         "5.1",
         "a snapshot that is ahead of the log replaces it",
-        "snapshots.Snapshots.fetched log_changes.replace_by_snapshot",
+        "snapshots.SnapshotState.fetched log_changes.replace_by_snapshot",
         raft(
             "snapshots::test_5_1_a_snapshot_that_is_ahead_replaces_the_whole_log",
             f"{STORY}[new_member_snapshot]",
@@ -489,7 +489,7 @@ CHAPTER_5 = (
     Rule(
         "5.1",
         "a follower may be far behind during a membership change",
-        "snapshots.Snapshots.describe",
+        "snapshots.SnapshotState.describe",
         raft(f"{STORY}[snapshot_during_change]"),
     ),
     Rule(
@@ -497,8 +497,8 @@ CHAPTER_5 = (
         "writing a snapshot does not delay commands: copy-on-write or immutable structures",
         "kv.file.snapshot machine.Capture",
         (
-            "kv/file/test_snapshot.py::test_a_copy_is_the_state_when_it_was_captured_whatever_is_written_meanwhile",
-            "kv/file/test_snapshot.py::test_copying_in_a_thread_while_batches_are_applied",
+            "server/kv/file/test_snapshot.py::test_a_copy_is_the_state_when_it_was_captured_whatever_is_written_meanwhile",
+            "server/kv/file/test_snapshot.py::test_copying_in_a_thread_while_batches_are_applied",
             "machine/test_snapshot.py::test_later_commands_do_not_change_a_capture",
         ),
     ),
@@ -507,7 +507,7 @@ CHAPTER_5 = (
         "a snapshot is streamed, not built in memory",
         "machine.Capture",
         (
-            "kv/file/test_snapshot.py::test_pieces_are_small_and_all_of_the_pages_in_use",
+            "server/kv/file/test_snapshot.py::test_pieces_are_small_and_all_of_the_pages_in_use",
             "machine/test_snapshot.py::test_chunks_are_at_most_a_megabyte",
         ),
     ),
@@ -516,14 +516,14 @@ CHAPTER_5 = (
         "a server that runs out of space refuses writes instead of crashing",
         "kv.file.snapshot",
         (
-            "kv/file/test_snapshot.py::test_a_write_that_needs_room_ends_the_capture_and_does_not_wait_for_it",
+            "server/kv/file/test_snapshot.py::test_a_write_that_needs_room_ends_the_capture_and_does_not_wait_for_it",
             "runtime/test_snapshots.py::test_on_a_full_disk_the_log_is_kept_and_the_member_continues",
         ),
     ),
     Rule(
         "5.1.2",
         "a snapshot is due when the log is several times as large as the last one",
-        "runtime.snapshot_writing",
+        "runtime.snapshot_writer",
         ("runtime/test_snapshots.py::test_it_depends_on_entries_bytes_and_the_size_of_the_last_snapshot",),
     ),
     Rule(
@@ -568,7 +568,7 @@ CHAPTER_5 = (
         "5.2",
         "disk-based state machines: a consistent image is sent while writes go on",
         "kv.file.snapshot",
-        ("kv/file/test_snapshot.py::test_copying_in_a_thread_while_batches_are_applied",),
+        ("server/kv/file/test_snapshot.py::test_copying_in_a_thread_while_batches_are_applied",),
         not_done="The image is a read transaction of the store; its blocks are not sent twice.",
     ),
     Rule(

@@ -8,7 +8,7 @@ from __future__ import annotations
 from oarlock.raft import candidate, reconfiguration, snapshots, term_rule, transfer, votes
 from oarlock.raft.progress import Progress
 from oarlock.raft.raft import Raft
-from oarlock.raft.snapshots import Snapshots
+from oarlock.raft.snapshots import SnapshotState
 from tests.raft.mutation import Mutation, broken
 from tests.raft.mutations_modern import MODERN
 from tests.raft.mutations_plain import PLAIN
@@ -72,7 +72,7 @@ HARMLESS = (
         "snapshot_acknowledged_before_the_log_begins_anew",
         "The snapshot itself is durable by then. Should the member crash before its log is, it begins anew "
         "behind the snapshot when it restarts.",
-        Snapshots.fetched,
+        SnapshotState.fetched,
         "raft.send_after_stored(",
         "raft.send(",
     ),

@@ -21,7 +21,7 @@ from oarlock.raft.election_timer import ElectionTimer
 from oarlock.raft.log import RaftLog
 from oarlock.raft.membership import ConfigurationHistory
 from oarlock.raft.raft import Raft
-from oarlock.raft.snapshots import Snapshots
+from oarlock.raft.snapshots import SnapshotState
 from tests.raft.mutation import Mutation, shared
 
 MODERN = (
@@ -185,7 +185,7 @@ MODERN = (
     Mutation(
         "snapshot_of_later_configuration",
         "5.1: a snapshot names the configuration in effect at its last entry",
-        Snapshots.describe,
+        SnapshotState.describe,
         "raft.configurations.at(index)",
         "raft.configuration_index, raft.configuration",
         profile="everything",
@@ -290,7 +290,7 @@ MODERN = (
     Mutation(
         "failed_fetch_not_repeated",
         "5.1: a fetch that failed is tried again",
-        Snapshots.fetch_failed,
+        SnapshotState.fetch_failed,
         "self.fetching = None",
         "pass",
         profile="snapshots",

@@ -26,10 +26,10 @@ from oarlock.raft.roles import Role
 from oarlock.raft.types import (
     NOBODY,
     Change,
+    CompactedPrefix,
     Configuration,
     Entry,
     HardState,
-    LogBase,
     NodeId,
     StoredSnapshot,
 )
@@ -51,7 +51,7 @@ class Actor:
         self.id = node_id
         self.state = state
         self.entries = list(entries)
-        self.base = LogBase()
+        self.base = CompactedPrefix()
         self.snapshot: StoredSnapshot | None = None
         self.raft: Raft | None = None
         self.slow = False
@@ -223,7 +223,7 @@ class Stage:
         if actor.snapshot is not None and actor.snapshot.snapshot.index > actor.base.index:
             snapshot = actor.snapshot.snapshot
             actor.entries = [entry for entry in actor.entries if entry.index > snapshot.index]
-            actor.base = LogBase(snapshot.index, snapshot.term)
+            actor.base = CompactedPrefix(snapshot.index, snapshot.term)
 
     def fetching(self, node_id: NodeId, received: int) -> None:
         """Report how many bytes of a snapshot a member has fetched."""
@@ -337,7 +337,7 @@ class Stage:
             actor.state = ready.hard_state
         if ready.install is not None:
             actor.entries = []
-            actor.base = LogBase(ready.install.index, ready.install.term)
+            actor.base = CompactedPrefix(ready.install.index, ready.install.term)
         if ready.entries:
             del actor.entries[ready.entries[0].index - 1 - actor.base.index :]
             actor.entries.extend(ready.entries)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from oarlock.raft.durability import Durability
 from oarlock.raft.log import RaftLog
-from oarlock.raft.types import Entry, HardState, LogBase
+from oarlock.raft.types import CompactedPrefix, Entry, HardState
 
 
 def entries(first: int, last: int, term: int = 1) -> list[Entry]:
@@ -75,7 +75,7 @@ def test_a_write_does_not_count_after_a_snapshot_replaced_the_log() -> None:
     log, durable = recovered()
     log.append(entries(3, 12))
     write(durable, 1)
-    log.restart(LogBase(9, 2))
+    log.restart(CompactedPrefix(9, 2))
     durable.restarted()
     log.append(entries(10, 11, term=2))
     assert write(durable, 2) == (HardState(1, 3, 9), [10, 11])

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from oarlock.errors import InvariantViolated, StorageError
 from oarlock.raft.log import RaftLog
-from oarlock.raft.types import Entry, LogBase
+from oarlock.raft.types import CompactedPrefix, Entry
 
 
 def entries(*terms: int, first: int = 1, size: int = 0) -> list[Entry]:
@@ -150,18 +150,18 @@ def test_bytes_between_counts_both_ends() -> None:
 
 
 def test_a_log_knows_the_term_of_its_base_and_nothing_before_it() -> None:
-    log = RaftLog(entries(3, 4, first=8), 0, LogBase(7, 2))
+    log = RaftLog(entries(3, 4, first=8), 0, CompactedPrefix(7, 2))
     assert (log.first_index, log.last_index, log.last_term) == (8, 9, 4)
     assert [log.term_at(index) for index in (6, 7, 8, 9, 10)] == [None, 2, 3, 4, None]
     assert log.commit_index == 7, "removed entries were committed"
-    empty = RaftLog((), 0, LogBase(7, 2))
+    empty = RaftLog((), 0, CompactedPrefix(7, 2))
     assert (empty.last_index, empty.last_term, empty.stored_index) == (7, 2, 7)
 
 
 def test_a_stored_log_that_does_not_follow_its_base_is_refused() -> None:
     for wrong in (entries(3, first=9), entries(1, first=8)):
         with pytest.raises(StorageError, match="is inconsistent"):
-            RaftLog(wrong, 0, LogBase(7, 2))
+            RaftLog(wrong, 0, CompactedPrefix(7, 2))
 
 
 def test_uncommitted_and_unstored_entries_are_not_removed() -> None:
@@ -188,7 +188,7 @@ def test_removed_entries_cannot_be_read() -> None:
 def test_a_snapshot_replaces_only_a_log_that_ends_before_it() -> None:
     log = RaftLog(entries(1, 1, 1), 3)
     with pytest.raises(InvariantViolated, match="ahead"):
-        log.restart(LogBase(3, 1))
+        log.restart(CompactedPrefix(3, 1))
 
 
 STEPS = st.lists(
@@ -230,7 +230,7 @@ def test_a_log_with_a_base_answers_like_a_complete_list(
             log.compact(number)
             base = max(base, number)
         elif verb == "restart" and number > log.commit_index:
-            log.restart(LogBase(number, model[-1].term + 1))
+            log.restart(CompactedPrefix(number, model[-1].term + 1))
             model += [Entry(index, 0) for index in range(len(model), number)]
             model[number:] = [Entry(number, model[last].term + 1)]
             base = number

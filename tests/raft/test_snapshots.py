@@ -20,7 +20,7 @@ from oarlock.raft.messages import (
 from oarlock.raft.progress import ProgressState
 from oarlock.raft.raft import Raft
 from oarlock.raft.roles import Role
-from oarlock.raft.types import Configuration, Entry, HardState, LogBase, Snapshot, StoredSnapshot
+from oarlock.raft.types import CompactedPrefix, Configuration, Entry, HardState, Snapshot, StoredSnapshot
 from tests.raft.alone import acknowledge, core, elected, established, sent
 
 THREE = Configuration(voters=(1, 2, 3))
@@ -397,7 +397,7 @@ def test_removed_entries_are_acknowledged_up_to_the_commit_index() -> None:
 
 
 def restarted(
-    entries: tuple[Entry, ...], base: LogBase, snapshot: StoredSnapshot | None, applied: int
+    entries: tuple[Entry, ...], base: CompactedPrefix, snapshot: StoredSnapshot | None, applied: int
 ) -> Raft:
     return Raft(
         Config(id=1),
@@ -414,14 +414,17 @@ def restarted(
 def test_5_a_member_starts_from_a_snapshot_and_the_entries_after_it() -> None:
     learner = Configuration(voters=(1, 2), learners=(3,))
     raft = restarted(
-        (Entry(8, 2), Entry(9, 3)), LogBase(7, 2), stored(8, time=50, configuration=learner), applied=8
+        (Entry(8, 2), Entry(9, 3)),
+        CompactedPrefix(7, 2),
+        stored(8, time=50, configuration=learner),
+        applied=8,
     )
     assert (raft.commit_index, raft.log.last_index, raft.configuration) == (8, 9, learner)
     assert raft.clock.read(0.0) == 50
 
 
 def test_5_a_member_starts_from_a_snapshot_without_entries() -> None:
-    raft = restarted((), LogBase(8, 2), stored(8), applied=8)
+    raft = restarted((), CompactedPrefix(8, 2), stored(8), applied=8)
     assert (raft.log.last_index, raft.log.last_term, raft.commit_index) == (8, 2, 8)
     raft.timeout(raft.deadline)
     assert [message.last_log_index for message in sent(raft)] == [8, 8]
@@ -429,7 +432,7 @@ def test_5_a_member_starts_from_a_snapshot_without_entries() -> None:
 
 def test_5_a_log_without_its_beginning_needs_a_state_machine_that_has_applied_it() -> None:
     with pytest.raises(InvariantViolated, match="the log starts at or before the applied index"):
-        restarted((), LogBase(8, 2), stored(8), applied=5)
+        restarted((), CompactedPrefix(8, 2), stored(8), applied=5)
 
 
 def test_only_an_applied_entry_that_is_in_memory_can_be_described() -> None:

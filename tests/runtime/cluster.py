@@ -14,7 +14,7 @@ import msgspec
 from oarlock.errors import SnapshotUnavailable
 from oarlock.machine import Command
 from oarlock.raft import Config, Configuration, Member, Message, Role
-from oarlock.runtime import Host, OwnEntry, Runtime, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy
 from oarlock.storage import DiskSnapshots, DiskSpace, DiskStorage, LoopWorker, MemoryFiles
 from oarlock.transport import ChannelNetwork, ChannelTransport
 
@@ -126,7 +126,7 @@ class Node:
         self.runtime: Runtime
         self.transport: CutTransport
         self.initial: Configuration | None = cluster.configuration
-        self.own: OwnEntry | None = None
+        self.own: MemberAttributes | None = None
         self.in_thread = at_once
         self.peers = cluster.configuration.members
 

@@ -11,7 +11,7 @@ import pytest
 from oarlock.errors import UsageError
 from oarlock.raft import Configuration, Member, Raft
 from oarlock.runtime.addresses import Addresses
-from oarlock.runtime.notes import notes_group
+from oarlock.runtime.out_of_band import notes_group
 from oarlock.runtime.ports import Transport
 
 TIMEOUT = 0.5

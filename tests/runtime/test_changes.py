@@ -12,7 +12,7 @@ from oarlock.raft import Configuration, Member, Message, Role
 from oarlock.raft.messages import AppendEntries, ChangeMembership, ChangeMembershipReply, TimeoutNow
 from oarlock.raft.succession import succession
 from oarlock.raft.types import Change
-from oarlock.runtime import OwnEntry, SnapshotPolicy
+from oarlock.runtime import MemberAttributes, SnapshotPolicy
 from oarlock.runtime.changes import is_made
 from oarlock.storage import LoopWorker
 from oarlock.storage.disk import Append
@@ -274,7 +274,7 @@ class TestWhatTheSettingsSay:
     async def test_every_member_updates_its_entry_to_match_its_settings(self) -> None:
         cluster = Cluster()
         for node in cluster.nodes.values():
-            node.own = OwnEntry(client_urls=(f"http://client{node.id}:1",), priority=0)
+            node.own = MemberAttributes(client_urls=(f"http://client{node.id}:1",), priority=0)
         async with cluster:
             await until(
                 lambda: all(
@@ -307,7 +307,7 @@ class TestWhatTheSettingsSay:
             await leader.runtime.change_membership(Change(add=(Member(4, ""),), learners=True))
             monkeypatch.setattr("tests.runtime.cluster.LoopWorker", NoEntryIsEverDurable)
             node = cluster.nodes[4] = Node(cluster, 4)
-            node.initial, node.own = None, OwnEntry(name="d")
+            node.initial, node.own = None, MemberAttributes(name="d")
             await node.start()
             await until(lambda: node.runtime.commit_index >= leader.runtime.raft.configuration_index, 30)
             await asyncio.sleep(20 * ELECTION_TIMEOUT)
@@ -317,7 +317,7 @@ class TestWhatTheSettingsSay:
 
     async def test_leadership_moves_to_the_member_with_the_highest_priority(self) -> None:
         cluster = Cluster()
-        cluster.nodes[2].own = OwnEntry(priority=5)
+        cluster.nodes[2].own = MemberAttributes(priority=5)
         async with cluster:
             await until(lambda: cluster.leaders() == [2], 30)
 

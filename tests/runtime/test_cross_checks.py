@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 
 from oarlock.raft import Configuration, Member
-from oarlock.runtime.cross_checks import CrossChecks
-from oarlock.runtime.notes import Notes, notes_group
+from oarlock.runtime.consistency_checks import ConsistencyChecks
+from oarlock.runtime.out_of_band import OutOfBand, notes_group
 from oarlock.transport import ChannelNetwork
 from tests.polling import eventually
 
@@ -24,9 +24,9 @@ class One:
         self.configuration = Configuration((1, 2, 3), members=tuple(Member(each, "") for each in (1, 2, 3)))
         self.value = value
         self.found: list[Mapping[int, bytes]] = []
-        self.notes: Notes
+        self.notes: OutOfBand
         self.patience = patience
-        self.checks: CrossChecks
+        self.checks: ConsistencyChecks
 
     async def read(self, part: bytes) -> bytes | None:
         assert part == PART
@@ -36,9 +36,9 @@ class One:
         transport = network.transport(1, self.node_id)
         transport.set_members(notes_group(GROUP), self.configuration.members)
         await transport.start()
-        self.notes = Notes(transport, GROUP, self.node_id)
+        self.notes = OutOfBand(transport, GROUP, self.node_id)
         self.notes.open()
-        self.checks = CrossChecks(
+        self.checks = ConsistencyChecks(
             self, self.read, lambda part, values: self.found.append(dict(values)), self.patience
         )
 

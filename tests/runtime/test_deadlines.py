@@ -1,18 +1,18 @@
-"""`Expiry` notices many deadlines with one timer."""
+"""`DeadlineTimer` notices many deadlines with one timer."""
 
 from __future__ import annotations
 
 import asyncio
 import math
 
-from oarlock.runtime.deadlines import Expiry
+from oarlock.runtime.deadlines import DeadlineTimer
 
 
 class Alarms:
-    """Deadlines that an `Expiry` watches, and when it noticed each."""
+    """Deadlines that an `DeadlineTimer` watches, and when it noticed each."""
 
     def __init__(self) -> None:
-        self.expiry = Expiry(self.sweep)
+        self.expiry = DeadlineTimer(self.sweep)
         self.waiting: list[float] = []
         self.noticed: list[tuple[float, float]] = []
         self.on_noticed: list[float] = []

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from oarlock.runtime.doctor import Finding, Severity, diagnose
+from oarlock.monitoring.doctor import Finding, Severity, diagnose
 from oarlock.runtime.status import (
     AlarmStatus,
     ConfigurationStatus,

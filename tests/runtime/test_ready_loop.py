@@ -41,18 +41,18 @@ from oarlock.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
-from oarlock.raft.types import LogBase, Recovered, Snapshot
-from oarlock.runtime.applying import Applier
-from oarlock.runtime.changes import Changes
+from oarlock.raft.types import CompactedPrefix, Recovered, Snapshot
+from oarlock.runtime.applier import Applier
+from oarlock.runtime.changes import ChangeRequests
+from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.conditions import Conditions
-from oarlock.runtime.observations import Observations
+from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.proposals import Proposals
 from oarlock.runtime.reads import Reads
 from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.settings import Host, SnapshotPolicy
-from oarlock.runtime.snapshot_fetching import Fetching
-from oarlock.runtime.snapshot_writing import Snapshots
-from oarlock.runtime.turning_points import TurningPoints
+from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
+from oarlock.runtime.snapshot_writer import SnapshotWriter
 from oarlock.storage import MemorySnapshots
 from oarlock.transport import PeerStatus
 from tests.runtime.cluster import at_once
@@ -85,8 +85,8 @@ class Bench:
             fail=lambda error: self.ready_loop.fail(error),
         )
         self.snapshot_storage = MemorySnapshots()
-        observations, turning_points = Observations(), TurningPoints(US, str)
-        snapshots = Snapshots(
+        observations, turning_points = RuntimeMetrics(), ClusterEvents(US, str)
+        snapshots = SnapshotWriter(
             self.raft,
             host,
             self,  # type: ignore[arg-type]
@@ -96,7 +96,7 @@ class Bench:
             stored=None,
             observations=observations,
         )
-        fetching = Fetching(
+        fetching = SnapshotFetcher(
             self.raft,
             host,
             self,  # type: ignore[arg-type]
@@ -105,7 +105,9 @@ class Bench:
             GROUP,
             on_installed=snapshots.installed,
         )
-        changes = Changes(self.raft, host, self.conditions, first_number=5, removed=loop.create_future())
+        changes = ChangeRequests(
+            self.raft, host, self.conditions, first_number=5, removed=loop.create_future()
+        )
 
         def on_configuration() -> None:
             self.configurations.append(self.raft.configuration_index)
@@ -165,7 +167,7 @@ class Bench:
         hard_state: HardState | None,
         entries: Sequence[Entry],
         on_durable: Callable[[BaseException | None], None],
-        base: LogBase | None = None,
+        base: CompactedPrefix | None = None,
     ) -> None:
         if self.storage_trouble is not None:
             raise self.storage_trouble
@@ -412,7 +414,7 @@ async def test_an_offered_snapshot_is_made_durable_then_installed_then_acknowled
     await until(bench, "install")
     assert bench.events == [
         "fetch 50 from 2",
-        "store 0 behind LogBase(index=50, term=2)",
+        "store 0 behind CompactedPrefix(index=50, term=2)",
         "install b'the state' as of 50",
     ]
     assert bench.snapshot_storage.load() is not None, "durable before anything else"

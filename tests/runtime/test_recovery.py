@@ -9,8 +9,8 @@ import pytest
 
 from oarlock.errors import StorageError, UsageError
 from oarlock.raft import Configuration, Entry, HardState, Member
-from oarlock.raft.types import LogBase, Snapshot, StoredSnapshot
-from oarlock.runtime.recovery import StartingPoint, prepare, recover
+from oarlock.raft.types import CompactedPrefix, Snapshot, StoredSnapshot
+from oarlock.runtime.recovery import InitialState, prepare, recover
 from oarlock.storage import MemorySnapshots, MemoryStorage
 from tests.runtime.cluster import Journal, at_once
 
@@ -33,11 +33,13 @@ class Durable(Journal):
 class Stored:
     """The data on the disk before a start."""
 
-    def __init__(self, *terms: int, base: LogBase | None = None, hard_state: HardState | None = None) -> None:
+    def __init__(
+        self, *terms: int, base: CompactedPrefix | None = None, hard_state: HardState | None = None
+    ) -> None:
         self.log = MemoryStorage()
         self.snapshots = MemorySnapshots()
         self.machine = Durable(0)
-        self._base = base or LogBase()
+        self._base = base or CompactedPrefix()
         self._hard_state = hard_state
         self._terms = terms
 
@@ -47,7 +49,7 @@ class Stored:
         snapshot = Snapshot(index, term, CONFIGURATION, 1)
         return self.snapshots.write(snapshot, journal.capture().chunks())
 
-    async def start(self, initial: Configuration | None = None) -> StartingPoint:
+    async def start(self, initial: Configuration | None = None) -> InitialState:
         before = MemoryStorage()
         before.load()
         entries = [Entry(index, term) for index, term in enumerate(self._terms, self._base.index + 1)]
@@ -85,7 +87,7 @@ async def test_a_log_that_ends_before_the_snapshot_is_reset_to_start_after_it() 
     stored = Stored(1, 1, 2)
     snapshot = stored.snapshot(10, 4)
     start = await stored.start()
-    assert start.base == LogBase(10, 4)
+    assert start.base == CompactedPrefix(10, 4)
     assert list(start.entries) == []
     assert start.hard_state == HardState(4, 0, 10), "the vote was of an earlier term"
     assert start.snapshot == snapshot
@@ -98,7 +100,7 @@ async def test_a_log_with_another_term_at_the_snapshots_index_is_reset_and_a_new
     stored = Stored(1, 1, 2, 2, 2, hard_state=HardState(6, 3, 1))
     stored.snapshot(3, 5)
     start = await stored.start()
-    assert (start.base, list(start.entries)) == (LogBase(3, 5), [])
+    assert (start.base, list(start.entries)) == (CompactedPrefix(3, 5), [])
     assert start.hard_state == HardState(6, 3, 3)
 
 
@@ -106,25 +108,25 @@ async def test_a_log_that_continues_after_the_snapshot_is_kept() -> None:
     stored = Stored(1, 1, 2, 2, 2)
     stored.snapshot(3, 2)
     start = await stored.start()
-    assert (start.base, len(start.entries)) == (LogBase(), 5)
+    assert (start.base, len(start.entries)) == (CompactedPrefix(), 5)
     assert start.hard_state.commit_index == 3, "what a snapshot covers is committed"
     assert start.applied_index == 3, "a machine that holds nothing is quicker with the snapshot"
 
 
 async def test_a_state_machine_is_not_replaced_if_the_log_has_all_entries_that_it_lacks() -> None:
-    stored = Stored(2, 2, 2, base=LogBase(2, 1))
+    stored = Stored(2, 2, 2, base=CompactedPrefix(2, 1))
     stored.snapshot(4, 2)
     stored.machine = Durable(2)
     start = await stored.start()
-    assert (start.base, start.applied_index, stored.machine.installed) == (LogBase(2, 1), 2, [])
+    assert (start.base, start.applied_index, stored.machine.installed) == (CompactedPrefix(2, 1), 2, [])
 
 
 async def test_a_state_machine_that_is_older_than_the_log_gets_the_snapshot() -> None:
-    stored = Stored(2, 2, 2, base=LogBase(2, 1))
+    stored = Stored(2, 2, 2, base=CompactedPrefix(2, 1))
     stored.snapshot(4, 2)
     stored.machine = Durable(1)
     start = await stored.start()
-    assert (start.base, start.applied_index, stored.machine.installed) == (LogBase(2, 1), 4, [4])
+    assert (start.base, start.applied_index, stored.machine.installed) == (CompactedPrefix(2, 1), 4, [4])
 
 
 async def test_a_state_machine_that_is_newer_than_the_snapshot_is_kept() -> None:
@@ -136,26 +138,26 @@ async def test_a_state_machine_that_is_newer_than_the_snapshot_is_kept() -> None
 
 
 async def test_a_snapshot_that_ends_where_the_log_starts_fits_it() -> None:
-    stored = Stored(4, base=LogBase(3, 2))
+    stored = Stored(4, base=CompactedPrefix(3, 2))
     stored.snapshot(3, 2)
     start = await stored.start()
-    assert (start.base, len(start.entries)) == (LogBase(3, 2), 1)
+    assert (start.base, len(start.entries)) == (CompactedPrefix(3, 2), 1)
 
 
 async def test_a_gap_between_snapshot_and_log_is_reported() -> None:
-    stored = Stored(2, base=LogBase(7, 2))
+    stored = Stored(2, base=CompactedPrefix(7, 2))
     stored.snapshot(4, 2)
     with pytest.raises(StorageError, match="starts after index 7, but the newest snapshot ends at 4"):
         await stored.start()
     with pytest.raises(StorageError, match="starts after index 7, and there is no snapshot"):
-        await Stored(2, base=LogBase(7, 2)).start()
+        await Stored(2, base=CompactedPrefix(7, 2)).start()
 
 
 async def test_a_log_that_needs_a_snapshot_is_refused_for_a_state_machine_without_restore() -> None:
     class Plain(Durable):
         can_snapshot = False
 
-    stored = Stored(2, base=LogBase(4, 2))
+    stored = Stored(2, base=CompactedPrefix(4, 2))
     stored.snapshot(4, 2)
     stored.machine = Plain(0)
     with pytest.raises(StorageError, match="needs both `snapshot` and `restore`"):

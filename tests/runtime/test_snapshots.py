@@ -19,7 +19,7 @@ from oarlock.machine import CaptureFailed
 from oarlock.raft.messages import SnapshotPermit
 from oarlock.runtime import SnapshotPolicy
 from oarlock.runtime.pacing import unhurried
-from oarlock.runtime.snapshot_writing import is_due
+from oarlock.runtime.snapshot_writer import is_due
 from tests.runtime.cluster import (
     DIRECTORY,
     ELECTION_TIMEOUT,

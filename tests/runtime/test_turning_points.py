@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import msgspec
 
 from oarlock.raft import Configuration, trace
-from oarlock.runtime.turning_points import REMEMBERED, TEXT_CHARACTERS_MAX, TurningPoints
+from oarlock.runtime.cluster_events import REMEMBERED, TEXT_CHARACTERS_MAX, ClusterEvents
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster, Node
 
 SECRET = b"swordfish"
@@ -18,9 +18,9 @@ def texts(node: Node) -> list[str]:
     return [point.text for point in node.runtime.turning_points().points]
 
 
-def points(clock: Iterator[float] | None = None) -> TurningPoints:
+def points(clock: Iterator[float] | None = None) -> ClusterEvents:
     ticks = clock if clock is not None else iter(range(1_000_000))
-    return TurningPoints(1, lambda member_id: f"m{member_id}", lambda: float(next(ticks)))
+    return ClusterEvents(1, lambda member_id: f"m{member_id}", lambda: float(next(ticks)))
 
 
 async def test_the_members_remember_who_led_who_was_elected_and_who_voted() -> None:

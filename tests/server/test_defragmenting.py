@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from oarlock.errors import OarlockError
-from oarlock.kv.file import environment, shrinking
+from oarlock.server.kv.file import environment, shrinking
 from tests.server.place import Place, client_of
 
 

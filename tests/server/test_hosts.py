@@ -16,8 +16,8 @@ from types import SimpleNamespace
 import pytest
 
 from oarlock.client import Client
-from oarlock.kv.errors import StoreDamaged
 from oarlock.server import serve
+from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.processes import HOST, OARLOCK, ProcessCluster
 from oarlock.server.server import Server
 from oarlock.server.settings import load_settings

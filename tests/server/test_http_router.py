@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from oarlock.http2.exchange import Exchange
-from oarlock.http2.http1 import Http1Connection
-from oarlock.http2.limits import Limits
+from oarlock.rpc.http2.exchange import Exchange
+from oarlock.rpc.http2.http1 import Http1Connection
+from oarlock.rpc.http2.limits import Limits
 from oarlock.server.http_router import HttpRouter
 
 

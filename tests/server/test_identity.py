@@ -20,7 +20,7 @@ from oarlock.storage import DataDir
 from oarlock.transport import TcpTransport
 from oarlock.transport.addresses import parse_peer_url
 from oarlock.transport.joining import ask_member, ask_to_join
-from oarlock.wire.handshake import Join, Refusal
+from oarlock.wire.handshake import HelloRejected, Join
 from tests.polling import PATIENCE, comes_true, eventually
 from tests.server.place import Place, client_of, until_voter
 from tests.transport.test_tcp import closing, member_of
@@ -88,7 +88,7 @@ async def test_a_starting_member_refers_joining_servers_to_another() -> None:
     async with closing(transport):
         address = parse_peer_url(member_of(transport).peer_urls[0])
         answer = await ask_member(address, Join(1, 1, ("http://127.0.0.1:1",), "b"), None)
-    assert isinstance(answer, Refusal)
+    assert isinstance(answer, HelloRejected)
     assert "does not know the cluster yet: ask another one" in answer.reason
 
 

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.bbolt import write_database
 from oarlock.client import Client
 from oarlock.errors import DataDirError
-from oarlock.etcd_pb import kv_pb2
-from oarlock.server import importing
-from oarlock.server.importing import IMPORTED, import_from_etcd
+from oarlock.rpc.etcd_pb import kv_pb2
+from oarlock.server import import_etcd
+from oarlock.server.import_etcd import IMPORTED, import_from_etcd
+from oarlock.server.kv.bbolt import write_database
 from oarlock.server.processes import ProcessCluster
-from oarlock.server.restoring import restore
+from oarlock.server.restore import restore
 from oarlock.server.settings import Settings, load_settings
 from oarlock.storage import DataDir
 from tests.polling import PATIENCE
@@ -96,7 +96,7 @@ def test_a_member_that_lost_its_data_does_not_go_back_to_the_restore_by_itself(r
 def test_an_interrupted_import_continues(
     restored: Settings, monkeypatch: pytest.MonkeyPatch, finishes: bool
 ) -> None:
-    real = importing.create_directory
+    real = import_etcd.create_directory
 
     def interrupted(*arguments: object, **options: object) -> None:
         if finishes:
@@ -104,7 +104,7 @@ def test_an_interrupted_import_continues(
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):  # noqa: PT012
-        patched.setattr(importing, "create_directory", interrupted)
+        patched.setattr(import_etcd, "create_directory", interrupted)
         import_from_etcd(restored)
     import_from_etcd(restored)
     assert DataDir.identity(restored.data_dir) is not None

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.kv import DELETE_RANGE, LEASE_EXPIRE, LEASE_GRANT, PUT, TXN
-from oarlock.kv.requests import Transaction
 from oarlock.machine.ports import Command, TakesLong
+from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server import operations
+from oarlock.server.kv import DELETE_RANGE, LEASE_EXPIRE, LEASE_GRANT, PUT, TXN
+from oarlock.server.kv.requests import Transaction
 from oarlock.server.operations import CountedStore
 from tests.polling import eventually
 

@@ -12,10 +12,10 @@ import pytest
 
 from oarlock.client import Client
 from oarlock.errors import DataDirError, StorageError, UsageError
-from oarlock.kv import Store
-from oarlock.node.restoring import UNFINISHED
+from oarlock.node.restore import UNFINISHED
+from oarlock.server.kv import Store
 from oarlock.server.processes import OARLOCK, ProcessCluster
-from oarlock.server.restoring import restore
+from oarlock.server.restore import restore
 from oarlock.server.server import Server
 from oarlock.server.settings import load_settings
 from oarlock.storage import DataDir

@@ -19,12 +19,12 @@ from msgspec.structs import replace
 
 from oarlock.client import Client
 from oarlock.errors import DataDirError, DiskFailure, DiskFull, OarlockError, UsageError
-from oarlock.kv.errors import StoreDamaged
 from oarlock.raft import Configuration
 from oarlock.runtime import Runtime, Status
+from oarlock.runtime.cluster_events import EventHistory
 from oarlock.runtime.status import AlarmStatus
-from oarlock.runtime.turning_points import History
 from oarlock.server.identity import initial_configuration
+from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.processes import HOST, PortReservation, http_get
 from oarlock.server.server import Server
 from oarlock.server.settings import Settings, load_settings
@@ -318,14 +318,14 @@ async def test_a_page_has_the_turning_points_without_keys_and_values(settings: S
         put = b'{"key": "c2VjcmV0", "value": "c2VjcmV0"}'
         await asyncio.to_thread(urlopen, f"http://{HOST}:{port}/v3/kv/put", put, 60)
         status, body = await http_get(port, "/turning-points")
-        history = msgspec.json.decode(body, type=History)
+        history = msgspec.json.decode(body, type=EventHistory)
         assert (status, history.id) == (200, f"{server.node_id:x}")
         assert any("was elected leader" in point.text for point in history.points)
         assert b"secret" not in body
         assert b"c2VjcmV0" not in body
         body = (await http_get(port, f"/turning-points?since={history.mark}"))[1]
         newest = max(point.changed for point in history.points)
-        assert all(point.changed > newest for point in msgspec.json.decode(body, type=History).points)
+        assert all(point.changed > newest for point in msgspec.json.decode(body, type=EventHistory).points)
     finally:
         await server.close()
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from oarlock.client import Client
+from oarlock.server.demo_certificates import DemoCertificates
 from oarlock.server.processes import HOST, OARLOCK, MemberProcess, PortReservation, http_get
-from oarlock.server.trial_certificates import TrialCertificates
 
 pytestmark = pytest.mark.processes
 
@@ -49,7 +49,7 @@ RELEASES = {
 @pytest.mark.parametrize("release", RELEASES)
 async def test_a_static_pod_of_kubeadm_runs_a_member(tmp_path: Path, release: str) -> None:
     more, probes = RELEASES[release]
-    certificates = TrialCertificates(tmp_path)
+    certificates = DemoCertificates(tmp_path)
     ports = PortReservation()
     client, peer, probe = (ports.take() for _ in range(3))
     arguments = f"{ARGUMENTS} {more}".format(

@@ -6,27 +6,27 @@ clients that compare answers.
 
 from __future__ import annotations
 
-from oarlock.kv.apply import txn
-from oarlock.kv.apply.writer import Writer
-from oarlock.kv.scan import Index
-from oarlock.kv.store import Store
 from oarlock.machine.adapter import MachineAdapter
 from oarlock.machine.sessions import Sessions, _Session
 from oarlock.machine.snapshot import SnapshotMethods
 from oarlock.node import quarantine, rules
-from oarlock.node.bootstrap import RollCall
-from oarlock.node.replacement import Successions
+from oarlock.node.bootstrap import BootstrapQuorum
+from oarlock.node.replacement import JoinHandler
 from oarlock.raft import reconfiguration
 from oarlock.runtime import recovery as replica_recovery
 from oarlock.runtime.proposals import Proposals
 from oarlock.runtime.reads import Reads
 from oarlock.runtime.ready_loop import ReadyLoop
-from oarlock.runtime.snapshot_fetching import Fetching
-from oarlock.runtime.snapshot_writing import Snapshots
+from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
+from oarlock.runtime.snapshot_writer import SnapshotWriter
+from oarlock.server.kv.apply import txn
+from oarlock.server.kv.apply.writer import Writer
+from oarlock.server.kv.scan import Index
+from oarlock.server.kv.store import Store
 from oarlock.storage import disk, record, recovery
 from oarlock.storage.datadir import DataDir
 from oarlock.storage.disk import DiskStorage
-from oarlock.storage.kept_entries import KeptEntries
+from oarlock.storage.entry_cache import EntryCache
 from oarlock.storage.segment import SegmentMaker
 from oarlock.storage.snapshot_file import BlockWriter
 from oarlock.storage.snapshots import DiskSnapshots
@@ -95,7 +95,7 @@ STORAGE = (
     Mutation(
         "replaced_entries_come_back",
         "a batch replaces all stored entries from its first index on",
-        KeptEntries.add,
+        EntryCache.add,
         "del self.entries[entries[0].index - self._before.index - 1 :]",
         "del self.entries[entries[-1].index - self._before.index :]",
     ),
@@ -206,21 +206,21 @@ REPLICA = (
     Mutation(
         "compacted_ahead_of_the_snapshot",
         "the log is compacted only up to the index of a durable snapshot",
-        Snapshots._written,
+        SnapshotWriter._written,
         "self._log_storage.compact(self._cut(stored.snapshot.index))",
         "self._log_storage.compact(self._raft.applied_index)",
     ),
     Mutation(
         "compacted_before_the_snapshot",
         "the log is compacted after the snapshot is durable, not before it is written",
-        Snapshots.take,
+        SnapshotWriter.take,
         "snapshot = self._raft.snapshots.describe(index)",
         "snapshot = self._raft.snapshots.describe(index)\n    self._log_storage.compact(index)",
     ),
     Mutation(
         "snapshot_index_off_by_one",
         "a snapshot has the index of the last entry that it includes",
-        Snapshots.take,
+        SnapshotWriter.take,
         "snapshot = self._raft.snapshots.describe(index)",
         "snapshot = self._raft.snapshots.describe(max(index - 1, self._raft.log.base_index))",
     ),
@@ -234,7 +234,7 @@ REPLICA = (
     Mutation(
         "state_not_replaced_at_installation",
         "5.1: installing a snapshot replaces the state",
-        Fetching.install,
+        SnapshotFetcher.install,
         "self._machine.install(prepared[1], snapshot.index)",
         "pass",
     ),
@@ -342,7 +342,7 @@ RETURN = (
         Mutation(
             "lost_member_returns_with_its_old_id",
             "3.8: a member that has lost its data has forgotten its votes, so it returns with a new ID",
-            Successions.answer,
+            JoinHandler.answer,
             "if not (configuration.is_voter(found.id) or join.lost or self._has_started(found)):",
             "if True:",
         ),
@@ -354,7 +354,7 @@ RETURN = (
         Mutation(
             "founder_without_data_takes_part",
             "a founding member without data takes part only if the others confirm that it is new",
-            RollCall._needed,
+            BootstrapQuorum._needed,
             "return max(1, (len(self._others) - excused + self._losses - 1) // 2 + 1)",
             "return 0",
         ),
@@ -388,7 +388,7 @@ RETURN = (
         Mutation(
             "seat_taken_before_the_successor_has_caught_up",
             "a successor takes the seat of its predecessor once it has caught up",
-            Successions._replace,
+            JoinHandler._replace,
             "await self._member.change_membership(change)",
             "await self._member.change_membership(change)\n        "
             "await self._member.change_membership(Change(promote=(change.add[0].id,), remove=(lost.id,)))",

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from oarlock.etcd.unlogged_renewals import UnloggedRenewals
-from oarlock.etcd.watching.hub import Hub
-from oarlock.kv import ranges
-from oarlock.kv.apply import alarms, auth, compaction, leases, txn
-from oarlock.kv.apply.writer import Writer
-from oarlock.kv.auth.rights import Access
-from oarlock.kv.file import defragmentation
-from oarlock.kv.lease_table import Leases
-from oarlock.kv.store import Store
 from oarlock.raft.cluster_clock import ClusterClock
 from oarlock.runtime.proposals import Proposals
+from oarlock.server.api.unlogged_renewals import UnloggedRenewals
+from oarlock.server.api.watching.hub import WatchHub
+from oarlock.server.kv import ranges
+from oarlock.server.kv.apply import alarms, auth, compaction, leases, txn
+from oarlock.server.kv.apply.writer import Writer
+from oarlock.server.kv.auth.rights import Access
+from oarlock.server.kv.file import defragmentation
+from oarlock.server.kv.lease_table import Leases
+from oarlock.server.kv.store import Store
 from tests.raft.mutation import Mutation
 from tests.sim.planting import Plan, Planted, runs
 
@@ -162,14 +162,14 @@ _WATCHES = (
     Mutation(
         "watch_misses_what_a_snapshot_brings",
         "watchers receive the events in between when a snapshot replaces the store",
-        Hub.replaced,
+        WatchHub.replaced,
         "if watcher.next_revision <= self._revision:",
         "if False:",
     ),
     Mutation(
         "watch_misses_the_latest_revision",
         "a watch from a past revision receives the events since then",
-        Hub.add,
+        WatchHub.add,
         "if watcher.next_revision <= self.revision:",
         "if watcher.next_revision < self.revision:",
     ),

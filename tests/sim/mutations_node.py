@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from oarlock.etcd.upkeep.healing import Healing
 from oarlock.node import force_new_cluster, quarantine, rules
 from oarlock.node.admission import Admission
+from oarlock.server.api.background.corruption_handler import CorruptionHandler
 from tests.raft.mutation import Mutation
 from tests.sim.planting import Planted
 
@@ -122,7 +122,7 @@ NODE = tuple(
             Mutation(
                 "damaged_store_not_rebuilt",
                 "a member whose store differs from the majority's rebuilds it",
-                Healing.differs,
+                CorruptionHandler.differs,
                 "self._go(",
                 "(",
             ),

@@ -7,7 +7,7 @@ from collections import Counter
 import msgspec
 import pytest
 
-from oarlock.sim.campaigns.pool import Tally, plans_of
+from oarlock.sim.campaigns.pool import CampaignStats, plans_of
 from oarlock.sim.campaigns.worker import run_plan
 from oarlock.sim.plan import ACCIDENTS, Accident, draw
 from tests.sim.planting import quiet
@@ -29,6 +29,6 @@ def test_a_cluster_survives_an_accident_which_is_counted(accident: Accident) -> 
     with quiet():
         outcome = run_plan(msgspec.structs.replace(QUIET, accident=accident))
     assert outcome.passed, "\n".join(outcome.lines[-30:])
-    tally = Tally()
+    tally = CampaignStats()
     tally.add(outcome)
     assert tally.accidents == {accident: 1}

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from oarlock.kv import Store
+from oarlock.server.kv import Store
 from oarlock.sim.campaigns.worker import run_plan
 from oarlock.sim.checks import machines
 from oarlock.sim.engine import cluster

@@ -19,7 +19,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from oarlock.errors import CorruptLog
-from oarlock.raft.types import Entry, HardState, LogBase, Recovered
+from oarlock.raft.types import CompactedPrefix, Entry, HardState, Recovered
 from oarlock.storage import DiskStorage, MemoryFiles
 from oarlock.storage.disk import Append
 from oarlock.testing.storage_suite import make_entries, store
@@ -32,13 +32,13 @@ class Step(NamedTuple):
 
     hard_state: HardState | None
     entries: Sequence[Entry]
-    base: LogBase | None = None
+    base: CompactedPrefix | None = None
     compact: int = 0
 
 
 class Model(NamedTuple):
     hard_state: HardState
-    base: LogBase
+    base: CompactedPrefix
     entries: Sequence[Entry]
     free: int
 
@@ -56,7 +56,7 @@ class Model(NamedTuple):
 
 def models(steps: Sequence[Step]) -> list[Model]:
     """Return the expected log before the first step, and after each one."""
-    model = Model(HardState(), LogBase(), [], 0)
+    model = Model(HardState(), CompactedPrefix(), [], 0)
     result = [model]
     for step in steps:
         base, entries = (model.base, model.entries) if step.base is None else (step.base, [])
@@ -118,9 +118,9 @@ SAMPLE: list[Step] = [
     Step(HardState(2, 3, 7), make_entries(8, 9, term=2), compact=7),
     *filler(9, 12, term=3),  # replaces 9
     Step(None, (), compact=11),
-    Step(HardState(4, 0, 30), make_entries(31, 32, term=4), LogBase(30, 4), compact=30),
+    Step(HardState(4, 0, 30), make_entries(31, 32, term=4), CompactedPrefix(30, 4), compact=30),
     *filler(33, 35, term=4),
-    Step(HardState(5, 0, 34), (), LogBase(60, 5), compact=60),
+    Step(HardState(5, 0, 34), (), CompactedPrefix(60, 5), compact=60),
     *filler(61, 64, term=5),
     Step(None, make_entries(65, 66, term=5), compact=63),
 ]
@@ -185,7 +185,7 @@ def steps_strategy() -> st.SearchStrategy[list[Step]]:
             if what == "reset":
                 term += 1
                 begin = last = commit = max(last + back - 2, commit + 1)
-                base = LogBase(begin, term)
+                base = CompactedPrefix(begin, term)
             first = max(last + 1 - back, commit + 1)
             term += first <= last
             entries = make_entries(first, first + count - 1, term=term, data=b"." * size)
@@ -280,7 +280,7 @@ def test_a_log_without_applied_entries_is_corrupt_unless_a_snapshot_has_them() -
 def test_a_torn_reset_does_not_change_the_log() -> None:
     """The power failed after the snapshot was durable, and before the log was reset."""
     files = MemoryFiles()
-    steps = [*filler(1, 3, term=1), Step(HardState(2, 0, 50), (), LogBase(50, 2))]
+    steps = [*filler(1, 3, term=1), Step(HardState(2, 0, 50), (), CompactedPrefix(50, 2))]
     run(files, steps, close=False, segment_bytes=4096)
     path = WAL / f"{1:020}.log"
     data = files.contents(path)
@@ -354,12 +354,12 @@ async def test_a_reset_deletes_all_earlier_segments() -> None:
     storage.load()
     for step in filler(1, 12, term=1):
         await store(storage, step.hard_state, step.entries)
-    await store(storage, HardState(2, 0, 40), (), LogBase(40, 2))
+    await store(storage, HardState(2, 0, 40), (), CompactedPrefix(40, 2))
     for _ in range(10):
         await asyncio.sleep(0)
     assert len(segments(files)) == 1
     await storage.close()
-    assert load(files) == Recovered(HardState(2, 0, 40), [], LogBase(40, 2))
+    assert load(files) == Recovered(HardState(2, 0, 40), [], CompactedPrefix(40, 2))
 
 
 async def test_compacting_frees_space_on_a_full_disk() -> None:
@@ -445,7 +445,7 @@ async def test_a_segment_whose_summary_names_a_replaced_entry_is_never_the_first
     await storage.close()
     assert segments(files)[0] == 1
     found = load(files)
-    assert found.base == LogBase()
+    assert found.base == CompactedPrefix()
     assert [entry.term for entry in found.entries] == [1, 1, 2, 2, 2, 2, 2, 2]
 
 
@@ -473,7 +473,7 @@ async def test_after_a_crash_between_two_deletions_such_a_segment_is_not_the_fir
     files.before = lambda operation, path: None
     assert segments(files)[0] == 2
     found = load(files)
-    assert found.base == LogBase(14, 2)
+    assert found.base == CompactedPrefix(14, 2)
     assert [entry.index for entry in found.entries] == [15]
     assert segments(files) == [state.segments[-1].number], "what is left over is deleted"
 
@@ -516,13 +516,13 @@ def test_no_segment_is_deleted_for_a_received_snapshot_before_the_log_is_reset()
         worker.take(1)
     storage.append(HardState(2, 0, 3), (), delivered.append)
     storage.append(HardState(2, 0, 3), new, delivered.append)
-    storage.append(HardState(3, 0, 50), more, delivered.append, LogBase(50, 3))
+    storage.append(HardState(3, 0, 50), more, delivered.append, CompactedPrefix(50, 3))
     worker.take(1)
     worker.take(1)
-    assert load(files) == Recovered(HardState(2, 0, 3), [*old[:3], *new], LogBase())
+    assert load(files) == Recovered(HardState(2, 0, 3), [*old[:3], *new], CompactedPrefix())
     before = segments(files)
     while worker.items:
         worker.take(1)
     assert len(segments(files)) < len(before)
-    assert load(files) == Recovered(HardState(3, 0, 50), list(more), LogBase(50, 3))
+    assert load(files) == Recovered(HardState(3, 0, 50), list(more), CompactedPrefix(50, 3))
     assert delivered == [None] * 12

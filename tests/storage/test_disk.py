@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.errors import DataDirError, DiskFailure, InvariantViolated
-from oarlock.raft.types import Entry, EntryKind, HardState, LogBase
+from oarlock.raft.types import CompactedPrefix, Entry, EntryKind, HardState
 from oarlock.storage import DiskStorage, LoopWorker, MemoryFiles, RealFiles, disk
 from oarlock.storage.disk import Append, merge
 from oarlock.storage.files import RealFile
@@ -213,12 +213,12 @@ async def test_a_start_keeps_no_more_in_memory_than_a_running_member(tmp_path: P
         ).load()
         indexes = [entry.index for entry in found.entries]
         assert indexes == list(range(indexes[0], 51))
-        assert (found.base, indexes[0]) == (LogBase(), first)
+        assert (found.base, indexes[0]) == (CompactedPrefix(), first)
         if first == 1:
             assert found.left_out is None
         else:
             assert found.left_out is not None
-            assert found.left_out.last == LogBase(first - 1, 1)
+            assert found.left_out.last == CompactedPrefix(first - 1, 1)
             assert [entry.index for entry in found.left_out.configurations] == [10]
             left = [len(entry.data) for entry in every[snapshot : first - 1]]
             assert found.left_out.bytes == sum(left)

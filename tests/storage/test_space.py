@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.errors import DiskFull
-from oarlock.raft.types import Configuration, HardState, LogBase, Member, Snapshot
+from oarlock.raft.types import CompactedPrefix, Configuration, HardState, Member, Snapshot
 from oarlock.storage import DataDir, DiskSnapshots, DiskSpace, DiskStorage, LoopWorker, MemoryFiles, RealFiles
 from oarlock.storage.files import Space
 from oarlock.storage.space import RESERVE_NAME
@@ -107,7 +107,7 @@ async def test_a_log_at_its_limit_can_be_reset_after_a_snapshot() -> None:
         storage.append(None, make_entries(index, index, data=b""), lambda error: None)
         await asyncio.sleep(0)
     stored: list[BaseException | None] = []
-    storage.append(HardState(1 << 63, 1 << 63, 1 << 40), (), stored.append, LogBase(1 << 40, 1))
+    storage.append(HardState(1 << 63, 1 << 63, 1 << 40), (), stored.append, CompactedPrefix(1 << 40, 1))
     for _ in range(100):
         await asyncio.sleep(0)
     assert stored == [None]

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.kv.file.environment import DATA_FILE
-from oarlock.storage import DataDir, store_mark
+from oarlock.server.kv.file.environment import DATA_FILE
+from oarlock.storage import DataDir, dirty_marker
 from oarlock.storage.datadir import current_boot_id
-from oarlock.storage.store_mark import StoreMark
+from oarlock.storage.dirty_marker import DirtyMarkerFile
 
 
 @pytest.fixture(autouse=True)
@@ -22,9 +22,9 @@ def memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return the directory of the marks."""
     memory = tmp_path / "memory"
     memory.mkdir()
-    monkeypatch.setattr(store_mark, "MEMORY", (str(memory),))
-    if not store_mark._mounted(tmp_path):  # an old kernel, and none of the usual file systems
-        monkeypatch.setattr(store_mark, "_mounted", lambda directory: "mounted once")
+    monkeypatch.setattr(dirty_marker, "MEMORY", (str(memory),))
+    if not dirty_marker._mounted(tmp_path):  # an old kernel, and none of the usual file systems
+        monkeypatch.setattr(dirty_marker, "_mounted", lambda directory: "mounted once")
     return memory
 
 
@@ -84,18 +84,18 @@ def copy_back(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def mount_anew(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store_mark, "_mounted", lambda directory: "mounted again")
+    monkeypatch.setattr(dirty_marker, "_mounted", lambda directory: "mounted again")
 
 
 def lose_the_memory(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for mark in (Path(store_mark.MEMORY[0]) / f"oarlock-{os.geteuid()}").iterdir():
+    for mark in (Path(dirty_marker.MEMORY[0]) / f"oarlock-{os.geteuid()}").iterdir():
         mark.unlink()
 
 
 def fail_to_write(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Simulate a failed write, because there is no failing disk here."""
     answers = [True]
-    monkeypatch.setattr(store_mark, "_write_failed", lambda fd: bool(answers) and answers.pop())
+    monkeypatch.setattr(dirty_marker, "_write_failed", lambda fd: bool(answers) and answers.pop())
 
 
 @pytest.mark.parametrize("event", [copy_back, mount_anew, lose_the_memory, fail_to_write])
@@ -156,7 +156,7 @@ def test_the_store_of_a_crashed_process_is_deleted_and_the_reason_is_logged(
         "def read_a_bad_page(): os.abort()\n"
         "read_a_bad_page()"
     )
-    mounted = store_mark._mounted(memory)
+    mounted = dirty_marker._mounted(memory)
     ended = subprocess.run([sys.executable, "-c", program, str(data), str(memory), mounted], check=False)
     assert ended.returncode == -signal.SIGABRT
     assert not trusted(data)
@@ -177,7 +177,7 @@ def test_without_a_place_for_marks_only_the_store_of_a_killed_process_is_rebuilt
     data: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     (tmp_path / "file").write_bytes(b"")
-    monkeypatch.setattr(store_mark, "MEMORY", (str(tmp_path / "missing"), str(tmp_path / "file")))
+    monkeypatch.setattr(dirty_marker, "MEMORY", (str(tmp_path / "missing"), str(tmp_path / "file")))
     use_and_die(data)
     assert not trusted(data)
 
@@ -200,7 +200,7 @@ def test_a_directory_that_others_may_have_created_or_can_read_is_not_used_for_ma
 def test_marks_are_private_and_a_new_one_replaces_the_oldest_unused(
     tmp_path: Path, memory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(store_mark, "MARKS_MAX", 3)
+    monkeypatch.setattr(dirty_marker, "MARKS_MAX", 3)
     used = open_dir(tmp_path / "used")
     used.mark_store()
     for number in range(4):
@@ -214,12 +214,12 @@ def test_marks_are_private_and_a_new_one_replaces_the_oldest_unused(
 
 def test_the_mount_of_a_file_system_can_be_identified(tmp_path: Path) -> None:
     if current_boot_id():  # Linux
-        assert store_mark._mounted(tmp_path) == store_mark._mounted(tmp_path / "..")
-    assert not StoreMark(tmp_path, "")._path, "without a boot id nothing is known"
+        assert dirty_marker._mounted(tmp_path) == dirty_marker._mounted(tmp_path / "..")
+    assert not DirtyMarkerFile(tmp_path, "")._path, "without a boot id nothing is known"
 
 
 def test_an_intact_file_has_no_failed_writes(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"x")
     fd = os.open(tmp_path / "file", os.O_RDONLY)
-    assert not store_mark._write_failed(fd)
+    assert not dirty_marker._write_failed(fd)
     os.close(fd)

@@ -12,9 +12,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from oarlock.kv import PUT, Store
-from oarlock.kv.protobuf import field
 from oarlock.machine import Command
+from oarlock.server.kv import PUT, Store
+from oarlock.server.kv.protobuf import field
 from oarlock.storage import write_back
 from oarlock.storage.write_back import PagesLost, WriteBack, changed_bytes, write_range
 from tests.polling import PATIENCE

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.etcd.single import SingleMember
+from tests.server.api.single import SingleMember
 
 
 @pytest.fixture

@@ -17,10 +17,10 @@ from oarlock.client import Election as AsyncElection
 from oarlock.client import LeaseLost, txn
 from oarlock.client import Watch as AsyncWatch
 from oarlock.errors import RequestTimeout, UsageError
-from oarlock.grpc import RpcError
+from oarlock.rpc.grpc import RpcError
 from oarlock.sync import Client, Election, Watch
-from tests.etcd.single import SingleMember
 from tests.polling import PATIENCE
+from tests.server.api.single import SingleMember
 
 
 @pytest.fixture

@@ -12,9 +12,9 @@ import pytest
 import oarlock
 from oarlock.server.processes import PortReservation
 from oarlock.sync import Client, Leadership, Replica, ReplicaLeadership
-from tests.etcd.single import SingleMember
 from tests.library.test_replica import Counter
 from tests.polling import PATIENCE, insist
+from tests.server.api.single import SingleMember
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ import pytest
 import oarlock
 from oarlock.server.processes import PortReservation
 from oarlock.sync import Client, Replica
-from tests.etcd.single import SingleMember
 from tests.polling import PATIENCE
+from tests.server.api.single import SingleMember
 
 pytestmark = pytest.mark.processes
 

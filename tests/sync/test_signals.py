@@ -9,8 +9,8 @@ from types import FrameType
 from typing import Any
 
 from oarlock.sync import Client
-from tests.etcd.single import SingleMember
 from tests.polling import insist
+from tests.server.api.single import SingleMember
 
 
 class SoftTimeLimit(Exception):

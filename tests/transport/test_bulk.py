@@ -14,16 +14,23 @@ import pytest
 
 from oarlock.errors import SnapshotUnavailable, StorageError, WireError
 from oarlock.raft.types import Member
-from oarlock.testing.transport_suite import GROUP, Inbox, Shelf, ShelfReader, pattern, probe
-from oarlock.transport import TcpTransport, bulk, inbound
+from oarlock.testing.transport_suite import (
+    GROUP,
+    FakeSnapshotReader,
+    FakeSnapshotStore,
+    Inbox,
+    pattern,
+    probe,
+)
+from oarlock.transport import TcpTransport, inbound, snapshot_transfer
 from oarlock.wire import (
     Fetch,
     FrameKind,
     FrameReader,
     Hello,
-    Refusal,
-    RefusalCode,
-    Welcome,
+    HelloAccepted,
+    HelloRejected,
+    RejectionCode,
     decode_handshake,
     encode_frame,
     encode_handshake,
@@ -31,13 +38,15 @@ from oarlock.wire import (
 from tests.transport.test_tcp import closing, make_certificate, member_of, started, until
 
 HELLO = Hello(1, 1, 1, 2, 1)
-WELCOME = encode_handshake(Welcome(1))
+WELCOME = encode_handshake(HelloAccepted(1))
 
 
 @asynccontextmanager
-async def source(snapshots: dict[int, bytes], **changes: Any) -> AsyncIterator[tuple[TcpTransport, Shelf]]:
+async def source(
+    snapshots: dict[int, bytes], **changes: Any
+) -> AsyncIterator[tuple[TcpTransport, FakeSnapshotStore]]:
     """Start member 1, which serves these snapshots."""
-    transport, shelf = await started(1, 1, **changes), Shelf(snapshots)
+    transport, shelf = await started(1, 1, **changes), FakeSnapshotStore(snapshots)
     async with closing(transport):
         transport.serve_snapshots(GROUP, shelf)
         yield transport, shelf
@@ -92,7 +101,9 @@ async def test_status_shows_the_progress_of_a_transfer() -> None:
 async def test_transfers_above_the_limit_are_told_to_retry() -> None:
     size = 32 << 20
     async with source({7: bytes(size)}) as (one, shelf):
-        others = [await fetcher(member_of(one), 2 + number) for number in range(bulk.TRANSFERS_MAX + 1)]
+        others = [
+            await fetcher(member_of(one), 2 + number) for number in range(snapshot_transfer.TRANSFERS_MAX + 1)
+        ]
         async with closing(*others):
             running = [other.fetch_snapshot(GROUP, 1, 7, 0) for other in others]
             for chunks in running[:-1]:
@@ -101,7 +112,9 @@ async def test_transfers_above_the_limit_are_told_to_retry() -> None:
                 await anext(running[-1])
             await running[0].aclose()
             inbound = one._inbound  # transfers that are ending count too
-            await until(lambda: len(inbound._transfers) + len(inbound._ending) < bulk.TRANSFERS_MAX)
+            await until(
+                lambda: len(inbound._transfers) + len(inbound._ending) < snapshot_transfer.TRANSFERS_MAX
+            )
             assert len(await whole(others[-1].fetch_snapshot(GROUP, 1, 7, 0))) == size
             for chunks in running:
                 await chunks.aclose()
@@ -135,7 +148,7 @@ async def test_transfer_does_not_disturb_the_connection_for_messages() -> None:
 
 
 async def test_failing_disk_only_ends_the_transfer() -> None:
-    class Failing(ShelfReader):
+    class Failing(FakeSnapshotReader):
         def read(self, offset: int, size: int) -> bytes:
             if offset:
                 raise StorageError("the disk is gone")
@@ -149,7 +162,7 @@ async def test_failing_disk_only_ends_the_transfer() -> None:
             with pytest.raises(ConnectionError, match="in the middle"):
                 await whole(two.fetch_snapshot(GROUP, 1, 7, 0))
 
-            def broken(index: int) -> ShelfReader | None:
+            def broken(index: int) -> FakeSnapshotReader | None:
                 raise StorageError("cannot even be opened")
 
             one.serve_snapshots(GROUP, broken)
@@ -163,7 +176,7 @@ async def test_file_that_is_shorter_than_its_size_is_an_error() -> None:
         two = await fetcher(member_of(one))
         async with closing(two):
 
-            def short(index: int) -> ShelfReader | None:
+            def short(index: int) -> FakeSnapshotReader | None:
                 reader = shelf(index)
                 assert reader is not None
                 reader.size += 1
@@ -215,19 +228,19 @@ async def answered(one: TcpTransport, first: bytes) -> bytes:
 @pytest.mark.parametrize(
     ("fetch", "code", "reason"),
     [
-        (Fetch(Hello(1, 1, 9, 2, 1), GROUP, 7, 0), RefusalCode.OTHER, "cluster 9"),
-        (Fetch(Hello(1, 1, 1, 2, 5), GROUP, 7, 0), RefusalCode.OTHER, "member 5"),
-        (Fetch(Hello(7, 9, 1, 2, 1), GROUP, 7, 0), RefusalCode.OTHER, "versions 7 to 9"),
-        (Fetch(HELLO, GROUP, 2**64 - 1, 0), RefusalCode.UNAVAILABLE, "no snapshot"),
-        (Fetch(HELLO, 2**64 - 1, 7, 0), RefusalCode.UNAVAILABLE, "no snapshot"),
-        (Fetch(HELLO, GROUP, 7, 2**64 - 1), RefusalCode.UNAVAILABLE, "has 3 bytes"),
+        (Fetch(Hello(1, 1, 9, 2, 1), GROUP, 7, 0), RejectionCode.OTHER, "cluster 9"),
+        (Fetch(Hello(1, 1, 1, 2, 5), GROUP, 7, 0), RejectionCode.OTHER, "member 5"),
+        (Fetch(Hello(7, 9, 1, 2, 1), GROUP, 7, 0), RejectionCode.OTHER, "versions 7 to 9"),
+        (Fetch(HELLO, GROUP, 2**64 - 1, 0), RejectionCode.UNAVAILABLE, "no snapshot"),
+        (Fetch(HELLO, 2**64 - 1, 7, 0), RejectionCode.UNAVAILABLE, "no snapshot"),
+        (Fetch(HELLO, GROUP, 7, 2**64 - 1), RejectionCode.UNAVAILABLE, "has 3 bytes"),
     ],
 )
 async def test_invalid_fetch_is_refused_with_a_reason(fetch: Fetch, code: int, reason: str) -> None:
     async with source({7: b"abc"}) as (one, shelf):
         (frame,) = FrameReader().feed(await answered(one, encode_handshake(fetch)))
         refusal = decode_handshake(frame.payload)
-        assert isinstance(refusal, Refusal)
+        assert isinstance(refusal, HelloRejected)
         assert refusal.code == code
         assert reason in refusal.reason
         await shelf.all_closed()
@@ -254,7 +267,7 @@ async def test_peer_that_sends_more_than_a_fetch_is_disconnected() -> None:
 async def test_peer_that_does_not_read_is_disconnected_and_costs_only_a_few_chunks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(bulk, "IDLE_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(snapshot_transfer, "IDLE_SECONDS_MAX", 0.2)
     async with source({7: bytes(64 << 20)}) as (one, shelf):
         _, writer = await asyncio.open_connection(*one.listening[0], limit=1 << 12)
         writer.write(encode_handshake(Fetch(HELLO, GROUP, 7, 0)))
@@ -269,7 +282,7 @@ async def test_hanging_disk_does_not_delay_the_shutdown(monkeypatch: pytest.Monk
     monkeypatch.setattr(inbound, "ENDING_SECONDS_MAX", 0.05)
     hanging, released = threading.Event(), threading.Event()
 
-    class Hanging(ShelfReader):
+    class Hanging(FakeSnapshotReader):
         def read(self, offset: int, size: int) -> bytes:
             hanging.set()
             released.wait(60)
@@ -294,7 +307,7 @@ async def test_peer_that_retries_while_the_disk_hangs_does_not_use_up_all_thread
     released = threading.Event()
     reading: list[int] = []
 
-    class Hanging(ShelfReader):
+    class Hanging(FakeSnapshotReader):
         def read(self, offset: int, size: int) -> bytes:
             reading.append(offset)
             released.wait(60)
@@ -304,13 +317,13 @@ async def test_peer_that_retries_while_the_disk_hangs_does_not_use_up_all_thread
         two = await fetcher(member_of(one))
         async with closing(two):
 
-            def open_hanging(index: int) -> ShelfReader:
+            def open_hanging(index: int) -> FakeSnapshotReader:
                 shelf.readers.append(Hanging(shelf, b"abc"))
                 return shelf.readers[-1]
 
             one.serve_snapshots(GROUP, open_hanging)
             try:
-                for count in range(1, bulk.TRANSFERS_MAX + 1):
+                for count in range(1, snapshot_transfer.TRANSFERS_MAX + 1):
                     fetching = asyncio.create_task(whole(two.fetch_snapshot(GROUP, 1, 7, 0)))
                     await until(lambda count=count: len(reading) == count)  # type: ignore[misc]
                     fetching.cancel()
@@ -318,7 +331,7 @@ async def test_peer_that_retries_while_the_disk_hangs_does_not_use_up_all_thread
                     await until(lambda: not one._inbound._transfers)
                 with pytest.raises(ConnectionError, match="being sent already"):
                     await whole(two.fetch_snapshot(GROUP, 1, 7, 0))
-                assert len(reading) == bulk.TRANSFERS_MAX
+                assert len(reading) == snapshot_transfer.TRANSFERS_MAX
             finally:
                 released.set()
         await shelf.all_closed()
@@ -371,10 +384,10 @@ def end_frame(size: int) -> bytes:
         ([WELCOME, (2 << 20).to_bytes(4, "little"), bytes(16)], WireError),
         ([chunk_frame(b"abc")], WireError),
         ([encode_handshake(HELLO)], WireError),
-        ([encode_handshake(Welcome(99))], WireError),
+        ([encode_handshake(HelloAccepted(99))], WireError),
         ([b"HTTP/1.1 400 Bad Request\r\n\r\n"], WireError),
-        ([encode_handshake(Refusal("no", 77))], ConnectionError),
-        ([encode_handshake(Refusal("gone", RefusalCode.UNAVAILABLE))], SnapshotUnavailable),
+        ([encode_handshake(HelloRejected("no", 77))], ConnectionError),
+        ([encode_handshake(HelloRejected("gone", RejectionCode.UNAVAILABLE))], SnapshotUnavailable),
     ],
 )
 async def test_badly_behaved_source_raises_an_error_and_never_gives_a_snapshot(
@@ -388,7 +401,7 @@ async def test_badly_behaved_source_raises_an_error_and_never_gives_a_snapshot(
 
 
 async def test_transfer_from_a_silent_source_is_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bulk, "IDLE_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(snapshot_transfer, "IDLE_SECONDS_MAX", 0.1)
     async with impostor(WELCOME + chunk_frame(b"abc"), hang_up=False) as member:
         two = await fetcher(member)
         async with closing(two):

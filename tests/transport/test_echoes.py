@@ -8,14 +8,14 @@ import socket
 import pytest
 
 from oarlock.raft.types import Member, NodeId
-from oarlock.transport import echoes
-from oarlock.transport.echoes import ECHO
-from oarlock.wire import Hello, Welcome, encode_handshake
+from oarlock.transport import rtt_probe
+from oarlock.transport.rtt_probe import ECHO
+from oarlock.wire import Hello, HelloAccepted, encode_handshake
 from tests.transport.test_tcp import closing, member_of, started, until
 
 
 async def test_every_round_trip_is_reported_and_the_next_one_starts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(echoes, "ECHO_SECONDS", 0.01)
+    monkeypatch.setattr(rtt_probe, "ECHO_SECONDS", 0.01)
     measured: list[tuple[NodeId, float]] = []
     two = await started(1, 2)
     one = await started(1, 1, on_round_trip=lambda peer, seconds: measured.append((peer, seconds)))
@@ -28,7 +28,7 @@ async def test_every_round_trip_is_reported_and_the_next_one_starts(monkeypatch:
 
 async def test_an_unexpected_echo_ends_the_connection() -> None:
     async def answer_twice(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(encode_handshake(Welcome(1)) + 2 * ECHO)
+        writer.write(encode_handshake(HelloAccepted(1)) + 2 * ECHO)
         await reader.read()
         writer.close()
 

@@ -18,8 +18,8 @@ from oarlock.wire import (
     FrameKind,
     FrameReader,
     Hello,
-    Refusal,
-    Welcome,
+    HelloAccepted,
+    HelloRejected,
     decode_handshake,
     encode_frame,
     encode_handshake,
@@ -110,7 +110,7 @@ async def test_random_bytes_after_the_handshake_close_the_connection(victim: Vic
     random = Random(2)
     for size in [21, 100, 100_000]:
         reader, writer = await victim.dial(encode_handshake(HELLO))
-        assert await answer(reader) == Welcome(1)
+        assert await answer(reader) == HelloAccepted(1)
         # The length is small, so that the frame is complete. The reader would rightly wait for a large one.
         writer.write(b"\x05\0\0\0" + random.randbytes(size))
         await everything(reader, writer)
@@ -124,7 +124,7 @@ async def test_large_frame_before_the_handshake_is_refused_when_its_header_arriv
 
 async def test_oversized_frame_after_the_handshake_is_refused_when_its_header_arrives(victim: Victim) -> None:
     reader, writer = await victim.dial(encode_handshake(HELLO))
-    assert await answer(reader) == Welcome(1)
+    assert await answer(reader) == HelloAccepted(1)
     writer.write((65 << 20).to_bytes(4, "little") + bytes(16))
     assert await everything(reader, writer) == b""
     await victim.serves_the_honest_peer()
@@ -144,7 +144,7 @@ async def test_oversized_frame_after_the_handshake_is_refused_when_its_header_ar
 async def test_invalid_hello_is_refused_with_a_reason(victim: Victim, hello: Hello, reason: str) -> None:
     reader, writer = await victim.dial(encode_handshake(hello) + messages_frame(probe(5, 2, 1)))
     refusal = await answer(reader)
-    assert isinstance(refusal, Refusal)
+    assert isinstance(refusal, HelloRejected)
     assert reason in refusal.reason
     await everything(reader, writer)
     await victim.serves_the_honest_peer()
@@ -153,7 +153,7 @@ async def test_invalid_hello_is_refused_with_a_reason(victim: Victim, hello: Hel
 
 async def test_newer_member_that_still_speaks_our_version_is_accepted(victim: Victim) -> None:
     reader, writer = await victim.dial(encode_handshake(Hello(1, 99, 1, 5, 2)))
-    assert await answer(reader) == Welcome(1)
+    assert await answer(reader) == HelloAccepted(1)
     writer.close()
 
 
@@ -161,7 +161,7 @@ async def test_newer_member_that_still_speaks_our_version_is_accepted(victim: Vi
     "frame",
     [
         encode_handshake(HELLO),
-        encode_handshake(Welcome(1)),
+        encode_handshake(HelloAccepted(1)),
         messages_frame(probe(6, 2, 1)),
         messages_frame(probe(5, 3, 1)),
         messages_frame(probe(5, 2, 1), probe(1, 2, 2)),
@@ -174,7 +174,7 @@ async def test_newer_member_that_still_speaks_our_version_is_accepted(victim: Vi
 )
 async def test_invalid_frame_closes_the_connection_and_is_not_delivered(victim: Victim, frame: bytes) -> None:
     reader, writer = await victim.dial(encode_handshake(HELLO))
-    assert await answer(reader) == Welcome(1)
+    assert await answer(reader) == HelloAccepted(1)
     writer.write(messages_frame(probe(5, 2, 77)) + frame + messages_frame(probe(5, 2, 78)))
     await everything(reader, writer)
     await victim.serves_the_honest_peer()
@@ -194,7 +194,7 @@ async def test_disconnected_caller_is_not_dialed_any_more(victim: Victim) -> Non
     before = set(victim.transport.peer_status())
     for sender in range(10, 15):
         reader, writer = await victim.dial(encode_handshake(Hello(1, 1, 1, sender, 2, urls)))
-        assert await answer(reader) == Welcome(1)
+        assert await answer(reader) == HelloAccepted(1)
         assert len(victim.transport._callers[sender]) == tcp.CALLER_URLS_MAX
         writer.write(b"x" * 100)
         await everything(reader, writer)
@@ -207,7 +207,7 @@ async def test_disconnected_caller_is_not_dialed_any_more(victim: Victim) -> Non
 
 async def test_frame_without_a_message_is_ignored(victim: Victim) -> None:
     reader, writer = await victim.dial(encode_handshake(HELLO))
-    assert await answer(reader) == Welcome(1)
+    assert await answer(reader) == HelloAccepted(1)
     writer.write(messages_frame())
     await writer.drain()
     await victim.serves_the_honest_peer()
@@ -218,7 +218,7 @@ async def test_frame_without_a_message_is_ignored(victim: Victim) -> None:
 
 async def test_unknown_group_is_ignored(victim: Victim) -> None:
     reader, writer = await victim.dial(encode_handshake(HELLO))
-    assert await answer(reader) == Welcome(1)
+    assert await answer(reader) == HelloAccepted(1)
     writer.write(messages_frame(probe(5, 2, 1), group=2**64 - 1) + messages_frame(probe(5, 2, 2)))
     assert probe(5, 2, 2) in await victim.inbox.wait_for(1)
     writer.close()
@@ -252,7 +252,7 @@ async def test_handshakes_above_the_limit_are_closed_at_once(
         while True:
             reader, writer = await victim.dial(encode_handshake(HELLO))
             try:
-                assert await answer(reader) == Welcome(1)
+                assert await answer(reader) == HelloAccepted(1)
                 break
             except (AssertionError, ConnectionError):
                 await asyncio.sleep(0.01)
@@ -261,9 +261,9 @@ async def test_handshakes_above_the_limit_are_closed_at_once(
 
 async def test_second_connection_of_a_peer_replaces_the_first(victim: Victim) -> None:
     first_reader, first = await victim.dial(encode_handshake(HELLO))
-    assert await answer(first_reader) == Welcome(1)
+    assert await answer(first_reader) == HelloAccepted(1)
     reader, second = await victim.dial(encode_handshake(HELLO))
-    assert await answer(reader) == Welcome(1)
+    assert await answer(reader) == HelloAccepted(1)
     await everything(first_reader, first)
     second.write(messages_frame(probe(5, 2, 3)))
     assert probe(5, 2, 3) in await victim.inbox.wait_for(1)
@@ -288,12 +288,12 @@ async def test_many_unfinished_frames_use_little_memory(victim: Victim) -> None:
         b"",
         b"HTTP/1.1 400 Bad Request\r\n\r\n" + bytes(50),
         encode_handshake(HELLO),
-        encode_handshake(Welcome(99)),
-        encode_handshake(Welcome(1)) * 2,
-        encode_handshake(Welcome(1)) + messages_frame(probe(2, 1, 1)),
+        encode_handshake(HelloAccepted(99)),
+        encode_handshake(HelloAccepted(1)) * 2,
+        encode_handshake(HelloAccepted(1)) + messages_frame(probe(2, 1, 1)),
         messages_frame(probe(2, 1, 1)),
         (1 << 30).to_bytes(4, "little") + bytes(16),
-        encode_handshake(Refusal("x" * 4000)),
+        encode_handshake(HelloRejected("x" * 4000)),
     ],
     ids=["nothing", "http", "hello", "version", "twice", "messages", "early", "oversized", "long-refusal"],
 )

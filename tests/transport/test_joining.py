@@ -11,8 +11,17 @@ import pytest
 from oarlock.errors import UsageError
 from oarlock.raft.types import Configuration, Member
 from oarlock.transport import TcpTransport, ask_to_join, invitation_for
-from oarlock.transport.joining import AskLater
-from oarlock.wire import FrameKind, Hello, Invitation, Join, Refusal, Welcome, encode_frame, encode_handshake
+from oarlock.transport.joining import RetryLater
+from oarlock.wire import (
+    FrameKind,
+    Hello,
+    HelloAccepted,
+    HelloRejected,
+    Join,
+    JoinResponse,
+    encode_frame,
+    encode_handshake,
+)
 from tests.transport.test_tcp import closing, member_of, started
 
 NEW = "http://127.0.0.1:23999"
@@ -45,7 +54,7 @@ def join(*urls: str, name: str = "") -> Join:
 def test_server_is_identified_by_any_of_its_urls_or_without_urls_by_its_name(
     question: Join, member_id: int
 ) -> None:
-    assert invitation_for(CONFIGURATION, 77, question) == Invitation(77, member_id, MEMBERS)
+    assert invitation_for(CONFIGURATION, 77, question) == JoinResponse(77, member_id, MEMBERS)
 
 
 @pytest.mark.parametrize(
@@ -65,7 +74,7 @@ def test_server_is_identified_by_any_of_its_urls_or_without_urls_by_its_name(
 )
 def test_server_that_cannot_be_invited_is_told_why(question: Join, reason: str) -> None:
     answer = invitation_for(CONFIGURATION, 77, question)
-    assert isinstance(answer, Refusal)
+    assert isinstance(answer, HelloRejected)
     assert reason in answer.reason
     assert len(answer.reason) <= 500
 
@@ -90,7 +99,7 @@ def gone(refusing_port: int) -> str:
 
 async def test_server_learns_its_identity_from_one_address() -> None:
     async with cluster() as one:
-        assert await ask_to_join([url_of(one)], [NEW], "") == Invitation(77, 5, MEMBERS)
+        assert await ask_to_join([url_of(one)], [NEW], "") == JoinResponse(77, 5, MEMBERS)
 
 
 async def test_invitation_to_a_large_cluster_fits() -> None:
@@ -98,7 +107,9 @@ async def test_invitation_to_a_large_cluster_fits() -> None:
     members = (ONE, *many)
     configuration = Configuration((1,), learners=tuple(range(2, 1000)), members=members)
     async with cluster(configuration) as one:
-        assert await ask_to_join([url_of(one)], ["http://host-500:2380"], "") == Invitation(77, 500, members)
+        assert await ask_to_join([url_of(one)], ["http://host-500:2380"], "") == JoinResponse(
+            77, 500, members
+        )
 
 
 async def test_next_address_is_asked_if_one_does_not_answer_or_refuses(gone: str) -> None:
@@ -135,7 +146,7 @@ async def test_unreachable_members_are_a_connection_error_and_no_usage_error(gon
 async def test_member_that_is_not_ready_to_invite_reports_that() -> None:
     one = await started(77, 1)
     async with closing(one):
-        with pytest.raises(AskLater, match="is starting"):
+        with pytest.raises(RetryLater, match="is starting"):
             await ask_to_join([url_of(one)], [NEW], "")
 
 
@@ -161,9 +172,9 @@ async def test_invalid_arguments_are_usage_errors(
     [
         b"",
         b"HTTP/1.1 400 Bad Request\r\n\r\n" + bytes(50),
-        encode_handshake(Welcome(1)),
+        encode_handshake(HelloAccepted(1)),
         encode_handshake(Hello(1, 1, 1, 1, 2)),
-        encode_handshake(Invitation(77, 9, MEMBERS)),
+        encode_handshake(JoinResponse(77, 9, MEMBERS)),
         encode_frame(FrameKind.HANDSHAKE, 0, b"\x91" * 1000),
         (2 << 20).to_bytes(4, "little") + bytes(16),
     ],

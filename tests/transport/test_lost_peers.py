@@ -17,7 +17,7 @@ from oarlock.raft.messages import Propose
 from oarlock.raft.types import Member
 from oarlock.testing.transport_suite import GROUP, Calls, Inbox, probe
 from oarlock.transport import Address, TcpTransport, dialing, outbound
-from oarlock.wire import Hello, Refusal, Welcome, encode_handshake
+from oarlock.wire import Hello, HelloAccepted, HelloRejected, encode_handshake
 from tests.transport.test_tcp import closing, member_of, started, status_with, until
 
 PROGRAM = Path(__file__).with_name("peer_process.py")
@@ -166,7 +166,7 @@ class Listener:
 
     def __init__(self) -> None:
         self.accepted = 0
-        self.answers: Callable[[int], bytes | None] = lambda number: encode_handshake(Welcome(1))
+        self.answers: Callable[[int], bytes | None] = lambda number: encode_handshake(HelloAccepted(1))
         """Returns the answer to connection number n; None closes it without an answer."""
         self.hangs_up = False
         """Whether to close connections after the answer."""
@@ -258,7 +258,7 @@ async def test_second_connection_that_ends_later_is_not_a_second_loss() -> None:
         assert lost.values == [2]
 
 
-@pytest.mark.parametrize("answer", [encode_handshake(Refusal("no")), b""], ids=["refusal", "silence"])
+@pytest.mark.parametrize("answer", [encode_handshake(HelloRejected("no")), b""], ids=["refusal", "silence"])
 async def test_peer_that_refuses_or_keeps_silent_is_not_lost(
     answer: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -21,7 +21,7 @@ import uvloop
 from oarlock.errors import UsageError
 from oarlock.raft.messages import Message, Propose
 from oarlock.raft.types import Member
-from oarlock.testing.transport_suite import GROUP, Inbox, Shelf, TransportSuite, probe
+from oarlock.testing.transport_suite import GROUP, FakeSnapshotStore, Inbox, TransportSuite, probe
 from oarlock.transport import PeerStatus, TcpTransport, outbound, tcp
 
 
@@ -72,7 +72,7 @@ async def test_a_peer_that_has_moved_is_found_at_the_address_that_it_gives() -> 
         one.set_members(GROUP, [member_of(one), Member(2, "two", ("http://127.0.0.1:1",))])
         two.register(GROUP, answers)
         two.set_members(GROUP, [member_of(one), member_of(two)])
-        two.serve_snapshots(GROUP, Shelf({7: b"abc"}))
+        two.serve_snapshots(GROUP, FakeSnapshotStore({7: b"abc"}))
         await until(lambda: one.peer_status()[2].connected)
         one.send(GROUP, [probe(1, 2, 1)])
         assert await answers.wait_for(1) == [probe(1, 2, 1)]
@@ -195,7 +195,7 @@ async def test_no_socket_is_left_open_after_the_close() -> None:
     before = open_sockets()
     one, two = await started(1, 1), await started(1, 2)
     for transport, other in ((one, two), (two, one)):
-        transport.serve_snapshots(GROUP, Shelf({7: bytes(8 << 20)}))
+        transport.serve_snapshots(GROUP, FakeSnapshotStore({7: bytes(8 << 20)}))
         transport.set_members(GROUP, [member_of(other)])
     await status_with(one, 2, connected=True)
     await status_with(two, 1, connected=True)
@@ -358,11 +358,11 @@ class SlowPeer:
         return Member(self.node_id, "slow", (f"http://127.0.0.1:{port}",))
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        from oarlock.wire import Welcome, encode_handshake
+        from oarlock.wire import HelloAccepted, encode_handshake
 
         self.writers.append(writer)
         await reader.read(100)
-        writer.write(encode_handshake(Welcome(1)))
+        writer.write(encode_handshake(HelloAccepted(1)))
         await self.reading.wait()
         while await reader.read(1 << 16):
             pass

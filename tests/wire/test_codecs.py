@@ -35,11 +35,11 @@ from oarlock.raft.types import (
 from oarlock.wire import (
     Fetch,
     Hello,
-    Invitation,
+    HelloAccepted,
+    HelloRejected,
     Join,
-    Refusal,
-    RefusalCode,
-    Welcome,
+    JoinResponse,
+    RejectionCode,
     decode_batch,
     decode_handshake,
     decode_messages,
@@ -164,16 +164,16 @@ def test_batches_survive_encoding(hard_state: HardState | None, entries: list[En
 
 
 @st.composite
-def invitations(draw: st.DrawFn) -> Invitation:
+def invitations(draw: st.DrawFn) -> JoinResponse:
     listed = draw(st.lists(members, min_size=1, max_size=4, unique_by=lambda member: member.id))
-    return Invitation(draw(numbers), draw(st.sampled_from(listed)).id, tuple(listed))
+    return JoinResponse(draw(numbers), draw(st.sampled_from(listed)).id, tuple(listed))
 
 
 hellos = st.builds(Hello, numbers, numbers, numbers, numbers, numbers)
 handshakes = (
     hellos
-    | st.builds(Refusal, st.text(max_size=50), numbers)
-    | st.builds(Welcome, numbers)
+    | st.builds(HelloRejected, st.text(max_size=50), numbers)
+    | st.builds(HelloAccepted, numbers)
     | st.builds(Fetch, hellos, numbers, numbers, numbers)
     | st.builds(Join, numbers, numbers, urls, texts)
     | invitations()
@@ -338,11 +338,11 @@ def test_texts_for_people_are_truncated() -> None:
         Fetch(Hello(1, 1, 1, 1, 2), 1, -1, 0),
         Fetch(Hello(1, 1, 1, 1, 2), 1, 1, -1),
         Fetch(Hello(1, 1, 1, 1, 2), -1, 1, 0),
-        Invitation(1, 2, (Member(1, "a"),)),
-        Invitation(1, 0, (Member(0, "a"),)),
-        Invitation(1, 1, (Member(1, "a"), Member(1, "b"))),
-        Invitation(-1, 1, (Member(1, "a"),)),
-        Invitation(1, 1, (Member(1, "a", priority=-1),)),
+        JoinResponse(1, 2, (Member(1, "a"),)),
+        JoinResponse(1, 0, (Member(0, "a"),)),
+        JoinResponse(1, 1, (Member(1, "a"), Member(1, "b"))),
+        JoinResponse(-1, 1, (Member(1, "a"),)),
+        JoinResponse(1, 1, (Member(1, "a", priority=-1),)),
     ],
 )
 def test_handshakes_that_no_member_would_send_are_refused(message: Handshake) -> None:
@@ -367,7 +367,7 @@ def test_unknown_new_fields_are_skipped_and_missing_ones_get_defaults() -> None:
     assert decode_messages(encoded) == [PreVoteReply(1, 1, 2, True, "because")]
     assert decode_messages(msgspec.msgpack.encode([[2, 1, 1, 2, True]])) == [PreVoteReply(1, 1, 2, True)]
     refusal = msgspec.msgpack.encode([3, "go away"])
-    assert decode_handshake(refusal) == Refusal("go away", RefusalCode.OTHER)
+    assert decode_handshake(refusal) == HelloRejected("go away", RejectionCode.OTHER)
 
 
 ENTRY = Entry(1, 2, EntryKind.CONFIGURATION, b"ab")

@@ -10,7 +10,7 @@ from oarlock.cli.connection import ask, run_client
 from oarlock.cli.flags import group
 from oarlock.cli.options import client_options
 from oarlock.cli.output import show
-from oarlock.grpc import RpcError
+from oarlock.rpc.grpc import RpcError
 
 if TYPE_CHECKING:
     from oarlock.client import Client

@@ -22,7 +22,7 @@ from oarlock.cli.running import run_async
 from oarlock.cli.streams import for_drawing
 
 if TYPE_CHECKING:
-    from oarlock.bench import Load, Report
+    from oarlock.cli.loadgen import Load, Report
 
 _load_options = together(
     tls_options,
@@ -102,7 +102,7 @@ def watch(**options: Any) -> int:
 
 
 def _run(operation: str, options: dict[str, Any], consistency: str = "l") -> int:
-    from oarlock.bench import Load, Operation
+    from oarlock.cli.loadgen import Load, Operation
 
     load = Load(
         operation=Operation(operation),
@@ -124,7 +124,7 @@ def _run(operation: str, options: dict[str, Any], consistency: str = "l") -> int
 async def _measure(load: Load, show_progress: bool) -> Report:
     from rich.console import Console
 
-    from oarlock.bench import Operation, fill, run_load
+    from oarlock.cli.loadgen import Operation, fill, run_load
 
     if load.operation is Operation.RANGE:
         await fill(load.endpoints, load.keys, load.key_size, load.value_size, load.ssl)

@@ -15,7 +15,7 @@ from oarlock.cli.options import Command, duration_option, endpoints_option, tls_
 from oarlock.cli.running import run_async
 
 if TYPE_CHECKING:
-    from oarlock.bench import Load, Report
+    from oarlock.cli.loadgen import Load, Report
 
 
 class PerfLoad(NamedTuple):
@@ -131,7 +131,7 @@ def datascale_command(load: str, **options: Any) -> int:
 def _run(
     options: dict[str, Any], clients: int, value_bytes: int, *, cleanup: bool = True, **bounds: float
 ) -> Report:
-    from oarlock.bench import Load, Operation
+    from oarlock.cli.loadgen import Load, Operation
 
     load = Load(
         operation=Operation.PUT,
@@ -149,7 +149,7 @@ def _run(
 
 
 async def _measure(load: Load, options: dict[str, Any], cleanup: bool) -> Report:
-    from oarlock.bench import run_load
+    from oarlock.cli.loadgen import run_load
     from oarlock.client import Client
 
     prefix = options["prefix"]

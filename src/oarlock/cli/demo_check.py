@@ -16,7 +16,7 @@ from pathlib import Path
 
 import click
 
-from oarlock.bench.failover import leader_endpoint
+from oarlock.cli.loadgen.failover import leader_endpoint
 from oarlock.cli.streams import for_drawing
 from oarlock.client import Client, prefix_end
 from oarlock.errors import OarlockError

@@ -10,9 +10,9 @@ import msgspec
 
 from oarlock.cli.lab import open_lab
 from oarlock.errors import OarlockError
-from oarlock.http2.exchange import Exchange
 from oarlock.lab.live import Live
 from oarlock.lab.site import is_json_post, say
+from oarlock.rpc.http2.exchange import Exchange
 from oarlock.server.processes import MemberProcess, ProcessCluster
 
 _ACTS = {
@@ -34,7 +34,7 @@ async def show(cluster: ProcessCluster, browser: bool) -> AsyncIterator[str]:
         yield address
 
 
-class _Wish(msgspec.Struct):
+class _Action(msgspec.Struct):
     name: str
     act: str
 
@@ -55,7 +55,7 @@ class Buttons:
         if not is_json_post(exchange):
             return
         try:
-            wish = msgspec.json.decode(exchange.body, type=_Wish)
+            wish = msgspec.json.decode(exchange.body, type=_Action)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             return say(exchange, 400, f"this is no wish of a button: {error}")
         member = self._members.get(wish.name)

@@ -1,7 +1,7 @@
 """`oarlock doctor`: fetches the status of every member and prints a diagnosis.
 
-This module fetches `/status` from the members' client ports; `oarlock.runtime.doctor` makes the diagnosis. A
-member answers `/status` even without a leader or a quorum, and its answer names all other members. So the
+This module fetches `/status` from the members' client ports; `oarlock.monitoring.doctor` makes the diagnosis.
+A member answers `/status` even without a leader or a quorum, and its answer names all other members. So the
 address of one working member is enough.
 """
 
@@ -21,7 +21,7 @@ from oarlock.cli.running import run_async
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-    from oarlock.runtime.doctor import Finding
+    from oarlock.monitoring.doctor import Finding
     from oarlock.runtime.status import Status
 
 TIMEOUT_MIN = 0.001
@@ -42,7 +42,7 @@ def doctor_command(endpoints: tuple[str, ...], timeout: float, write_out: str, *
 
     The exit code is 0 if nothing is wrong, and 1 otherwise.
     """
-    from oarlock.runtime.doctor import Severity, diagnose
+    from oarlock.monitoring.doctor import Severity, diagnose
 
     statuses = run_async(gather(endpoints, max(timeout, TIMEOUT_MIN), tls_context(options, HTTP1)))
     findings = diagnose(statuses)

@@ -25,8 +25,8 @@ from oarlock.cli.output import (
 from oarlock.cli.quoting import quoted
 from oarlock.cli.running import run_async
 from oarlock.errors import OarlockError
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import RpcError, StatusCode
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import RpcError, StatusCode
 
 if TYPE_CHECKING:
     from oarlock.client import Client

@@ -16,7 +16,7 @@ from oarlock.cli.flags import command
 from oarlock.cli.quoting import quoted
 
 if TYPE_CHECKING:
-    from oarlock.bbolt import Database
+    from oarlock.server.kv.bbolt import Database
 
 _revision = struct.Struct(">QxQ")
 _READ_BYTES = 4096
@@ -48,7 +48,7 @@ def inspect_command(path: Path, bucket: str | None, limit: int, first: int | Non
     file = etcd if path.is_dir() else path
     if show_backup(file):
         return None
-    from oarlock.bbolt import Database
+    from oarlock.server.kv.bbolt import Database
 
     with file.open("rb") as opened:
         is_database = Database.recognizes(opened.read(_READ_BYTES))
@@ -74,7 +74,7 @@ def inspect_command(path: Path, bucket: str | None, limit: int, first: int | Non
 
 @contextmanager
 def _database(file: Path) -> Iterator[Database]:
-    from oarlock.bbolt import Database
+    from oarlock.server.kv.bbolt import Database
 
     with file.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
         yield Database(cast(bytes, data))
@@ -85,7 +85,7 @@ def _entry(bucket: str, key: bytes, value: bytes) -> tuple[str, bool]:
     if bucket == "key" and len(key) >= _revision.size:
         from google.protobuf.message import DecodeError
 
-        from oarlock.etcd_pb import kv_pb2
+        from oarlock.rpc.etcd_pb import kv_pb2
 
         main, sub = _revision.unpack_from(key)
         try:
@@ -120,7 +120,7 @@ def _show_member(path: Path) -> None:
 def _show_old_backup(file: Path) -> None:
     import tempfile
 
-    from oarlock.kv.file.saved import create_store
+    from oarlock.server.kv.file.from_backup import create_store
 
     with tempfile.TemporaryDirectory(prefix="oarlock-inspect-") as name:
         store = create_store(file, Path(name))

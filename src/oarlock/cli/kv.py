@@ -19,7 +19,7 @@ from oarlock.cli.flags import INT64, LEASE_ID, command
 from oarlock.cli.options import client_options, consistency_option
 from oarlock.cli.output import pair_lines, show
 from oarlock.client import keys
-from oarlock.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 
 SORT_KEYS = {"CREATE": "create", "KEY": "key", "MODIFY": "mod", "VALUE": "value", "VERSION": "version"}
 

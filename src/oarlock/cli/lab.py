@@ -19,7 +19,7 @@ from oarlock.errors import UsageError
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-    from oarlock.http2.exchange import Handler
+    from oarlock.rpc.http2.exchange import Handler
 
 PORT = 2390
 """The usual port: links to a run lead to it."""

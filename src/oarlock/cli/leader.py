@@ -21,7 +21,7 @@ def move_leader_command(member_id: int, **options: Any) -> None:
     leader is elected. If the member does not take over within an election timeout, the old leader continues.
     """
     from oarlock.client.cluster import NOT_LEADER
-    from oarlock.grpc import RpcError
+    from oarlock.rpc.grpc import RpcError
 
     try:
         response = run_client(lambda client: client.move_leader(member_id), options)

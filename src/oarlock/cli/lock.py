@@ -17,7 +17,7 @@ from oarlock.cli.kv import get_lines
 from oarlock.cli.options import client_options
 from oarlock.cli.output import show
 from oarlock.cli.running import run_program
-from oarlock.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 
 if TYPE_CHECKING:
     from oarlock.client import Client, Leadership, Lock

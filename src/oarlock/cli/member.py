@@ -26,7 +26,7 @@ from oarlock.cli.output import (
     show,
     table,
 )
-from oarlock.etcd_pb import rpc_pb2
+from oarlock.rpc.etcd_pb import rpc_pb2
 
 if TYPE_CHECKING:
     from oarlock.client import Client, MemberListResponse
@@ -200,7 +200,7 @@ def replace_command(data_dir: Path, cancel: bool) -> None:
     ID, which needs a majority there. Only then is its data moved to quarantine/ in the data directory, where
     it stays until you delete it.
     """
-    from oarlock.node.orders import cancel_replacement, order_replacement
+    from oarlock.node.replace_request import cancel_replacement, order_replacement
 
     if cancel:
         was_ordered = cancel_replacement(data_dir)

@@ -24,7 +24,7 @@ from oarlock.cli.standard_input import read_password
 from oarlock.client import ClusterRestored, Compacted, txn
 from oarlock.client.keys import key_range
 from oarlock.errors import OutcomeUnknown, RequestTimeout
-from oarlock.grpc import RpcError, StatusCode
+from oarlock.rpc.grpc import RpcError, StatusCode
 
 if TYPE_CHECKING:
     from oarlock.client import Client

@@ -22,7 +22,7 @@ from oarlock.host.escapes import one_line
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from oarlock.etcd_pb import kv_pb2
+    from oarlock.rpc.etcd_pb import kv_pb2
 
 Text = str | bytes | Callable[[], str | bytes]
 """The output in one format, or a function that renders it."""

@@ -29,7 +29,7 @@ def replica_command() -> None:
 @_timeout
 def _snapshot(data_dir: Path, timeout: float) -> None:
     """Let the member that runs in DATA_DIR write a snapshot."""
-    from oarlock.library.orders import give_order
+    from oarlock.library.admin_requests import give_order
 
     click.echo(f"The member has a snapshot up to index {give_order(data_dir, 'snapshot', timeout)}.")
 
@@ -44,9 +44,9 @@ def _backup(data_dir: Path, file: Path, timeout: float) -> None:
     If the member runs, the backup has every command that was answered before. If it was stopped cleanly, the
     backup has what it had applied by then.
     """
+    from oarlock.library.admin_requests import give_order, is_running
     from oarlock.library.backups import check_target, read_backup, write_backup
-    from oarlock.library.orders import give_order, is_running
-    from oarlock.library.replaying import newest_snapshot, read_log
+    from oarlock.library.replay import newest_snapshot, read_log
 
     check_target(file)
     if is_running(data_dir):
@@ -68,7 +68,7 @@ def _backup(data_dir: Path, file: Path, timeout: float) -> None:
 @click.option("--token", default="oarlock", show_default=True, help="The token that the program uses.")
 def _restore(file: Path, data_dir: Path, name: str, initial_cluster: str, token: str) -> None:
     """Create DATA_DIR for one member of a new cluster, with the state in the backup FILE."""
-    from oarlock.library.restoring import restore
+    from oarlock.library.restore import restore
 
     index = restore(file, data_dir, name=name, initial_cluster=initial_cluster, token=token)
     click.echo(f"{data_dir} has the state up to index {index}. Restore the others, then start them all.")
@@ -78,7 +78,7 @@ def _restore(file: Path, data_dir: Path, name: str, initial_cluster: str, token:
 @_data_dir
 def _upgrade(data_dir: Path) -> None:
     """Switch the cluster to the version of the class that runs in DATA_DIR. There is no way back."""
-    from oarlock.library.orders import give_order
+    from oarlock.library.admin_requests import give_order
 
     click.echo(f"The cluster is at version {give_order(data_dir, 'upgrade', 60.0)}.")
 
@@ -100,7 +100,7 @@ def show_backup(file: Path) -> bool:
 
 def show_commands(data_dir: Path, first: int | None, limit: int) -> None:
     """List the commands of a `Replica` for `oarlock inspect`: those from `first` on, or the last ones."""
-    from oarlock.library.replaying import is_call, listing, read_log
+    from oarlock.library.replay import is_call, listing, read_log
 
     log = read_log(data_dir)
     if not any(map(is_call, islice(log.commands(), 1))):

@@ -15,8 +15,8 @@ from oarlock.cli.output import header_fields, key_line, lines, show
 from oarlock.cli.quoting import quoted
 from oarlock.client import prefix_end
 from oarlock.client.keys import key_range
-from oarlock.etcd_pb import auth_pb2
 from oarlock.host.escapes import one_line
+from oarlock.rpc.etcd_pb import auth_pb2
 
 _READ, _WRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE
 

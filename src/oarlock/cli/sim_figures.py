@@ -16,7 +16,7 @@ from oarlock.cli.streams import for_drawing
 from oarlock.errors import UsageError
 
 if TYPE_CHECKING:
-    from oarlock.sim.figures import Figure, Played
+    from oarlock.sim.figures import Figure, MeasuredSeries
 
 _NUMBERS = ("9.5", "9.7", "9.8a", "9.8b", "9.9")
 
@@ -82,7 +82,7 @@ def _make(directory: Path) -> None:
         raise UsageError(f"--plots {directory}: {error.strerror}") from None
 
 
-def _draw(directory: Path, figure: Figure, series: list[Played]) -> None:
+def _draw(directory: Path, figure: Figure, series: list[MeasuredSeries]) -> None:
     from oarlock.sim.figures.plots import plots
 
     for name, text in plots(figure, series).items():
@@ -109,7 +109,7 @@ def _progress() -> Any:
     )
 
 
-def _print(found: list[tuple[Figure, list[Played]]], seed: int, write_out: str) -> None:
+def _print(found: list[tuple[Figure, list[MeasuredSeries]]], seed: int, write_out: str) -> None:
     from oarlock.sim.figures import table
 
     if write_out == "json":

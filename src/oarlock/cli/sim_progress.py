@@ -11,7 +11,7 @@ from rich.console import Console
 from rich.status import Status
 
 from oarlock.cli.streams import for_drawing
-from oarlock.sim.campaigns.pool import Tally
+from oarlock.sim.campaigns.pool import CampaignStats
 from oarlock.sim.campaigns.worker import Outcome
 
 _LINE_SECONDS = 15.0
@@ -28,7 +28,7 @@ class Progress:
     """
 
     def __init__(self, total: int | None, seconds: float, jobs: int) -> None:
-        self.tally = Tally()
+        self.tally = CampaignStats()
         self._total = total
         self._seconds = seconds
         self._jobs = jobs

@@ -29,8 +29,8 @@ from oarlock.cli.output import show
 from oarlock.cli.quoting import QUOTED, unquoted
 from oarlock.cli.standard_input import input_lines, read_command
 from oarlock.client import txn
-from oarlock.etcd_pb import rpc_pb2
 from oarlock.host.text_files import odd_character
+from oarlock.rpc.etcd_pb import rpc_pb2
 
 Item = TypeVar("Item")
 

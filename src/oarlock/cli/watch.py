@@ -26,8 +26,8 @@ from oarlock.cli.running import run_program
 from oarlock.cli.standard_input import input_lines, read_command
 from oarlock.client import Compacted
 from oarlock.errors import OarlockError, UsageError
-from oarlock.etcd_pb import kv_pb2, rpc_pb2
-from oarlock.grpc import RpcError
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.rpc.grpc import RpcError
 
 if TYPE_CHECKING:
     from oarlock.client import Batch, Client, Event, KeyValue, Watch

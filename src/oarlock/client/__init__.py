@@ -41,7 +41,7 @@ from oarlock.client.results import (
     TxnResponse,
 )
 from oarlock.client.watch import Batch, Event, Watch
-from oarlock.grpc import RpcError, StatusCode
+from oarlock.rpc.grpc import RpcError, StatusCode
 
 __all__ = [
     "AlarmResponse",

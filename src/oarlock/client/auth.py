@@ -22,7 +22,7 @@ from typing import Literal, Unpack
 from oarlock.client.calls import Calls
 from oarlock.client.keys import Key, RangeOptions, key_range
 from oarlock.client.results import AuthStatusResponse, Permission, header
-from oarlock.etcd_pb import auth_pb2
+from oarlock.rpc.etcd_pb import auth_pb2
 
 Access = Literal["READ", "WRITE", "READWRITE"]
 

@@ -17,11 +17,11 @@ from google.protobuf.message_factory import GetMessageClass
 
 from oarlock.client.endpoints import Endpoint, parse
 from oarlock.client.login import Login, Token
-from oarlock.client.retry import Verdict, judge
+from oarlock.client.retry import RetryDecision, judge
 from oarlock.errors import OutcomeUnknown, RequestTimeout, UsageError
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel, ClientStream, RpcError, StatusCode
 from oarlock.host import OwnLoop
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel, ClientStream, RpcError, StatusCode
 
 Response = TypeVar("Response", bound=Message)
 Result = TypeVar("Result")
@@ -147,14 +147,16 @@ class Calls:
             except RpcError as error:
                 last = error
             verdict = judge(last, write=write)
-            if verdict is Verdict.LOG_IN and self._login.has_user and logins < LOGINS_MAX:
+            if verdict is RetryDecision.LOG_IN and self._login.has_user and logins < LOGINS_MAX:
                 self._login.refused(token)
                 continue
-            if verdict in (Verdict.FINAL, Verdict.LOG_IN) or (verdict is Verdict.RETRY and not self._retry):
+            if verdict in (RetryDecision.FINAL, RetryDecision.LOG_IN) or (
+                verdict is RetryDecision.RETRY and not self._retry
+            ):
                 raise last
             if self._current == number:
                 self._current = (number + 1) % len(self._endpoints)
-            if verdict is Verdict.UNKNOWN:
+            if verdict is RetryDecision.UNKNOWN:
                 raise OutcomeUnknown(f"it may or may not have been carried out: {last}") from last
             failures += 1
             if failures % len(self._endpoints) == 0:

@@ -19,9 +19,9 @@ from oarlock.client.results import (
     member,
     members,
 )
-from oarlock.client.retry import Verdict, judge
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import RpcError, StatusCode
+from oarlock.client.retry import RetryDecision, judge
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import RpcError, StatusCode
 
 NOT_LEADER = "etcdserver: not leader"
 
@@ -111,7 +111,7 @@ class Cluster(Calls):
             try:
                 return MoveLeaderResponse(await self._hand_over(endpoint, target, deadline))
             except RpcError as error:
-                if error.message != NOT_LEADER and judge(error, write=False) is Verdict.FINAL:
+                if error.message != NOT_LEADER and judge(error, write=False) is RetryDecision.FINAL:
                     raise
                 if error.message != NOT_LEADER:
                     problem = error

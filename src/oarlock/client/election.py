@@ -24,11 +24,11 @@ from typing import TypeVar
 from oarlock.client import txn
 from oarlock.client.errors import Compacted, LeaseLost
 from oarlock.client.keys import Key, to_bytes
-from oarlock.client.lock import Lock, Waiting
+from oarlock.client.lock import Lock, WaitQueues
 from oarlock.client.results import KeyValue
-from oarlock.client.retry import Verdict, judge
+from oarlock.client.retry import RetryDecision, judge
 from oarlock.errors import OutcomeUnknown, RequestTimeout
-from oarlock.grpc import RpcError
+from oarlock.rpc.grpc import RpcError
 
 R = TypeVar("R")
 
@@ -50,7 +50,7 @@ class Leadership:
             requests of an earlier leader: see `oarlock.client.lock`.
     """
 
-    def __init__(self, client: Waiting, place: Lock, lease_id: int) -> None:
+    def __init__(self, client: WaitQueues, place: Lock, lease_id: int) -> None:
         self._client = client
         self._lease = lease_id
         self.key = place.key
@@ -92,7 +92,7 @@ def _is_outage(error: Exception) -> bool:
         case ExceptionGroup():  # from an `asyncio.TaskGroup` in the job
             return all(map(_is_outage, error.exceptions))
         case RpcError():
-            return judge(error, write=False) is Verdict.RETRY or error.message == _FULL
+            return judge(error, write=False) is RetryDecision.RETRY or error.message == _FULL
         case _:
             return isinstance(error, LeaseLost | RequestTimeout | OutcomeUnknown)
 
@@ -100,7 +100,7 @@ def _is_outage(error: Exception) -> bool:
 class Election:
     """An election between clients, identified by its name. `Client.election` makes it."""
 
-    def __init__(self, client: Waiting, name: Key) -> None:
+    def __init__(self, client: WaitQueues, name: Key) -> None:
         self._client = client
         self._name = to_bytes(name)
 
@@ -189,7 +189,7 @@ class Election:
         return (found.kvs[0] if found.kvs else None), found.header.revision
 
 
-class Elections(Waiting):
+class Elections(WaitQueues):
     """The part of `Client` for elections between clients.
 
     The elected leader is a client. It has nothing to do with the Raft leader, which is a member.

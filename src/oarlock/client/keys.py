@@ -15,7 +15,7 @@ from oarlock.client.results import (
     header,
     put_done,
 )
-from oarlock.etcd_pb import rpc_pb2
+from oarlock.rpc.etcd_pb import rpc_pb2
 
 Key = bytes | str
 SortBy = Literal["key", "version", "create", "mod", "value"]

@@ -33,7 +33,7 @@ from oarlock.client.results import txn_done
 from oarlock.client.txn import Transactions
 from oarlock.client.watch import Watches
 from oarlock.errors import OarlockError, RequestTimeout
-from oarlock.etcd_pb import rpc_pb2
+from oarlock.rpc.etcd_pb import rpc_pb2
 
 
 class Lock(msgspec.Struct, frozen=True):
@@ -50,7 +50,7 @@ def _deleted(lock: Lock) -> str:
     return f"the key {lock.key!r} is gone: lease expired or revoked, or a client deleted the key"
 
 
-class Waiting(Keys, Transactions, Watches, Leases):
+class WaitQueues(Keys, Transactions, Watches, Leases):
     """The part of `Client` that waits in a queue of clients, for a lock or an election."""
 
     async def _wait_in_queue(self, name: Key, value: Key, lease: Lease) -> Lock:
@@ -124,7 +124,7 @@ class Waiting(Keys, Transactions, Watches, Leases):
         return True
 
 
-class Locks(Waiting):
+class Locks(WaitQueues):
     """The part of `Client` that acquires locks."""
 
     @asynccontextmanager

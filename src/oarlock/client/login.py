@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel, RpcError
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel, RpcError
 
 AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 NOT_ENABLED = "etcdserver: authentication is not enabled"

@@ -13,8 +13,8 @@ from typing import Any, BinaryIO
 
 from oarlock.client.calls import Calls, decoded
 from oarlock.client.results import AlarmResponse, HashResponse, StatusResponse, header
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import RpcError, StatusCode
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import RpcError, StatusCode
 
 
 class Maintenance(Calls):

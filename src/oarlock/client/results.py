@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from oarlock.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 
 
 class Header(msgspec.Struct, frozen=True, gc=False):

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import enum
 
-from oarlock.grpc import RpcError, StatusCode
+from oarlock.rpc.grpc import RpcError, StatusCode
 
 _REFUSED = frozenset(
     {
@@ -54,7 +54,7 @@ _PASSING = frozenset({StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED, Stat
 """Codes of temporary conditions, where another endpoint or a later attempt may succeed."""
 
 
-class Verdict(enum.Enum):
+class RetryDecision(enum.Enum):
     """The client's next step after an attempt to make a call has failed."""
 
     RETRY = enum.auto()
@@ -66,14 +66,16 @@ class Verdict(enum.Enum):
     """Do not repeat the call: the server refuses it."""
 
 
-def judge(error: RpcError, *, write: bool) -> Verdict:
+def judge(error: RpcError, *, write: bool) -> RetryDecision:
     """Decide what to do after an attempt that ended in `error`."""
     if error.message in _REFUSED or (error.not_processed and error.code in _PASSING):
-        return Verdict.RETRY
+        return RetryDecision.RETRY
     if error.message in _WHO:
-        return Verdict.LOG_IN
+        return RetryDecision.LOG_IN
     if error.message in _NO:
-        return Verdict.FINAL
+        return RetryDecision.FINAL
     if write:
-        return Verdict.UNKNOWN if error.code in _OPEN and not error.not_processed else Verdict.FINAL
-    return Verdict.RETRY if error.code in _PASSING else Verdict.FINAL
+        return (
+            RetryDecision.UNKNOWN if error.code in _OPEN and not error.not_processed else RetryDecision.FINAL
+        )
+    return RetryDecision.RETRY if error.code in _PASSING else RetryDecision.FINAL

@@ -33,7 +33,7 @@ from oarlock.client.keys import (
     to_bytes,
 )
 from oarlock.client.results import TxnResponse, txn_done
-from oarlock.etcd_pb import rpc_pb2
+from oarlock.rpc.etcd_pb import rpc_pb2
 
 Comparison = rpc_pb2.Compare
 Operation = rpc_pb2.RequestOp

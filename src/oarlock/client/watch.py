@@ -29,9 +29,9 @@ from oarlock.client.errors import ClusterRestored, Compacted
 from oarlock.client.keys import Key, RangeOptions, key_range
 from oarlock.client.results import Header, KeyValue, header, pair
 from oarlock.errors import RequestTimeout
-from oarlock.etcd_pb import kv_pb2, rpc_pb2
-from oarlock.grpc import ClientStream, RpcError, StatusCode
 from oarlock.host import OwnLoop
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.rpc.grpc import ClientStream, RpcError, StatusCode
 
 _DENIED = "permission denied"
 _WITH_LEADER = (("hasleader", "true"),)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 Result = TypeVar("Result")
 
 EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE})
@@ -66,7 +66,7 @@ def with_descriptor(call: Callable[[], Result]) -> Result:
                 raise
             if not warned:
                 warned = True
-                _logger.warning(
+                _log.warning(
                     "%s: waiting for a free file descriptor. Raise the limit of open files (ulimit -n)", error
                 )
         time.sleep(RETRY_SECONDS)

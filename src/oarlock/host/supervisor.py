@@ -14,7 +14,7 @@ import threading
 from collections.abc import Iterator, MutableMapping
 from contextlib import contextmanager
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 EXTENSION_SECONDS = 60.0
 """How much more time a slow start requests. It repeats the request three times as often."""
@@ -103,4 +103,4 @@ class Supervisor:
             # The next message is sent anyway: the supervisor may be busy, and would kill a silent service.
             if not self._warned:
                 self._warned = True
-                _logger.warning("cannot tell the supervisor at NOTIFY_SOCKET=%s: %s", self._address, error)
+                _log.warning("cannot tell the supervisor at NOTIFY_SOCKET=%s: %s", self._address, error)

@@ -17,12 +17,12 @@ from typing import Any, Final
 
 import msgspec
 
-from oarlock.http2.exchange import Exchange, Handler
 from oarlock.lab.export import page_files
 from oarlock.lab.polling import Polling, Source
-from oarlock.runtime.doctor import Finding, Severity, diagnose, leader_among
+from oarlock.monitoring.doctor import Finding, Severity, diagnose, leader_among
+from oarlock.rpc.http2.exchange import Exchange, Handler
+from oarlock.runtime.cluster_events import ClusterEvent
 from oarlock.runtime.status import PeerReport, Status
-from oarlock.runtime.turning_points import TurningPoint
 
 STORY_MAX: Final = 300
 """Turning points on the page; the file for a ticket has all."""
@@ -140,7 +140,7 @@ class Live:
                 text = text.replace(member.id, member.name)
         return text
 
-    def _told(self, point: TurningPoint) -> dict[str, Any]:
+    def _told(self, point: ClusterEvent) -> dict[str, Any]:
         told = {name: getattr(point, name) for name in ("time", "last", "times", "kind")}
         return {**told, "text": self._with_names(point.text)[:TEXT_MAX]}
 
@@ -170,7 +170,7 @@ class Live:
         member = self.polling.members.get(source.id)
         return member.name if member is not None and member.name else source.id
 
-    def _past(self) -> Iterator[TurningPoint]:
+    def _past(self) -> Iterator[ClusterEvent]:
         """The turning points of all members, and the votes of those that remember none."""
         remembering = {source.id for source in self.polling.sources if source.past}
         for source in self.polling.sources:
@@ -187,7 +187,7 @@ class Live:
                     because = f": {vote.reason}" if vote.reason else ""
                     text = f"{name} {verb} to vote for {status.name} in term {vote.term}{because}"
                     at = answered - vote.age
-                    yield TurningPoint(number=0, time=at, last=at, kind="vote", text=text, changed=0)
+                    yield ClusterEvent(number=0, time=at, last=at, kind="vote", text=text, changed=0)
 
     # ── pages ──────────────────────────────────────────────────────────────────────────────────────
 

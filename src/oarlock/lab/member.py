@@ -15,7 +15,7 @@ from oarlock.raft.config import Config
 from oarlock.raft.messages import InstallSnapshot, Message
 from oarlock.raft.raft import Raft
 from oarlock.raft.ready import Ready
-from oarlock.raft.types import Entry, EntryKind, HardState, LogBase, NodeId, StoredSnapshot
+from oarlock.raft.types import CompactedPrefix, Entry, EntryKind, HardState, NodeId, StoredSnapshot
 
 if TYPE_CHECKING:
     from oarlock.lab.clients import Clients
@@ -31,7 +31,7 @@ class Disk(msgspec.Struct):
 
     state: HardState
     entries: list[Entry]
-    base: LogBase = LogBase()
+    base: CompactedPrefix = CompactedPrefix()
     snapshot: StoredSnapshot | None = None
     data: dict[str, str] = {}
     """The state machine, as the snapshot has it."""
@@ -45,7 +45,7 @@ class Disk(msgspec.Struct):
         if ready.hard_state is not None:
             self.state = ready.hard_state
         if ready.install is not None:
-            self.base, self.entries = LogBase(ready.install.index, ready.install.term), []
+            self.base, self.entries = CompactedPrefix(ready.install.index, ready.install.term), []
         if ready.entries:
             del self.entries[ready.entries[0].index - 1 - self.base.index :]
             self.entries.extend(ready.entries)
@@ -59,10 +59,10 @@ class Disk(msgspec.Struct):
         """Make the log begin after the snapshot, which may have become durable before it."""
         if self.snapshot is not None and not self._drop_covered(self.snapshot):
             self.entries = []
-            self.base = LogBase(self.snapshot.snapshot.index, self.snapshot.snapshot.term)
+            self.base = CompactedPrefix(self.snapshot.snapshot.index, self.snapshot.snapshot.term)
 
     def _drop_covered(self, stored: StoredSnapshot) -> bool:
-        last = LogBase(stored.snapshot.index, stored.snapshot.term)
+        last = CompactedPrefix(stored.snapshot.index, stored.snapshot.term)
         held = last.index - self.base.index
         if held > len(self.entries) or (held > 0 and self.entries[held - 1].term != last.term):
             return False

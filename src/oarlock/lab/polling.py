@@ -17,8 +17,8 @@ from typing import Final, TypeVar
 from oarlock.client.endpoints import Address
 from oarlock.client.pages import fetch_page
 from oarlock.errors import UsageError
+from oarlock.runtime.cluster_events import REMEMBERED, TEXT_CHARACTERS_MAX, ClusterEvent, EventHistory
 from oarlock.runtime.status import MemberStatus, Status
-from oarlock.runtime.turning_points import REMEMBERED, TEXT_CHARACTERS_MAX, History, TurningPoint
 
 PERIOD: Final = 0.5
 """Seconds between two requests to a member."""
@@ -54,7 +54,7 @@ class Source:
         self.status: Status | None = None
         self.answered_at = 0.0
         self.problem = "not asked yet"
-        self.past: dict[tuple[str, int], TurningPoint] = {}
+        self.past: dict[tuple[str, int], ClusterEvent] = {}
         self._mark = ""
 
     @property
@@ -68,7 +68,7 @@ class Source:
             return self.problem
         return self.status if now - self.answered_at < CURRENT else "no answer in time"
 
-    def remember(self, history: History) -> None:
+    def remember(self, history: EventHistory) -> None:
         """Keep turning points, also those of earlier processes."""
         ahead = history.now - time.time()
         process = history.mark.partition(".")[0]
@@ -92,8 +92,8 @@ class Source:
             return
         self.id, self.status, self.problem = status.id, status, ""
         self.answered_at = asyncio.get_running_loop().time()
-        history = await fetch(f"{url}/turning-points?since={self._mark}", History)
-        if isinstance(history, History):  # an older release has none
+        history = await fetch(f"{url}/turning-points?since={self._mark}", EventHistory)
+        if isinstance(history, EventHistory):  # an older release has none
             self.remember(history)
 
 

@@ -15,18 +15,18 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from oarlock import __version__
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.kv.commands import decode
-from oarlock.kv.errors import KvError
-from oarlock.kv.requests import Put, Transaction
 from oarlock.lab.recorder import Recorder
 from oarlock.lab.run import EVENTS_MAX, FORMAT, Event, Run, State
 from oarlock.machine import Command, Machine
 from oarlock.raft import Message, NodeId, Raft, trace
+from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.runtime.proposals import TAG_BYTES
+from oarlock.server.kv.commands import decode
+from oarlock.server.kv.errors import KvError
+from oarlock.server.kv.requests import Put, Transaction
+from oarlock.sim.engine.context import Observer
 from oarlock.sim.engine.event_log import Line
 from oarlock.sim.engine.member import SimMember
-from oarlock.sim.engine.setting import Observer
 from oarlock.sim.plan import Plan
 
 TEXT_MAX: Final = 60

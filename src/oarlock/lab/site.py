@@ -16,11 +16,11 @@ from importlib import import_module
 from typing import Final, NoReturn
 
 from oarlock.errors import OarlockError
-from oarlock.http2.aio import Listener
-from oarlock.http2.errors import ErrorCode, StreamFault
-from oarlock.http2.exchange import Exchange, Handler
-from oarlock.http2.limits import Limits
 from oarlock.lab.export import modules_of, page_files
+from oarlock.rpc.http2.aio import Listener
+from oarlock.rpc.http2.errors import ErrorCode, StreamFault
+from oarlock.rpc.http2.exchange import Exchange, Handler
+from oarlock.rpc.http2.limits import Limits
 
 HOST: Final = "127.0.0.1"
 _OWN_HOST: Final = re.compile(r"(localhost|127\.0\.0\.1|\[::1\])(:\d+)?", re.IGNORECASE)

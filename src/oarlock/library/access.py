@@ -44,7 +44,7 @@ _SWITCH_SECONDS = 2.0
 """How long a command that needs a new version waits for announcements and for the switch."""
 
 
-class View(msgspec.Struct, frozen=True):
+class ClusterView(msgspec.Struct, frozen=True):
     """The leader and the members of the cluster, as far as one member knows."""
 
     leads: bool
@@ -54,7 +54,7 @@ class View(msgspec.Struct, frozen=True):
     """The committed configuration."""
 
 
-class Question(msgspec.Struct, frozen=True):
+class QueryCall(msgspec.Struct, frozen=True):
     """A call of a query: its method, such as `Counter.read`, and its arguments."""
 
     machine: object
@@ -108,11 +108,11 @@ class Access(ABC):
         """Replicate an encoded command that belongs to a session or opens one, and return its result."""
 
     @abstractmethod
-    async def query(self, question: Question, timeout: float, max_staleness: float) -> Any:
+    async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
         """Read the state linearizably, or with a limited staleness."""
 
     @abstractmethod
-    def peek(self, question: Question, timeout: float) -> Any:
+    def peek(self, question: QueryCall, timeout: float) -> Any:
         """Read the member's local state immediately, from any thread."""
 
     @abstractmethod
@@ -148,7 +148,7 @@ class Access(ABC):
         """Write a snapshot for the member, or into a backup file, and return its index."""
 
     @abstractmethod
-    def view(self) -> View | None:
+    def view(self) -> ClusterView | None:
         """Return what the member knows of the cluster, or None before the start. Works in any thread."""
 
     @abstractmethod
@@ -321,7 +321,7 @@ class LocalAccess(Access):
         if self._machine.version < needed:
             raise WrongVersion(f"{refusal}: {rollout.obstacle(needed) or 'the switch is under way'}", needed)
 
-    async def query(self, question: Question, timeout: float, max_staleness: float) -> Any:
+    async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
         ask = prepare_query(question.machine, question.method, question.args, question.kwargs)
         await self.barrier(timeout, max_staleness)
         return self.read(ask)
@@ -340,7 +340,7 @@ class LocalAccess(Access):
             raise Busy(_DOUBTED)
         return self._machine.ask(ask)
 
-    def peek(self, question: Question, timeout: float) -> Any:
+    def peek(self, question: QueryCall, timeout: float) -> Any:
         self.working()
         ask = partial(run_query, question.machine, question.method, question.args, question.kwargs)
         return self._own_loop.call(partial(self.read, ask), timeout)
@@ -403,15 +403,17 @@ class LocalAccess(Access):
 
     # ---- State
 
-    def view(self) -> View | None:
+    def view(self) -> ClusterView | None:
         if self._runtime is None:
             return None
         runtime = self.started()
         configuration = runtime.committed_configuration
         if self._closed or runtime.failed.done():
-            return View(False, None, configuration)
+            return ClusterView(False, None, configuration)
         leader = runtime.configuration.member(runtime.leader_id)
-        return View(runtime.role is Role.LEADER, None if leader is None else leader.name, configuration)
+        return ClusterView(
+            runtime.role is Role.LEADER, None if leader is None else leader.name, configuration
+        )
 
     def status(self, timeout: float) -> Status:
         status = self.started().status

@@ -13,7 +13,7 @@ import msgspec
 from oarlock.errors import DataDirError, UsageError
 from oarlock.host.clock import monotonic
 from oarlock.library.handover import when_released
-from oarlock.library.identity import Origin
+from oarlock.library.identity import BootstrapArguments
 from oarlock.library.monitoring import serve_pages
 from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
@@ -21,7 +21,7 @@ from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.raft import Config
 from oarlock.raft.succession import is_vacant
-from oarlock.runtime import Host, OwnEntry, Runtime, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy
 from oarlock.storage import DataDir
 from oarlock.tls import Certificates, client_context, server_context
 from oarlock.transport import Address, TcpTransport
@@ -36,7 +36,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         UsageError: An address is an https URL, but there is no certificate.
     """
 
-    origin: Origin
+    origin: BootstrapArguments
     data_dir: Path | None
     """None: keep everything in memory."""
     address: Address
@@ -46,7 +46,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     certificates: Certificates
     config: Config
     """The core's settings. The `id` is ignored, because the member's ID is determined later."""
-    own: OwnEntry
+    own: MemberAttributes
     policy: SnapshotPolicy | None
     limits: RuntimeLimits
     skip_founding_check: bool

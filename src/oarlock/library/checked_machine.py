@@ -18,7 +18,7 @@ from typing import Any
 from oarlock.errors import IncompatibleCode, OarlockError
 from oarlock.host.clock import monotonic
 from oarlock.library.backups import read_backup, write_backup
-from oarlock.library.checksum_files import DIRECTORY, ChecksumFiles, Recorded, read_checksums
+from oarlock.library.checksum_files import DIRECTORY, ChecksumFiles, RecordedChecksums, read_checksums
 from oarlock.machine import Capture, CaptureFailed, Command, Machine, MachineAdapter
 from oarlock.machine.bytes_adapter import BytesAdapter, ChunkSource
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, first_conflict
@@ -73,7 +73,7 @@ class CheckedMachine:
         self._data_dir = data_dir
         self._opened = False
         self._advice = ""
-        self._recorded = Recorded()
+        self._recorded = RecordedChecksums()
         self._stops: dict[int, list[Callable[[], None]]] = {}
         self._equal_at = 0
         """The latest index at which the replayed state is known to be the recorded one."""
@@ -91,7 +91,7 @@ class CheckedMachine:
         """Call a function when the state is exactly that at a later index, unless a snapshot skips it."""
         self._stops.setdefault(index, []).append(call)
 
-    def expect(self, recorded: Recorded) -> None:
+    def expect(self, recorded: RecordedChecksums) -> None:
         """Compare the entries from `applied_index` on with these checksums."""
         self._recorded, self._equal_at = recorded, self.applied_index
         indexes = sorted(index for index in recorded.states if index > self.applied_index)

@@ -35,7 +35,7 @@ _OWNER, _RESULTS, _STATE = 1, 2, 3
 """Kinds of records. A file begins with its owner, whose member ID is in place of the index."""
 
 
-class Recorded:
+class RecordedChecksums:
     """The checksums that earlier runs of a member have stored.
 
     Attributes:
@@ -57,9 +57,9 @@ class Recorded:
         self.last = first + len(sums) // SUM_BYTES - 1
 
 
-def read_checksums(directory: Path, owner: int) -> Recorded:
+def read_checksums(directory: Path, owner: int) -> RecordedChecksums:
     """Read the records of the member with this ID, and change nothing. Raises `OSError`."""
-    found = Recorded()
+    found = RecordedChecksums()
     for path in _files(directory):
         records = _records(path.read_bytes())
         if next(records, None) != (_OWNER, owner, b""):

@@ -19,7 +19,7 @@ from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.transport import parse_peer_url
 
 
-class Origin(msgspec.Struct, frozen=True):
+class BootstrapArguments(msgspec.Struct, frozen=True):
     """The arguments that determine the IDs of a new `Replica`: it either founds a cluster or joins one."""
 
     name: str
@@ -39,7 +39,7 @@ class Origin(msgspec.Struct, frozen=True):
         initial_cluster: Mapping[str, str] | str | None,
         join: str | Sequence[str] | None,
         peer_url: str | None,
-    ) -> Origin:
+    ) -> BootstrapArguments:
         """Check the arguments of a `Replica`. Raises `UsageError`."""
         if (initial_cluster is None) == (join is None):
             raise UsageError("give either initial_cluster, to found a cluster, or join, to join one")

@@ -33,19 +33,19 @@ _ASK_SECONDS = 2.0
 _POLL_SECONDS = 0.05
 
 
-class Wanted(msgspec.Struct, frozen=True, tag="wanted"):
+class SnapshotRequest(msgspec.Struct, frozen=True, tag="wanted"):
     """A note that asks for a snapshot of a later index."""
 
     after: int
 
 
-class Offered(msgspec.Struct, frozen=True, tag="offered"):
-    """The answer to the note `Wanted`."""
+class SnapshotOffer(msgspec.Struct, frozen=True, tag="offered"):
+    """The answer to the note `SnapshotRequest`."""
 
     stored: StoredSnapshot
 
 
-_decode = msgspec.msgpack.Decoder(Wanted | Offered).decode
+_decode = msgspec.msgpack.Decoder(SnapshotRequest | SnapshotOffer).decode
 
 
 class Repair:
@@ -107,7 +107,7 @@ class Repair:
     async def _fetch_from(self, source: NodeId) -> None:
         """Ask a member for a snapshot, and install whichever is offered in time."""
         runtime, clock = self._runtime, asyncio.get_running_loop().time
-        runtime.notes.send(msgspec.msgpack.encode(Wanted(runtime.applied_index)), [source])
+        runtime.notes.send(msgspec.msgpack.encode(SnapshotRequest(runtime.applied_index)), [source])
         deadline = clock() + _ASK_SECONDS
         while runtime.halted is not None and (clock() < deadline or runtime.fetching):
             for sender, stored in self._offers.items():
@@ -131,7 +131,7 @@ class Repair:
                 if stored is None or stored.snapshot.index <= after:
                     await runtime.submit(encode_close(0))  # changes nothing but the index
                     stored = await runtime.write_snapshot()
-                runtime.notes.send(msgspec.msgpack.encode(Offered(stored)), wanted)
+                runtime.notes.send(msgspec.msgpack.encode(SnapshotOffer(stored)), wanted)
 
     def _hear(self, sender: NodeId, note: bytes) -> None:
         try:
@@ -140,7 +140,7 @@ class Repair:
             return  # another kind of note
         if sender not in self._runtime.configuration.ids:
             return
-        if isinstance(said, Offered):
+        if isinstance(said, SnapshotOffer):
             self._offers[sender] = said.stored
         else:
             self._wanted[sender] = said.after

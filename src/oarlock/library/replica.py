@@ -15,7 +15,7 @@ from oarlock.errors import Stopped, UsageError
 from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, Access, LocalAccess
 from oarlock.library.assembly import Assembly
 from oarlock.library.changes import StateChanges
-from oarlock.library.identity import Origin
+from oarlock.library.identity import BootstrapArguments
 from oarlock.library.leadership import ReplicaLeadership
 from oarlock.library.members import (
     MemberInfo,
@@ -37,7 +37,7 @@ from oarlock.runtime import (
     COMMIT_DELAY,
     EARLY_BYTES_MAX,
     SPARE_INTERVAL,
-    OwnEntry,
+    MemberAttributes,
     RuntimeLimits,
     SnapshotPolicy,
     Status,
@@ -152,7 +152,7 @@ class Replica(Requests[M]):
             )
         self._adapter = adapter_for(machine)
         self._name = name
-        origin = Origin.of(name, token, initial_cluster, join, peer_url)
+        origin = BootstrapArguments.of(name, token, initial_cluster, join, peer_url)
         pages = page_address(monitor)
         assembly = Assembly(
             origin=origin,
@@ -171,7 +171,7 @@ class Replica(Requests[M]):
                 lease_reads=lease_reads,
             ),
             monitor=pages,
-            own=OwnEntry(priority=priority, client_urls=page_urls(pages, origin.peer_url)),
+            own=MemberAttributes(priority=priority, client_urls=page_urls(pages, origin.peer_url)),
             policy=snapshots,
             limits=msgspec.structs.replace(limits or RuntimeLimits(), request_timeout=request_timeout),
             skip_founding_check=unsafe_skip_founding_check,

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Concatenate, Generic, ParamSpec, TypeVar, cast
 
 from oarlock.errors import UsageError
-from oarlock.library.access import Access, Question
+from oarlock.library.access import Access, QueryCall
 from oarlock.machine import Machine, StateMachine, check_method, name_of_part
 from oarlock.machine.bytes_adapter import encode_bytes
 from oarlock.machine.calls import Spec, spec_of_command
@@ -114,7 +114,7 @@ class Requests(Generic[M]):
                 its annotation.
         """
         check_method(self.machine, query)
-        question = Question(self.machine, self._prefix, query, args, kwargs)
+        question = QueryCall(self.machine, self._prefix, query, args, kwargs)
         return cast(R, await self._access.query(question, self._timeout, self._max_staleness))
 
     def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -130,5 +130,5 @@ class Requests(Generic[M]):
                 its annotation.
         """
         check_method(self.machine, query)
-        question = Question(self.machine, self._prefix, query, args, kwargs)
+        question = QueryCall(self.machine, self._prefix, query, args, kwargs)
         return cast(R, self._access.peek(question, self._timeout))

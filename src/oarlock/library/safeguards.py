@@ -9,11 +9,11 @@ from functools import partial
 from pathlib import Path
 
 from oarlock.errors import IncompatibleCode, RequestError, Stopped, StorageError
+from oarlock.library.admin_requests import take_orders
 from oarlock.library.checked_machine import CheckedMachine
-from oarlock.library.comparison import Comparison
 from oarlock.library.in_thread import in_thread
-from oarlock.library.orders import take_orders
 from oarlock.library.repair import Repair
+from oarlock.library.replica_check import ReplicaCheck
 from oarlock.library.watchdog import Watchdog
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
@@ -39,7 +39,7 @@ class Safeguards:
         self._quarantined: tuple[str, ...] = ()
         self._data_dir = data_dir
         self.rollout = Rollout(runtime, machine.adapter, automatic=auto_upgrade)
-        self.check = Comparison(runtime, machine, self._repair)
+        self.check = ReplicaCheck(runtime, machine, self._repair)
         machine.halted = lambda: runtime.halted
         runtime.machine_status = self._status
 
@@ -48,7 +48,7 @@ class Safeguards:
 
         Args:
             parts: Receives a callback for each part that has to be closed before the runtime.
-            orders: See `oarlock.library.orders`.
+            orders: See `oarlock.library.admin_requests`.
 
         Raises:
             IncompatibleCode: The replay has failed.

@@ -1,6 +1,6 @@
 """Model of a key-value store with revisions, as in etcd's v3 API. The model judges each key separately.
 
-The model was written from etcd's documentation and not from `oarlock.kv`, so that the two do not share
+The model was written from etcd's documentation and not from `oarlock.server.kv`, so that the two do not share
 mistakes. Its operations, each with its arguments and its result in a history:
 
 - `put` [value] → {"revision": r, "prev": kv or null (optional)}

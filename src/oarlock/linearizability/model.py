@@ -54,7 +54,7 @@ class Conflict(msgspec.Struct, frozen=True):
     """Indices into the history."""
 
 
-class Interest(msgspec.Struct, frozen=True):
+class Footprint(msgspec.Struct, frozen=True):
     """The one state that an operation depends on, and the state that the operation produces.
 
     For a compare-and-swap, these are the expected and the new value. If a model knows them for its operations
@@ -112,7 +112,7 @@ class Model(ABC, Generic[State]):
         """
         return False
 
-    def interest(self, operation: Operation) -> Interest | None:
+    def interest(self, operation: Operation) -> Footprint | None:
         """Return the states that the operation depends on and leads to; None: the model cannot tell."""
         return None
 

@@ -38,7 +38,7 @@ from typing import Any
 import msgspec
 
 from oarlock.linearizability.history import Operation
-from oarlock.linearizability.model import UNKNOWN, Interest, Model
+from oarlock.linearizability.model import UNKNOWN, Footprint, Model
 from oarlock.linearizability.values import NOBODY_LOOKS, arguments, freeze, show
 
 State = tuple[Any]
@@ -87,15 +87,15 @@ class Register(Model[State]):
     def is_read(self, operation: Operation) -> bool:
         return operation.op == "read" or (operation.op == "cas" and operation.result is False)
 
-    def interest(self, operation: Operation) -> Interest:
+    def interest(self, operation: Operation) -> Footprint:
         if operation.op == "write":
-            return Interest(brings=operation.args)
+            return Footprint(brings=operation.args)
         unanswered = operation.returned is None
         if operation.op == "read":
-            return Interest() if unanswered else Interest((operation.result,), True)
+            return Footprint() if unanswered else Footprint((operation.result,), True)
         expected, new = operation.args
         succeeded = operation.result is True and not unanswered
-        return Interest((expected,), succeeded, (new,) if unanswered or succeeded else None)
+        return Footprint((expected,), succeeded, (new,) if unanswered or succeeded else None)
 
     def show(self, state: State) -> str:
         return show(state[0])

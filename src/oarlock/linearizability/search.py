@@ -43,7 +43,7 @@ from itertools import pairwise
 from typing import Any
 
 from oarlock.linearizability.history import Operation
-from oarlock.linearizability.model import UNKNOWN, Interest, Model
+from oarlock.linearizability.model import UNKNOWN, Footprint, Model
 
 _UNNEEDED = object()
 """Stands for all states that no remaining operation looks for."""
@@ -184,7 +184,7 @@ class Search:
 
     def _watch(self, operations: Sequence[Operation | None]) -> None:
         """Count, for each state, the remaining operations that look for it, need it, or lead to it."""
-        self._interests: list[Interest] = []
+        self._interests: list[Footprint] = []
         """Interests indexed by move: answered operations by number, unanswered ones from the end."""
         self._looking: Counter[Hashable] = Counter()
         self._needing: Counter[Hashable] = Counter()
@@ -204,7 +204,7 @@ class Search:
         for interest in self._interests:
             self._count(interest, 1)
 
-    def _count(self, interest: Interest, by: int) -> None:
+    def _count(self, interest: Footprint, by: int) -> None:
         if interest.state is not None:
             self._looking[interest.state] += by
             if interest.needed:

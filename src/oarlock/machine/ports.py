@@ -1,7 +1,7 @@
 """The interface between the runtime and a state machine: commands as bytes, results as objects.
 
-The key-value store `oarlock.kv` implements this interface directly. `MachineAdapter` implements it for a
-`StateMachine`, whose commands are Python methods.
+The key-value store `oarlock.server.kv` implements this interface directly. `MachineAdapter` implements it for
+a `StateMachine`, whose commands are Python methods.
 """
 
 from __future__ import annotations

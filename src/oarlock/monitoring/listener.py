@@ -8,9 +8,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from oarlock.grpc import Limits, Server
-from oarlock.http2.exchange import Exchange, Handler
 from oarlock.monitoring.pages import Member, StatusPages
+from oarlock.rpc.grpc import Limits, Server
+from oarlock.rpc.http2.exchange import Exchange, Handler
 
 _CONNECTIONS_MAX: Final = 256
 """A few programs watch a member, each over a connection or two."""

@@ -17,8 +17,8 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from oarlock.http2.exchange import Exchange
-from oarlock.runtime.observations import Histogram
+from oarlock.rpc.http2.exchange import Exchange
+from oarlock.runtime.metrics import Histogram
 from oarlock.runtime.status import PeerReport, Status
 
 gauge, counter = GaugeMetricFamily, CounterMetricFamily

@@ -35,10 +35,10 @@ from urllib.parse import parse_qs, urlsplit
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.http2.exchange import Exchange
 from oarlock.monitoring.health import health_because, problem_of, stopped
+from oarlock.rpc.http2.exchange import Exchange
+from oarlock.runtime.cluster_events import EventHistory
 from oarlock.runtime.status import AlarmStatus, Status
-from oarlock.runtime.turning_points import History
 
 Response = tuple[int, list[tuple[str, str]], bytes]
 _JSON = [("Content-Type", "application/json")]
@@ -55,7 +55,7 @@ class Member(Protocol):
 
     def status(self) -> Status: ...
 
-    def turning_points(self, since: str = "") -> History: ...
+    def turning_points(self, since: str = "") -> EventHistory: ...
 
 
 class StatusPages:

@@ -6,8 +6,8 @@ connection of their own. Until this member may participate, its Raft core receiv
 - **An initial member without data** may never have had any, or may have lost it. It participates when enough
   of the others have confirmed that it is new: `oarlock.node.bootstrap` explains the rule. If later members
   have taken their places, nobody can confirm that, and it counts as lost.
-- **A member with data** may have a stale copy: see `oarlock.node.marks`. It waits for its peers' answers only
-  while they can be reached, and not longer than an election timeout.
+- **A member with data** may have a stale copy: see `oarlock.node.high_water_marks`. It waits for its peers'
+  answers only while they can be reached, and not longer than an election timeout.
 - **A peer of another history** is refused, and nothing that it says about this member counts: see
   `oarlock.node.history`.
 
@@ -26,17 +26,17 @@ from msgspec.structs import replace
 
 from oarlock.errors import DataDirError, DataLost, LogForked, StorageError, UsageError
 from oarlock.node import rules
-from oarlock.node.bootstrap import FOUNDING_INDEX, RollCall
-from oarlock.node.history import HistoryKeeper
-from oarlock.node.marks import HighWaterMarks, Mark
+from oarlock.node.bootstrap import FOUNDING_INDEX, BootstrapQuorum
+from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
+from oarlock.node.history import HistoryTracker
 from oarlock.node.ports import GROUP, NodeTransport
 from oarlock.node.rules import Cause, Position, Relation, Side
 from oarlock.node.suspicion import Suspected, Suspicion
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
 from oarlock.transport.addresses import parse_peer_url
-from oarlock.transport.introductions import Guard
-from oarlock.wire.handshake import Hello, History, Origin, Refusal, RefusalCode, Welcome
+from oarlock.transport.handshake import HandshakePolicy
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, Origin, RejectionCode
 
 _log = logging.getLogger("oarlock.node")
 
@@ -50,11 +50,11 @@ _SKIP = (
     "start it with `--unsafe-skip-founding-check` (a server) or `unsafe_skip_founding_check=True` (a Replica)"
 )
 
-_REMEMBERS = (RefusalCode.FORGOTTEN, RefusalCode.REMOVED)
+_REMEMBERS = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)
 """Refusals which show that a founding member without data was in the cluster before."""
 
 
-class Record(Protocol):
+class IncarnationRecord(Protocol):
     """A member's record of the founding members' *incarnations*.
 
     An incarnation is a random number in a founder's data directory. A founder that has lost its data comes
@@ -87,13 +87,13 @@ _CONFLICTS = {
 _ONE_IS_EMPTY = "one of the two members has started without its data, and needs a new ID"
 
 
-def _mark(answer: Welcome | Refusal) -> Mark:
-    return Mark(answer.seen_term, answer.seen_index, answer.seen_entry_term, answer.seen_vote)
+def _mark(answer: HelloAccepted | HelloRejected) -> HighWaterMark:
+    return HighWaterMark(answer.seen_term, answer.seen_index, answer.seen_entry_term, answer.seen_vote)
 
 
-def _memory(answer: Welcome | Refusal) -> tuple[bool, Mark]:
+def _memory(answer: HelloAccepted | HelloRejected) -> tuple[bool, HighWaterMark]:
     """Return how much an answer says about this member's past, for comparison."""
-    return isinstance(answer, Refusal) and answer.replaced, _mark(answer)
+    return isinstance(answer, HelloRejected) and answer.replaced, _mark(answer)
 
 
 def _is_peer_url(url: str) -> bool:
@@ -108,7 +108,7 @@ def _no_entries(index: int) -> None:
     return None
 
 
-class Admission(Guard):
+class Admission(HandshakePolicy):
     """Asks a member's peers whether it may participate, and answers them when they ask.
 
     Args:
@@ -124,12 +124,12 @@ class Admission(Guard):
 
     def __init__(
         self,
-        record: Record,
+        record: IncarnationRecord,
         transport: NodeTransport,
         *,
         patience: float = 0.5,
         skip: bool = False,
-        history: HistoryKeeper | None = None,
+        history: HistoryTracker | None = None,
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
         self.admitted = False
@@ -140,9 +140,9 @@ class Admission(Guard):
         self._skip = skip
         self._history = history
         self._marks = HighWaterMarks()
-        self._answers: dict[NodeId, Welcome | Refusal | None] = {}
+        self._answers: dict[NodeId, HelloAccepted | HelloRejected | None] = {}
         """The latest answer of each member that was asked; None if it could not be reached."""
-        self._early: dict[NodeId, Welcome | Refusal] = {}
+        self._early: dict[NodeId, HelloAccepted | HelloRejected] = {}
         """Each member's answer before `begin` that remembers most. The member may be gone since."""
         self._early_call: Hello | None = None
         """The latest introduction before `begin`."""
@@ -153,7 +153,7 @@ class Admission(Guard):
         self._fail: Callable[[BaseException], None] | None = None
         """Handles the loss of data. None while `begin` waits, which raises the error itself."""
         self._lost: DataLost | None = None
-        self._roll: RollCall | None = None
+        self._roll: BootstrapQuorum | None = None
         self._outlived_at = math.inf
         """When this member stops expecting that the other initial members will confirm it."""
         self._seekers: dict[NodeId, tuple[str, ...]] = {}
@@ -197,7 +197,7 @@ class Admission(Guard):
         if self._history is not None and raft is not None:
             self._history.attach(raft)
         if not (self._has_data() or self._skip) and self._record.unconfirmed:
-            self._roll = RollCall(self._transport.node_id, configuration().voters)
+            self._roll = BootstrapQuorum(self._transport.node_id, configuration().voters)
         roll = self._roll
         if self._early_call is not None:
             self._called_by(self._early_call, self._vet_call(self._early_call) is None)
@@ -249,7 +249,7 @@ class Admission(Guard):
     def introduce(self, hello: Hello) -> Hello:
         return replace(hello, history=self._own_history(), has_leader=self._has_leader())
 
-    def answer(self, hello: Hello, usual: Welcome | Refusal) -> Welcome | Refusal:
+    def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
         refusal = self._vet_call(hello)
         if self._position is None:
             self._early_call = hello
@@ -257,10 +257,10 @@ class Admission(Guard):
             self._called_by(hello, refusal is None)
         if refusal is not None:
             is_stranger = hello.cluster_id != self._transport.introductions.cluster_id
-            if is_stranger and isinstance(usual, Refusal) and refusal.code == RefusalCode.HISTORY:
+            if is_stranger and isinstance(usual, HelloRejected) and refusal.code == RejectionCode.HISTORY:
                 refusal = replace(refusal, reason=usual.reason)  # which names the flags to compare
             return refusal
-        if isinstance(usual, Welcome):
+        if isinstance(usual, HelloAccepted):
             usual = self._bind(hello, usual)
         mark = self._marks.of(hello.sender)
         return replace(
@@ -272,7 +272,7 @@ class Admission(Guard):
             history=self._own_history(),
         )
 
-    def review(self, peer: NodeId, answer: Welcome | Refusal) -> Welcome | Refusal:
+    def review(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
         self._answers[peer] = answer
         self._news.set()
         refusal = self._vet_answer(peer, answer)
@@ -301,7 +301,7 @@ class Admission(Guard):
     def _own_history(self) -> History | None:
         return None if self._history is None else self._history.current()
 
-    def _vet_call(self, hello: Hello) -> Refusal | None:
+    def _vet_call(self, hello: Hello) -> HelloRejected | None:
         """Return a refusal if a caller belongs to another history, or to a fork."""
         keeper = self._history
         if keeper is None:
@@ -313,39 +313,42 @@ class Admission(Guard):
         else:
             relation = keeper.meet(hello.sender, theirs, learn=hello.to == self._transport.node_id)
         if rules.supersedes(own, theirs):
-            return Refusal(
+            return HelloRejected(
                 f"member {hello.sender:x} belongs to cluster {hello.cluster_id:x}, which cluster "
                 f"{own.cluster_id:x} has replaced without this member",
-                RefusalCode.SUPERSEDED,
+                RejectionCode.SUPERSEDED,
                 history=own,
             )
         return self._refusal(keeper, hello.sender, theirs, relation)
 
-    def _vet_answer(self, peer: NodeId, answer: Welcome | Refusal) -> Refusal | None:
+    def _vet_answer(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloRejected | None:
         """Return a refusal if the member that has answered belongs to another history, or to a fork."""
         keeper, theirs = self._history, answer.history
         if keeper is None:
             return None
         if theirs is None:  # compat: 0.1
-            if isinstance(answer, Welcome):
+            if isinstance(answer, HelloAccepted):
                 keeper.forget(peer)
-            return Refusal(_CONFLICTS[Relation.FORKED], RefusalCode.HISTORY) if self.fork else None
-        relation = keeper.meet(peer, theirs, learn=isinstance(answer, Welcome))
-        if isinstance(answer, Refusal) and answer.code in (RefusalCode.HISTORY, RefusalCode.SUPERSEDED):
+            return HelloRejected(_CONFLICTS[Relation.FORKED], RejectionCode.HISTORY) if self.fork else None
+        relation = keeper.meet(peer, theirs, learn=isinstance(answer, HelloAccepted))
+        if isinstance(answer, HelloRejected) and answer.code in (
+            RejectionCode.HISTORY,
+            RejectionCode.SUPERSEDED,
+        ):
             if relation is Relation.SAME:  # only the peer has the entries that show the difference
                 keeper.refuse(peer, theirs, Relation.FORKED if theirs.id == keeper.id else Relation.OTHER)
             return answer
         return self._refusal(keeper, peer, theirs, relation)
 
     def _refusal(
-        self, keeper: HistoryKeeper, peer: NodeId, theirs: History, relation: Relation
-    ) -> Refusal | None:
+        self, keeper: HistoryTracker, peer: NodeId, theirs: History, relation: Relation
+    ) -> HelloRejected | None:
         if relation is Relation.SAME:
             if not self.fork:
                 return None
             keeper.refuse(peer, theirs, relation := Relation.FORKED)
         reason = _ONE_IS_EMPTY if keeper.one_is_empty(theirs) else _CONFLICTS[relation]
-        return Refusal(reason, RefusalCode.HISTORY, history=keeper.current())
+        return HelloRejected(reason, RejectionCode.HISTORY, history=keeper.current())
 
     def _give_way(self, peer: Side, *, called: bool) -> None:
         """Suspect this member's data if a peer of another history shows that it must not be used."""
@@ -390,17 +393,17 @@ class Admission(Guard):
             if len(self._seekers) > 1:  # a single one may be left over from an earlier cluster
                 self._lose_if_outlived()
 
-    def _answered(self, member: NodeId, answer: Welcome | Refusal) -> None:
+    def _answered(self, member: NodeId, answer: HelloAccepted | HelloRejected) -> None:
         """Handle what a peer of the same history says about this member."""
         if not self._skip:
             self._compare(member, answer)
-        if isinstance(answer, Welcome):
+        if isinstance(answer, HelloAccepted):
             self._defer_to(answer)
             if self._roll is not None and answer.bound:
                 self._roll.bound(member, answer.takes_part)
             elif self._roll is not None:
                 self._roll.unaware(member)
-        elif answer.code == RefusalCode.SUPERSEDED:
+        elif answer.code == RejectionCode.SUPERSEDED:
             # compat: 0.1, which says this to every member with a removed ID, also to a restored one.
             origin = Origin.UPGRADE if self._history is None else self._history.current().origin
             if not (self._skip or self._has_leader()) and origin in (Origin.UPGRADE, Origin.BOOTSTRAP):
@@ -412,13 +415,13 @@ class Admission(Guard):
                 # A member that joined later refuses every founder, because it was not there at the founding.
                 self._later_member_exists()
 
-    def _compare(self, member: NodeId, answer: Welcome | Refusal) -> None:
+    def _compare(self, member: NodeId, answer: HelloAccepted | HelloRejected) -> None:
         raft, mark = self._raft, _mark(answer)
         term, last_index = (0, 0) if self._position is None else self._position()
         own = Position(term, True, last_index, _no_entries)
         if raft is not None:
             own = Position(term, raft.voted_for != NOBODY, last_index, raft.log.term_at)
-        if isinstance(answer, Refusal) and answer.replaced:
+        if isinstance(answer, HelloRejected) and answer.replaced:
             self._lose(Cause.REPLACED)
         elif rules.is_stale(own, mark):
             vote = "its vote and " if mark.voted else ""
@@ -429,7 +432,7 @@ class Admission(Guard):
                 mark,
             )
 
-    def _defer_to(self, answer: Welcome | Refusal | None) -> None:
+    def _defer_to(self, answer: HelloAccepted | HelloRejected | None) -> None:
         """Let a peer with more committed entries campaign first, in case a majority has stale data."""
         raft, theirs = self._raft, None if answer is None else answer.history
         if raft is None or theirs is None or raft.leader_id != NOBODY:
@@ -437,13 +440,13 @@ class Admission(Guard):
         if any(landmark.index > raft.log.last_index for landmark in theirs.landmarks):
             raft.defer_election()
 
-    def _lose(self, cause: Cause, reason: str = "", mark: Mark | None = None) -> None:
+    def _lose(self, cause: Cause, reason: str = "", mark: HighWaterMark | None = None) -> None:
         if self._lost is not None:
             return
         urls = [status.address for status in self._transport.peer_status().values() if status.address]
         urls += [url for each in self._seekers.values() for url in each]
         known = tuple(dict.fromkeys(urls))
-        self._lost = Suspected(Suspicion(reason or _REASONS[cause], known, cause, mark or Mark()))
+        self._lost = Suspected(Suspicion(reason or _REASONS[cause], known, cause, mark or HighWaterMark()))
         self._news.set()
         if self._fail is not None:
             self._fail(self._lost)
@@ -478,7 +481,7 @@ class Admission(Guard):
         self.on_admitted()
 
     async def _wait(
-        self, roll: RollCall, take_part: Callable[[], None], fail: Callable[[BaseException], None]
+        self, roll: BootstrapQuorum, take_part: Callable[[], None], fail: Callable[[BaseException], None]
     ) -> None:
         patience = PATIENCE_SECONDS
         clock = asyncio.get_running_loop().time
@@ -533,16 +536,19 @@ class Admission(Guard):
                 "this member has no data, and too few founders are left to confirm that it is new",
             )
 
-    def _bind(self, hello: Hello, welcome: Welcome) -> Welcome | Refusal:
+    def _bind(self, hello: Hello, welcome: HelloAccepted) -> HelloAccepted | HelloRejected:
         """Remember an initial member's incarnation, and refuse one that asks with another."""
         try:
             bound = self._record.bind(hello.sender, hello.incarnation)
-            refusal = Refusal(
+            refusal = HelloRejected(
                 f"member {hello.sender:x} was in the cluster before and has lost its data",
-                RefusalCode.FORGOTTEN,
+                RejectionCode.FORGOTTEN,
             )
         except StorageError as error:
-            bound, refusal = False, Refusal(f"cannot store its incarnation: {error}", RefusalCode.BUSY)
+            bound, refusal = (
+                False,
+                HelloRejected(f"cannot store its incarnation: {error}", RejectionCode.BUSY),
+            )
         if not hello.incarnation:
             return welcome
         return replace(welcome, bound=True, takes_part=self._record.takes_part) if bound else refusal

@@ -34,7 +34,7 @@ FOUNDING_INDEX = 1
 """Index of the first entry of a new cluster's log: see `oarlock.raft.bootstrap`."""
 
 
-class RollCall:
+class BootstrapQuorum:
     """Collects the other founders' answers, which decide whether a founder without data can take part.
 
     `oarlock.node.bootstrap` explains the rule.

@@ -16,10 +16,10 @@ from oarlock.node.ports import Environment
 from oarlock.raft import Member
 from oarlock.storage import DataDir
 from oarlock.transport.addresses import parse_peer_url
-from oarlock.transport.introductions import Guard
+from oarlock.transport.handshake import HandshakePolicy
 from oarlock.transport.joining import ask_member
 from oarlock.wire import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST
-from oarlock.wire.handshake import Hello, Join, Refusal, RefusalCode, Welcome
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, RejectionCode
 
 _log = logging.getLogger("oarlock.node")
 
@@ -96,8 +96,8 @@ async def _probe(survivor: Survivor, environment: Environment) -> str:
     return found
 
 
-class _Unavailable(Guard):
+class _Unavailable(HandshakePolicy):
     """Refuses all peers, because this member has not opened its data."""
 
-    def answer(self, hello: Hello, usual: Welcome | Refusal) -> Welcome | Refusal:
-        return Refusal("this member is starting", RefusalCode.BUSY)
+    def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
+        return HelloRejected("this member is starting", RejectionCode.BUSY)

@@ -44,10 +44,10 @@ from oarlock.raft.types import (
     CONFIGURATION,
     NO_SNAPSHOT,
     NOBODY,
+    CompactedPrefix,
     Configuration,
     Entry,
     HardState,
-    LogBase,
     Member,
     Milliseconds,
 )
@@ -220,9 +220,9 @@ class _Stored(NamedTuple):
 
     log: Log
     tail: Tail | None
-    reset: LogBase | None
+    reset: CompactedPrefix | None
     """The last entry of the snapshot if the log has to start after it, because it does not contain it."""
-    last: LogBase
+    last: CompactedPrefix
     time: Milliseconds
     """Time on the cluster's clock at the last entry."""
     configuration: Configuration
@@ -248,7 +248,7 @@ def _read(path: Path, files: Files, *, repair: bool) -> _Stored:
     recovered = log.recovered
     history = ConfigurationHistory(snapshot)
     if not recovered.includes(snapshot):
-        last = LogBase(snapshot.index, snapshot.term)
+        last = CompactedPrefix(snapshot.index, snapshot.term)
         return _Stored(log, tail, last, last, snapshot.time, history.current)
     before = () if recovered.left_out is None else recovered.left_out.configurations
     history.appended(entry for entry in (*before, *recovered.entries) if entry.index > history.index)

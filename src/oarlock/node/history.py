@@ -29,7 +29,7 @@ from msgspec.structs import replace
 from oarlock.errors import DataLost
 from oarlock.node import rules
 from oarlock.node.bootstrap import FOUNDING_INDEX
-from oarlock.node.marks import MEMBERS_MAX
+from oarlock.node.high_water_marks import MEMBERS_MAX
 from oarlock.node.rules import Cause, Relation, Side
 from oarlock.node.suspicion import Suspected, Suspicion
 from oarlock.raft import NOBODY, Index, NodeId, Raft
@@ -165,7 +165,7 @@ def _term_boundaries(log: RaftLog, last: Index) -> Iterator[Index]:
         last = first - 1
 
 
-class HistoryKeeper:
+class HistoryTracker:
     """One member's history, and what it has heard of its peers' histories.
 
     Args:

@@ -22,7 +22,7 @@ from oarlock.node.background_files import to_completion
 from oarlock.node.force_flag import apply_force_flag
 from oarlock.node.force_new_cluster import locked
 from oarlock.node.history import describe, read_history
-from oarlock.node.opening import Identity, Opening
+from oarlock.node.instance import MemberIds, MemberInstance
 from oarlock.node.ports import GROUP, Application, Environment, Halt, NodeSettings, Reopen
 from oarlock.node.replacement import keep_asking
 from oarlock.node.rules import Cause, State
@@ -37,11 +37,11 @@ from oarlock.node.suspicion import (
 )
 from oarlock.raft import Member, NodeId
 from oarlock.runtime import Runtime
+from oarlock.runtime.cluster_events import EventHistory
 from oarlock.runtime.status import Quarantined, Status, status_without_core
-from oarlock.runtime.turning_points import History as TurningPoints
 from oarlock.storage import DataDir
 from oarlock.transport.joining import ask_to_join
-from oarlock.wire.handshake import History, Invitation
+from oarlock.wire.handshake import History, JoinResponse
 
 _log = logging.getLogger("oarlock.node")
 
@@ -65,15 +65,15 @@ class Node:
         state: where the member is in its life cycle.
         on_state: called when that has changed.
         runtime: runs the member. None until it has loaded its log, and while it is closed.
-        opening: the member's parts, as of the last time that it was opened.
+        instance: the member's parts, as of the last time that it was opened.
     """
 
     def __init__(self, settings: NodeSettings, application: Application, environment: Environment) -> None:
         self.state = State.STARTING
         self.on_state: Callable[[State], object] = lambda state: None
-        self.identity = Identity()
+        self.identity = MemberIds()
         self.runtime: Runtime | None = None
-        self.opening: Opening | None = None
+        self.instance: MemberInstance | None = None
         self._settings = settings
         self._application = application
         self._environment = environment
@@ -131,17 +131,17 @@ class Node:
         is_running = runtime is not None and not (runtime.failed.done() or runtime.removed.done())
         if runtime is not None and is_running and (successor := await runtime.hand_over()):
             _log.info("handed leadership over to %x", successor)
-        if self.opening is not None:
-            await self.opening.parts.aclose()
+        if self.instance is not None:
+            await self.instance.parts.aclose()
 
     async def _close(self, error: BaseException) -> None:
         """Close the member because of an error. Only one that leaves the disk in doubt is passed on."""
         self.runtime = None
         self._enter(State.STARTING, self._waiting)
-        if self.opening is not None and isinstance(error, _SURVIVABLE):
-            await self.opening.parts.aclose()
-        elif self.opening is not None:
-            await self.opening.parts.__aexit__(type(error), error, error.__traceback__)
+        if self.instance is not None and isinstance(error, _SURVIVABLE):
+            await self.instance.parts.aclose()
+        elif self.instance is not None:
+            await self.instance.parts.__aexit__(type(error), error, error.__traceback__)
 
     async def _open_eventually(self, error: BaseException | None) -> Runtime:
         """Open the member, as often as it takes.
@@ -202,7 +202,7 @@ class Node:
         return suspicion
 
     def _suspicion_of(self, error: BaseException) -> Suspicion:
-        machine = None if self.opening is None else self.opening.machine
+        machine = None if self.instance is None else self.instance.machine
         return replace(suspicion_of(error), applied_index=0 if machine is None else machine.applied_index)
 
     def _enter(self, state: State, waiting: str = "") -> None:
@@ -282,7 +282,7 @@ class Node:
 
     async def _seek_replacement(
         self, path: Path, suspicion: Suspicion, seconds: float | None
-    ) -> Invitation | None:
+    ) -> JoinResponse | None:
         """Ask for a new ID, and then move the data into quarantine. Return None if the time is over."""
         others = self._others(path, suspicion)
         if not others:
@@ -314,7 +314,7 @@ class Node:
     def _stored_history(self, path: Path) -> History | None:
         with suppress(StorageError):
             if (identity := DataDir.identity(path, self._files)) is not None:
-                self.identity = Identity(*identity.ids)
+                self.identity = MemberIds(*identity.ids)
                 return read_history(self._files, path, self.identity.member_id, self.identity.cluster_id)
         return None
 
@@ -335,7 +335,7 @@ class Node:
         lost: bool,
         history: History | None = None,
         own: int = 0,
-    ) -> Invitation:
+    ) -> JoinResponse:
         """Ask members for an invitation: see `keep_asking`.
 
         Args:
@@ -378,34 +378,36 @@ class Node:
 
     # ── opening ────────────────────────────────────────────────────────────────────────────────────
 
-    async def _open(self, invitation: Invitation | None) -> Runtime:
+    async def _open(self, invitation: JoinResponse | None) -> Runtime:
         """Determine the member's identity, and open it.
 
         Args:
             invitation: the member's new ID, if it was just replaced.
         """
         settings = self._settings
-        self.opening = None
+        self.instance = None
         stored = None if settings.data_dir is None else DataDir.identity(settings.data_dir, self._files)
         if invitation is None and stored is not None:
-            self.identity = Identity(*stored.ids)
+            self.identity = MemberIds(*stored.ids)
         elif invitation is None and settings.bootstrap is not None:
-            self.identity = Identity(settings.bootstrap.cluster_id, settings.bootstrap.member_id)
+            self.identity = MemberIds(settings.bootstrap.cluster_id, settings.bootstrap.member_id)
         else:
             invitation = invitation or await self._join()
-            self.identity = Identity(invitation.cluster_id, invitation.member_id)
-        self.opening = opening = Opening(settings, self._environment, self.identity, self._quarantines)
-        await opening.open(self._application, invitation)
-        runtime = opening.runtime
+            self.identity = MemberIds(invitation.cluster_id, invitation.member_id)
+        self.instance = instance = MemberInstance(
+            settings, self._environment, self.identity, self._quarantines
+        )
+        await instance.open(self._application, invitation)
+        runtime = instance.runtime
         runtime.describe = self._describe
         runtime.failed.add_done_callback(self._remember_failure)
         if invitation is None and not runtime.configuration.voters:
             # It crashed after it got its identity but before it had a log, so it does not know the others.
-            opening.transport.set_members(GROUP, await self._find_others(runtime.node_id))
+            instance.transport.set_members(GROUP, await self._find_others(runtime.node_id))
         self.runtime = runtime
-        await self._application.serve(runtime, opening.parts)
-        opening.admission.on_admitted = partial(self._enter, State.SERVING)
-        self._enter(State.SERVING if opening.admission.admitted else State.BOOTSTRAPPING)
+        await self._application.serve(runtime, instance.parts)
+        instance.admission.on_admitted = partial(self._enter, State.SERVING)
+        self._enter(State.SERVING if instance.admission.admitted else State.BOOTSTRAPPING)
         return runtime
 
     async def _find_others(self, own: NodeId) -> Sequence[Member]:
@@ -415,7 +417,7 @@ class Node:
         urls = set(self._settings.peer_urls)
         return [member for member in bootstrap.configuration.members if urls.isdisjoint(member.peer_urls)]
 
-    async def _join(self, own: NodeId = 0) -> Invitation:
+    async def _join(self, own: NodeId = 0) -> JoinResponse:
         self._enter(State.JOINING, f"this member asks {', '.join(self._settings.join)} to join their cluster")
         async with self._waiting_for(None):
             invitation = await self._ask(self._settings.join, "", lost=False, own=own)
@@ -439,10 +441,10 @@ class Node:
         bare = status_without_core(member_id, cluster_id, settings.name, settings.config.election_timeout)
         return self._describe(bare)
 
-    def turning_points(self, since: str = "") -> TurningPoints:
+    def turning_points(self, since: str = "") -> EventHistory:
         """Return what has happened to the member since it was last opened."""
         if self.runtime is None:
-            return TurningPoints(id="", now=0.0, mark="", points=())
+            return EventHistory(id="", now=0.0, mark="", points=())
         return self.runtime.turning_points(since)
 
     def _describe(self, status: Status) -> Status:
@@ -451,9 +453,9 @@ class Node:
             for path, record in self._quarantines.items()
         )
         status = replace(status, state=self.state.value, quarantined=quarantined)
-        if self.opening is None or self.runtime is None:
+        if self.instance is None or self.runtime is None:
             return replace(status, waiting=self._waiting or "this member is starting")
-        admission, history = self.opening.admission, self.opening.history
+        admission, history = self.instance.admission, self.instance.history
         return replace(
             status,
             waiting=admission.fork or admission.waiting_for(),

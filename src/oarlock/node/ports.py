@@ -15,12 +15,12 @@ import msgspec
 from oarlock.errors import StorageError
 from oarlock.machine import Machine
 from oarlock.raft import Config, Configuration, Member, NodeId
-from oarlock.runtime import Host, OwnEntry, Runtime, RuntimeLimits, SnapshotPolicy, Transport
+from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy, Transport
 from oarlock.storage import DataDir, Files, RealFiles
-from oarlock.transport.introductions import Introductions
+from oarlock.transport.handshake import Handshaker
 from oarlock.transport.joining import Ask
 from oarlock.transport.status import PeerStatus
-from oarlock.wire.handshake import Invitation, Join, Refusal
+from oarlock.wire.handshake import HelloRejected, Join, JoinResponse
 
 GROUP = 1
 """The ID of a member's only Raft group."""
@@ -54,7 +54,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The name that the initial members gave the cluster, to be stored."""
     config: Config
     """The core's settings. Its `id` is ignored."""
-    own: OwnEntry
+    own: MemberAttributes
     policy: SnapshotPolicy | None = None
     limits: RuntimeLimits = RuntimeLimits()
     refuse_when_full: bool = False
@@ -68,7 +68,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
 class NodeTransport(Transport, Protocol):
     """A transport with handshakes, such as `TcpTransport`."""
 
-    introductions: Introductions
+    introductions: Handshaker
 
     @property
     def node_id(self) -> NodeId: ...
@@ -80,7 +80,7 @@ class NodeTransport(Transport, Protocol):
     def ask_founders(self, incarnation: int) -> None:
         """Introduce this member with this incarnation from now on."""
 
-    def answer_joins(self, answer: Callable[[Join], Invitation | Refusal]) -> None:
+    def answer_joins(self, answer: Callable[[Join], JoinResponse | HelloRejected]) -> None:
         """Answer servers that want to join with this function."""
 
     def disconnect(self, peer: NodeId) -> None:

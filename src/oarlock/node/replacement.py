@@ -17,10 +17,10 @@ from oarlock.errors import ChangeRefused, RequestError, Stopped, UsageError
 from oarlock.node import rules
 from oarlock.raft.succession import succession
 from oarlock.raft.types import Change, Configuration, Member, NodeId
-from oarlock.transport.joining import STARTING, AddressTaken, AskLater, invitation_for, member_for
-from oarlock.wire.handshake import History, Invitation, Join, Refusal, RefusalCode
+from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, invitation_for, member_for
+from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, RejectionCode
 
-_logger = logging.getLogger("oarlock.node")
+_log = logging.getLogger("oarlock.node")
 
 ASK_SECONDS = 30.0
 """How long a new member keeps asking while nobody answers: the network may not be up yet."""
@@ -34,8 +34,8 @@ _CHECKS_MAX = 64
 
 
 async def keep_asking(
-    ask: Callable[[], Awaitable[Invitation]], on_wait: Callable[[str], None], *, for_ever: bool
-) -> Invitation:
+    ask: Callable[[], Awaitable[JoinResponse]], on_wait: Callable[[str], None], *, for_ever: bool
+) -> JoinResponse:
     """Ask for an invitation until a member gives one.
 
     While the cluster replaces this member's predecessor, that needs a majority, however long it takes.
@@ -59,7 +59,7 @@ async def keep_asking(
             refused_since = (clock() if refused_since is None else refused_since) if refused else None
             # The others may take a while to notice that a machine without power is gone.
             limit = ASK_SECONDS if isinstance(error, AddressTaken) else REFUSED_SECONDS
-            if for_ever or isinstance(error, AskLater):
+            if for_ever or isinstance(error, RetryLater):
                 on_wait(str(error))
             elif refused_since is not None and clock() - refused_since > limit:
                 raise
@@ -68,7 +68,7 @@ async def keep_asking(
         await asyncio.sleep(_PAUSE_SECONDS)
 
 
-class Replacing(Protocol):
+class MembershipPort(Protocol):
     """The part of a running member through which servers join. `Runtime` implements this."""
 
     @property
@@ -83,7 +83,7 @@ class Replacing(Protocol):
     def change_membership(self, change: Change) -> Awaitable[object]: ...
 
 
-class Successions:
+class JoinHandler:
     """Answers servers that want to join a cluster, on behalf of one member.
 
     Args:
@@ -96,7 +96,7 @@ class Successions:
     def __init__(
         self,
         cluster_id: int,
-        member: Replacing,
+        member: MembershipPort,
         has_started: Callable[[Member], bool] = lambda member: False,
         history: Callable[[], History] | None = None,
     ) -> None:
@@ -112,36 +112,36 @@ class Successions:
         self._checks: dict[Join, asyncio.Task[bool]] = {}
         """For each server that joins for the first time: see `_is_up_to_date`."""
 
-    def answer(self, join: Join) -> Invitation | Refusal:
+    def answer(self, join: Join) -> JoinResponse | HelloRejected:
         """Answer a server that asks to join: with its identity, or with the reason for a refusal."""
         configuration, history = self._member.committed_configuration, self._history()
         if self._closed or not configuration.voters:
             return STARTING
         if not rules.may_replace(history, join.history):
-            return Refusal(
+            return HelloRejected(
                 "this cluster has another history than the server's data. To replace that data anyway, stop "
                 "the server and run `oarlock member replace`",
-                RefusalCode.HISTORY,
+                RejectionCode.HISTORY,
             )
         history = replace(history, landmarks=())
         if join.successor and configuration.member(join.successor) is not None:
-            return Invitation(self._cluster_id, join.successor, configuration.members, history)
+            return JoinResponse(self._cluster_id, join.successor, configuration.members, history)
         found = member_for(configuration, join)
-        if isinstance(found, Refusal):
+        if isinstance(found, HelloRejected):
             return found
         if not (configuration.is_voter(found.id) or join.lost or self._has_started(found)):
             if not self._is_up_to_date(join):
-                return Refusal("this member asks the leader for the latest members", RefusalCode.BUSY)
-            return Invitation(self._cluster_id, found.id, configuration.members, history)
+                return HelloRejected("this member asks the leader for the latest members", RejectionCode.BUSY)
+            return JoinResponse(self._cluster_id, found.id, configuration.members, history)
         if not join.successor:
             return self._refuse_replacement(configuration, join, found)
         name = found.label or f"{found.id:x}"
         if self._member.is_connected(found.id):
             why = f"member {name} with this address is running: does another server have the same peer URL?"
-            return Refusal(why, RefusalCode.RUNNING)
+            return HelloRejected(why, RejectionCode.RUNNING)
         self._begin(configuration, found, join)
         why = f": {self._problem}" if self._problem else ""
-        return Refusal(f"{name} has lost its data and is being replaced{why}", RefusalCode.LATER)
+        return HelloRejected(f"{name} has lost its data and is being replaced{why}", RejectionCode.LATER)
 
     async def close(self) -> None:
         """Stop replacing members. Idempotent."""
@@ -176,12 +176,12 @@ class Successions:
 
     def _refuse_replacement(
         self, configuration: Configuration, join: Join, found: Member
-    ) -> Invitation | Refusal:
+    ) -> JoinResponse | HelloRejected:
         """Refuse a server that has lost its data, but does not ask for a new ID."""
         answer = invitation_for(configuration, self._cluster_id, join)
-        if isinstance(answer, Refusal):
+        if isinstance(answer, HelloRejected):
             return answer
-        return Refusal(
+        return HelloRejected(
             f"the member at {','.join(found.peer_urls)} ({found.name}, {found.id:x}) was started before, but "
             "its data is lost, so it cannot rejoin safely. Remove it with `oarlock member remove "
             f"{found.id:x}`, and add it again with `oarlock member add`"
@@ -208,6 +208,6 @@ class Successions:
             )
         else:
             self._problem = ""
-            _logger.warning(
+            _log.warning(
                 "member %s (%x) has lost its data, and returns as %x", lost.label, lost.id, change.add[0].id
             )

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from oarlock.node.marks import Mark
+from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.raft.types import Index, NodeId, Term
 from oarlock.wire.handshake import History, Landmark, Origin
 
@@ -195,7 +195,7 @@ class Position(NamedTuple):
     """Returns the term of an entry; None if it was compacted."""
 
 
-def is_stale(own: Position, mark: Mark) -> bool:
+def is_stale(own: Position, mark: HighWaterMark) -> bool:
     """Return whether a member's data lacks something that a peer has seen of it.
 
     A leader of a later term may have replaced acknowledged entries, so the log only counts within the mark's
@@ -242,7 +242,7 @@ def is_proven(cause: Cause) -> bool:
     return cause in (Cause.STALE, Cause.REPLACED, Cause.SPLIT, Cause.ORDERED)
 
 
-def still_stands(cause: Cause, mark: Mark, own: Position | None) -> bool:
+def still_stands(cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
     """Examine a stored suspicion again, because other data may have been mounted since.
 
     Args:

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from oarlock.errors import DataDirError, DataLost
-from oarlock.node.marks import Mark
+from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.rules import Cause
 from oarlock.storage.datadir import FORMAT_VERSION, GUARDED_VERSION, DataDir, read_file, unusable, write_file
 from oarlock.storage.files import Files, RealFiles
@@ -30,7 +30,7 @@ class Suspicion(msgspec.Struct, frozen=True):
     peer_urls: tuple[str, ...] = ()
     """Members that are known to run, in addition to those in the settings."""
     cause: Cause = Cause.UNREADABLE
-    mark: Mark = Mark()
+    mark: HighWaterMark = HighWaterMark()
     """The high-water mark that stale data does not reach."""
     applied_index: int = 0
     """The last entry in the state machine, which is committed although the log may not say so."""
@@ -48,7 +48,7 @@ class Suspected(DataLost):
         self.suspicion = suspicion
 
 
-class Peers(msgspec.Struct, frozen=True):
+class PeersFileContent(msgspec.Struct, frozen=True):
     """The content of the file PEERS: the peer URLs of the other members."""
 
     peer_urls: tuple[str, ...]
@@ -105,7 +105,7 @@ def stored_suspicion(directory: Path, files: Files | None = None) -> Suspicion |
 def remembered_peers(directory: Path, files: Files | None = None) -> tuple[str, ...]:
     """Return the addresses in the file PEERS, or none."""
     try:
-        found = read_file(files or RealFiles(), directory / PEERS, Peers)
+        found = read_file(files or RealFiles(), directory / PEERS, PeersFileContent)
     except (DataLost, OSError):
         return ()
     return () if found is None else found.peer_urls

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 
 from oarlock.errors import DataLost, LogForked, StorageError, invariant
-from oarlock.raft.types import Entry, Index, LogBase, Term
+from oarlock.raft.types import CompactedPrefix, Entry, Index, Term
 
 BATCH_ENTRIES_MAX = 16384
 """Largest number of entries in a batch. It limits the time to build and decode a batch of tiny entries."""
@@ -37,10 +37,10 @@ class RaftLog:
         self,
         entries: Sequence[Entry],
         commit_index: Index,
-        base: LogBase | None = None,
+        base: CompactedPrefix | None = None,
         applied_index: Index = 0,
     ) -> None:
-        base = LogBase() if base is None else base
+        base = CompactedPrefix() if base is None else base
         self._entries: list[Entry] = list(entries)
         term = base.term
         for expected, entry in enumerate(self._entries, start=base.index + 1):
@@ -176,7 +176,7 @@ class RaftLog:
         del self._entries[: index - self.base_index]
         self.base_index, self.base_term = index, term
 
-    def restart(self, base: LogBase) -> None:
+    def restart(self, base: CompactedPrefix) -> None:
         """Remove all entries, because a snapshot replaces them (5.1). The next entry follows `base`."""
         invariant(base.index > self.commit_index, "a snapshot that replaces the log is ahead of it")
         self._entries.clear()

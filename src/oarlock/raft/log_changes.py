@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from oarlock.errors import invariant
 from oarlock.raft import trace
-from oarlock.raft.types import Entry, Index, LogBase, Snapshot
+from oarlock.raft.types import CompactedPrefix, Entry, Index, Snapshot
 
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
@@ -42,7 +42,7 @@ def truncate(raft: Raft, index: Index) -> None:
 
 def replace_by_snapshot(raft: Raft, snapshot: Snapshot) -> None:
     """Replace the log by a durable snapshot: the next entry is the one after it (5.1)."""
-    raft.log.restart(LogBase(snapshot.index, snapshot.term))
+    raft.log.restart(CompactedPrefix(snapshot.index, snapshot.term))
     raft.durable.restarted()
     raft.configurations.restarted(snapshot)
     raft.clock.stamped(snapshot.time, raft.now)

@@ -78,10 +78,10 @@ class AppendEntries(_Message, frozen=True, tag=5):
     when the round began (see `oarlock.raft.reads`)."""
     stored_index: Index = 0
     """The leader's own log is durable up to this index. So the others notice if it returns with a stale copy:
-    see `oarlock.node.marks`. 0 in older releases."""
+    see `oarlock.node.high_water_marks`. 0 in older releases."""
     early_after: Index = 0
     """If not 0, the follower needs a snapshot first, and should keep the entries after this index until then:
-    see `oarlock.raft.early_entries`. Older releases ignore this."""
+    see `oarlock.raft.buffered_entries`. Older releases ignore this."""
 
 
 class AppendEntriesReply(_Message, frozen=True, tag=6):

@@ -49,16 +49,16 @@ from oarlock.raft.outbox import Outbox
 from oarlock.raft.progress import Progress
 from oarlock.raft.ready import Ready
 from oarlock.raft.roles import TRANSITIONS, Role
-from oarlock.raft.snapshots import Snapshots
+from oarlock.raft.snapshots import SnapshotState
 from oarlock.raft.types import (
     NO_SNAPSHOT,
     NOBODY,
     Change,
+    CompactedPrefix,
     Configuration,
     Entry,
     HardState,
     Index,
-    LogBase,
     NodeId,
     StoredSnapshot,
     Term,
@@ -100,7 +100,7 @@ class Raft:
         random: random_module.Random,
         now: float,
         applied_index: Index = 0,
-        base: LogBase | None = None,
+        base: CompactedPrefix | None = None,
         snapshot: StoredSnapshot | None = None,
         configurations: Sequence[Entry] = (),
         trace: Callable[[trace.Event], None] | None = None,
@@ -124,7 +124,7 @@ class Raft:
         invariant(self.log.base_index <= applied_index, "the log starts at or before the applied index")
         self.applied_index: Index = applied_index
         self.durable = Durability(self.log, hard_state, config.stall_timeout)
-        self.snapshots = Snapshots(self, snapshot)
+        self.snapshots = SnapshotState(self, snapshot)
         self.configurations = ConfigurationHistory(covered)
         for known in (configurations, entries):
             self.configurations.appended(entry for entry in known if entry.index > self.configurations.index)

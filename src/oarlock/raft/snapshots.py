@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from oarlock.errors import invariant
 from oarlock.raft import log_changes, snapshot_permits, trace
-from oarlock.raft.early_entries import EarlyEntries
+from oarlock.raft.buffered_entries import BufferedEntries
 from oarlock.raft.leader_state import leading_of
 from oarlock.raft.messages import InstallSnapshot, InstallSnapshotReply
 from oarlock.raft.progress import Progress, ProgressState
@@ -37,7 +37,7 @@ _SNAPSHOT_FACTOR = 4
 """How many times `Config.log_bytes_max` a leader keeps at most, for a follower with a large snapshot."""
 
 
-class Snapshots:
+class SnapshotState:
     """One member's snapshots: the newest one, and those that are being written or fetched.
 
     `Ready.take_snapshot` and `Ready.fetch` ask the driver for a snapshot. The driver reports the result by
@@ -61,7 +61,7 @@ class Snapshots:
         """Number of bytes that the driver has fetched."""
         self.unavailable: tuple[NodeId, Index, int] | None = None
         """The last snapshot that the driver could not fetch from another follower: see `_origin`."""
-        self.early = EarlyEntries(raft.config.early_bytes_max)
+        self.early = BufferedEntries(raft.config.early_bytes_max)
         """The entries that have arrived before the snapshot that this member needs."""
         self.installing: Index = 0
         """Index of the snapshot that is replacing the state machine's state, or 0."""

@@ -213,17 +213,20 @@ class StoredSnapshot(msgspec.Struct, frozen=True, array_like=True):
     """CRC-32C of the state machine's part."""
 
 
-class LogBase(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class CompactedPrefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The last entry that was removed from a log's beginning: its index and term, both 0 if there is none."""
 
     index: Index = 0
     term: Term = 0
 
 
-class LeftOut(msgspec.Struct, frozen=True):
+LogBase = CompactedPrefix  # compat: 0.1, for custom storages
+
+
+class SkippedEntries(msgspec.Struct, frozen=True):
     """Stored entries that a member does not load when it starts: its state or a snapshot includes them."""
 
-    last: LogBase
+    last: CompactedPrefix
     """Index and term of the last omitted entry."""
     configurations: tuple[Entry, ...] = ()
     """The omitted entries that contain configurations."""
@@ -237,8 +240,8 @@ class Recovered(msgspec.Struct, frozen=True):
     hard_state: HardState
     entries: Sequence[Entry]
     """Consecutive entries. The first one follows `base`, or the last omitted entry."""
-    base: LogBase = LogBase()
-    left_out: LeftOut | None = None
+    base: CompactedPrefix = CompactedPrefix()
+    left_out: SkippedEntries | None = None
 
     def includes(self, snapshot: Snapshot) -> bool:
         """Return whether the log has the last entry of a snapshot. If not, the snapshot replaces the log.

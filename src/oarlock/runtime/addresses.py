@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from oarlock.errors import UsageError
 from oarlock.raft import Member, NodeId, Raft
 from oarlock.raft.succession import is_vacant
-from oarlock.runtime.notes import notes_group
+from oarlock.runtime.out_of_band import notes_group
 from oarlock.runtime.ports import Transport
 
 _log = logging.getLogger("oarlock.runtime")

@@ -26,7 +26,7 @@ from oarlock.raft.messages import ChangeMembershipReply
 from oarlock.raft.succession import taking_seats
 from oarlock.raft.types import NOBODY, Change, Member
 from oarlock.runtime.conditions import Conditions
-from oarlock.runtime.settings import Host, OwnEntry
+from oarlock.runtime.settings import Host, MemberAttributes
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -41,7 +41,7 @@ class _Request:
     """Until when a missing quorum is tolerated; 0 if the quorum was not missing yet."""
 
 
-class Changes:
+class ChangeRequests:
     """Changes membership and leadership on behalf of one member's callers.
 
     Args:
@@ -96,7 +96,7 @@ class Changes:
                     return self._raft.committed_configuration
         except TimeoutError:
             raise RequestTimeout(timeout, request.sent) from None
-        except _MadeBefore:
+        except _AlreadyApplied:
             return self._raft.committed_configuration
 
     async def _append(self, request: _Request) -> tuple[Index, Term] | None:
@@ -123,7 +123,7 @@ class Changes:
             return None
         except ChangeRefused as refusal:
             if sent_before and await self._made_before(request):
-                raise _MadeBefore from None
+                raise _AlreadyApplied from None
             if refusal.reason is not ChangeReason.IN_PROGRESS and not self._may_pass(request, refusal):
                 raise
             await self._pause(request)
@@ -261,7 +261,7 @@ class Changes:
 
     # ── this member's own entry ────────────────────────────────────────────────────────────────────
 
-    async def publish(self, own: OwnEntry) -> None:
+    async def publish(self, own: MemberAttributes) -> None:
         """Update this member's entry in the configuration to match its settings, however long that takes."""
         raft = self._raft
         delay = 2 * raft.config.election_timeout
@@ -330,7 +330,7 @@ class Changes:
                 await asyncio.sleep(delay)
 
 
-class _MadeBefore(Exception):
+class _AlreadyApplied(Exception):
     """The membership already is as requested, because an earlier attempt of the same request succeeded."""
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from oarlock.errors import InvariantViolated
 
 
-class Expiry:
+class DeadlineTimer:
     """A timer for many deadlines, which calls `sweep` when the earliest one has passed.
 
     `sweep(now)` removes the requests that have expired. It returns the earliest remaining deadline, or

@@ -8,18 +8,18 @@ from math import isinf
 
 from oarlock.raft import NOBODY, NodeId, Raft
 from oarlock.raft.messages import RequestVoteReply
-from oarlock.runtime.observations import Observations
+from oarlock.runtime.metrics import RuntimeMetrics
 
 _log = logging.getLogger("oarlock.runtime")
 
 
-class Elections:
+class LeaderChangeLog:
     """Logs each change of the leader once: the new leader, its votes, and why the previous one was given up.
 
     Only the new leader knows its votes, so the other members log the change without them.
     """
 
-    def __init__(self, raft: Raft, observations: Observations) -> None:
+    def __init__(self, raft: Raft, observations: RuntimeMetrics) -> None:
         self._raft = raft
         self._votes = observations.votes
         self._leader: NodeId = NOBODY

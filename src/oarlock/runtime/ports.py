@@ -13,11 +13,11 @@ from oarlock.errors import LogForked
 from oarlock.raft import Raft
 from oarlock.raft.messages import Message
 from oarlock.raft.types import (
+    CompactedPrefix,
     Configuration,
     Entry,
     HardState,
     Index,
-    LogBase,
     Member,
     NodeId,
     Recovered,
@@ -76,7 +76,7 @@ class LogStorage(Protocol):
         hard_state: HardState | None,
         entries: Sequence[Entry],
         on_durable: Callable[[BaseException | None], None],
-        base: LogBase | None = None,
+        base: CompactedPrefix | None = None,
     ) -> None:
         """Store and sync, without blocking. `entries` replace everything stored from their first index on.
 

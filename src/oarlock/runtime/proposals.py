@@ -44,7 +44,7 @@ from oarlock.errors import (
 from oarlock.machine import Command
 from oarlock.raft import Entry, Raft
 from oarlock.raft.types import COMMAND, NOBODY, Term
-from oarlock.runtime.deadlines import Expiry, report
+from oarlock.runtime.deadlines import DeadlineTimer, report
 
 OnDone = Callable[[Any, BaseException | None], None]
 Ours = dict[int, bytes]
@@ -135,7 +135,7 @@ class Proposals:
         self._refused_in: Term = 0
         """The latest term in which a batch was refused. Its leader has stepped down, and nobody else can lead
         that term, so nothing is sent before the next one."""
-        self._expiry = Expiry(self._expire)
+        self._expiry = DeadlineTimer(self._expire)
 
     def __len__(self) -> int:
         return self._count

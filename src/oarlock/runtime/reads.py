@@ -13,7 +13,7 @@ import msgspec
 
 from oarlock.errors import Busy, NotLeader, RequestTimeout, Stopped
 from oarlock.raft import Index, Raft
-from oarlock.runtime.deadlines import Expiry, report
+from oarlock.runtime.deadlines import DeadlineTimer, report
 
 OnReady = Callable[[BaseException | None], None]
 
@@ -51,7 +51,7 @@ class Reads:
         """Number of contexts for which the leader had to be asked again."""
         self.failed = 0
         """Number of reads that timed out."""
-        self._expiry = Expiry(self._expire)
+        self._expiry = DeadlineTimer(self._expire)
 
     def __len__(self) -> int:
         return self._count

@@ -23,17 +23,17 @@ from collections.abc import Callable, Sequence
 from oarlock.errors import LogForked, OarlockError, WireError, invariant
 from oarlock.raft import Message, Raft, Ready
 from oarlock.raft.messages import PreVoteReply, RequestVoteReply
-from oarlock.raft.types import NOBODY, LogBase
-from oarlock.runtime.applying import Applier
-from oarlock.runtime.changes import Changes
+from oarlock.raft.types import NOBODY, CompactedPrefix
+from oarlock.runtime.applier import Applier
+from oarlock.runtime.changes import ChangeRequests
+from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.conditions import Conditions
-from oarlock.runtime.elections import Elections
-from oarlock.runtime.observations import Observations
+from oarlock.runtime.elections import LeaderChangeLog
+from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.ports import LogStorage
 from oarlock.runtime.proposals import Proposals
 from oarlock.runtime.reads import Reads
 from oarlock.runtime.settings import Host
-from oarlock.runtime.turning_points import TurningPoints
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -68,10 +68,10 @@ class ReadyLoop:
         applier: Applier,
         proposals: Proposals,
         reads: Reads,
-        changes: Changes,
+        changes: ChangeRequests,
         conditions: Conditions,
-        observations: Observations,
-        turning_points: TurningPoints,
+        observations: RuntimeMetrics,
+        turning_points: ClusterEvents,
         on_configuration: Callable[[], None],
         on_failure: Callable[[BaseException], None],
         on_fork: Callable[[int, LogForked], None] | None = None,
@@ -87,7 +87,7 @@ class ReadyLoop:
         self._conditions = conditions
         self._observations = observations
         self._turning_points = turning_points
-        self._elections = Elections(raft, observations)
+        self._elections = LeaderChangeLog(raft, observations)
         self._on_configuration = on_configuration
         self._on_failure = on_failure
         self._on_fork = on_fork
@@ -199,7 +199,7 @@ class ReadyLoop:
         if ready.must_store:
             self._storing.append((ready.number, list(ready.messages_after_stored), self._now))
             install = ready.install
-            base = None if install is None else LogBase(install.index, install.term)
+            base = None if install is None else CompactedPrefix(install.index, install.term)
             self._storage.append(ready.hard_state, ready.entries, self._stored, base)
         elif self._storing:
             self._storing[-1][1].extend(ready.messages_after_stored)

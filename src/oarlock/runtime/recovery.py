@@ -22,16 +22,16 @@ import msgspec
 from oarlock.errors import DataLost, StorageError, UsageError
 from oarlock.machine import InThread, Machine
 from oarlock.raft import Configuration, Entry, HardState, Index, bootstrap
-from oarlock.raft.types import NOBODY, LogBase, Recovered, StoredSnapshot
+from oarlock.raft.types import NOBODY, CompactedPrefix, Recovered, StoredSnapshot
 from oarlock.runtime.ports import LogStorage, SnapshotStorage
 
 
-class StartingPoint(msgspec.Struct, frozen=True, gc=False):
+class InitialState(msgspec.Struct, frozen=True, gc=False):
     """The state with which a member's core starts, as recovered from its log and its newest snapshot."""
 
     hard_state: HardState
     entries: Sequence[Entry]
-    base: LogBase
+    base: CompactedPrefix
     snapshot: StoredSnapshot | None
     applied_index: Index = 0
     """The last entry that the state machine has applied; at least `base.index`."""
@@ -47,7 +47,7 @@ async def recover(
     machine: Machine,
     initial: Configuration | None,
     in_thread: InThread,
-) -> StartingPoint:
+) -> InitialState:
     """Load log and snapshot, make them consistent, and restore the state machine if it needs it.
 
     Args:
@@ -79,17 +79,17 @@ async def recover(
     return msgspec.structs.replace(start, applied_index=index)
 
 
-async def _first_start(log: LogStorage, recovered: Recovered, initial: Configuration | None) -> StartingPoint:
+async def _first_start(log: LogStorage, recovered: Recovered, initial: Configuration | None) -> InitialState:
     if initial is None:
-        return StartingPoint(recovered.hard_state, (), LogBase(), None)
+        return InitialState(recovered.hard_state, (), CompactedPrefix(), None)
     if recovered.hard_state.term:
         raise UsageError("the storage has a term but no log: it does not belong to a founding member")
     hard_state, entries = bootstrap(initial)
     await _append(log, hard_state, entries, None)
-    return StartingPoint(hard_state, entries, LogBase(), None)
+    return InitialState(hard_state, entries, CompactedPrefix(), None)
 
 
-async def _settled(log: LogStorage, recovered: Recovered, stored: StoredSnapshot) -> StartingPoint:
+async def _settled(log: LogStorage, recovered: Recovered, stored: StoredSnapshot) -> InitialState:
     """Make the log consistent with the newest snapshot."""
     index, term = stored.snapshot.index, stored.snapshot.term
     hard_state = recovered.hard_state
@@ -99,19 +99,19 @@ async def _settled(log: LogStorage, recovered: Recovered, stored: StoredSnapshot
     # The snapshot may have become durable before the term of the leader that sent it.
     voted_for = hard_state.voted_for if hard_state.term >= term else NOBODY
     hard_state = HardState(max(hard_state.term, term), voted_for, index)
-    base = LogBase(index, term)
+    base = CompactedPrefix(index, term)
     await _append(log, hard_state, (), base)
-    return StartingPoint(hard_state, (), base, stored)
+    return InitialState(hard_state, (), base, stored)
 
 
 def _starting_point(
     recovered: Recovered, hard_state: HardState, stored: StoredSnapshot | None
-) -> StartingPoint:
+) -> InitialState:
     """Start with the log as it is, from the first entry in memory on."""
     left_out = recovered.left_out
     if left_out is None:
-        return StartingPoint(hard_state, recovered.entries, recovered.base, stored)
-    return StartingPoint(
+        return InitialState(hard_state, recovered.entries, recovered.base, stored)
+    return InitialState(
         hard_state,
         recovered.entries,
         left_out.last,
@@ -154,7 +154,7 @@ def prepare(
 
 
 async def _append(
-    log: LogStorage, hard_state: HardState, entries: Sequence[Entry], base: LogBase | None
+    log: LogStorage, hard_state: HardState, entries: Sequence[Entry], base: CompactedPrefix | None
 ) -> None:
     durable: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 

@@ -16,22 +16,22 @@ from oarlock.machine import Machine
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
 from oarlock.runtime.addresses import Addresses
-from oarlock.runtime.applying import Applier
-from oarlock.runtime.changes import Changes
+from oarlock.runtime.applier import Applier
+from oarlock.runtime.changes import ChangeRequests
+from oarlock.runtime.cluster_events import ClusterEvents, EventHistory
 from oarlock.runtime.conditions import Conditions
 from oarlock.runtime.elections import member_name
-from oarlock.runtime.notes import Notes
-from oarlock.runtime.observations import Observations
+from oarlock.runtime.metrics import RuntimeMetrics
+from oarlock.runtime.out_of_band import OutOfBand
 from oarlock.runtime.ports import Founding, LogStorage, SnapshotStorage, Transport
 from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
 from oarlock.runtime.ready_loop import ReadyLoop
-from oarlock.runtime.recovery import StartingPoint, recover
-from oarlock.runtime.settings import Host, OwnEntry, RuntimeLimits, SnapshotPolicy
-from oarlock.runtime.snapshot_fetching import Fetching
-from oarlock.runtime.snapshot_writing import Snapshots
+from oarlock.runtime.recovery import InitialState, recover
+from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
+from oarlock.runtime.snapshot_writer import SnapshotWriter
 from oarlock.runtime.status import Difference, MachineStatus, Status, ended, member_status
-from oarlock.runtime.turning_points import History, TurningPoints
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -78,7 +78,7 @@ class Runtime:
         transport: Transport,
         snapshots: SnapshotStorage | None = None,
         peers: Sequence[Member] = (),
-        own: OwnEntry | None = None,
+        own: MemberAttributes | None = None,
         policy: SnapshotPolicy | None = None,
         group: int = 1,
         host: Host | None = None,
@@ -110,16 +110,16 @@ class Runtime:
         self._leaving: asyncio.Task[None] | None = None
         # These are created by `start`, around the recovered state:
         self._ready_loop: ReadyLoop | None = None
-        self._changes: Changes
+        self._changes: ChangeRequests
         self._addresses: Addresses
         self._publishing: asyncio.Task[None] | None = None
         self._taking_seats: asyncio.Task[None] | None = None
         self._closed = False
-        self.notes = Notes(transport, group, config.id)
+        self.notes = OutOfBand(transport, group, config.id)
         self._conditions = Conditions()
-        self.observations = Observations()
+        self.observations = RuntimeMetrics()
         """Measurements since the start, for metrics."""
-        self._turning_points = TurningPoints(config.id, lambda member_id: member_name(self.raft, member_id))
+        self._turning_points = ClusterEvents(config.id, lambda member_id: member_name(self.raft, member_id))
         random = self._host.random
         self._proposals = Proposals(
             random.getrandbits(64),
@@ -207,7 +207,7 @@ class Runtime:
             on_removed=lambda peer: self._was_removed(f"{member_name(self.raft, peer)} refuses it"),
         )
 
-    def _assemble(self, start: StartingPoint, snapshots: SnapshotStorage | None) -> ReadyLoop:
+    def _assemble(self, start: InitialState, snapshots: SnapshotStorage | None) -> ReadyLoop:
         """Create the core and the parts around it."""
         host, group, machine = self._host, self._group, self._machine
         kept = self._config.log_entries_kept
@@ -229,7 +229,7 @@ class Runtime:
             trace=host.trace,
             on_turning_point=self._turning_points.traced,
         )
-        self._snapshots = Snapshots(
+        self._snapshots = SnapshotWriter(
             raft,
             host,
             machine,
@@ -240,7 +240,7 @@ class Runtime:
             observations=self.observations,
         )
         self._snapshots.recovered(start.entries, start.bytes_before, raft.applied_index)
-        self._fetching = Fetching(
+        self._fetching = SnapshotFetcher(
             raft,
             host,
             machine,
@@ -249,7 +249,7 @@ class Runtime:
             group,
             on_installed=self._snapshots.installed,
         )
-        self._changes = Changes(
+        self._changes = ChangeRequests(
             raft,
             host,
             self._conditions,
@@ -455,7 +455,7 @@ class Runtime:
         return snapshot
 
     def halt(self, error: OarlockError) -> None:
-        """Apply and answer nothing until a snapshot replaces the state: see `oarlock.runtime.applying`."""
+        """Apply and answer nothing until a snapshot replaces the state: see `oarlock.runtime.applier`."""
         self._applier.halt(error)
 
     def check_state(self) -> None:
@@ -643,8 +643,8 @@ class Runtime:
         error = self.failed.result()
         return str(error) if isinstance(error, OarlockError) else f"{type(error).__name__}, see its log"
 
-    def turning_points(self, since: str = "") -> History:
-        """Return the turning points that this member remembers, or only those since a `History.mark`."""
+    def turning_points(self, since: str = "") -> EventHistory:
+        """Return the turning points that this member remembers, or only those since a `EventHistory.mark`."""
         return self._turning_points.since(since)
 
     @property

@@ -74,7 +74,7 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
             raise UsageError(f"snapshot policy: retry_after must be positive, not {self.retry_after}")
 
 
-class OwnEntry(msgspec.Struct, frozen=True, kw_only=True):
+class MemberAttributes(msgspec.Struct, frozen=True, kw_only=True):
     """The name, client URLs and priority that a member wants to have in the cluster's configuration.
 
     If the configuration differs, the member requests a change. A field that is None here stays as it is in

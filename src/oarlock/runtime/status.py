@@ -19,12 +19,12 @@ from oarlock.raft import Configuration, NodeId, Raft, Role
 from oarlock.raft.messages import PreVoteReply
 from oarlock.raft.progress import Progress
 from oarlock.raft.types import NOBODY
-from oarlock.runtime.observations import Histogram, Observations
+from oarlock.runtime.metrics import Histogram, RuntimeMetrics
 from oarlock.runtime.ports import LogStorage, PeerStatus
 from oarlock.runtime.proposals import Proposals
 from oarlock.runtime.reads import Reads
-from oarlock.runtime.snapshot_fetching import Fetching
-from oarlock.runtime.snapshot_writing import Snapshots
+from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
+from oarlock.runtime.snapshot_writer import SnapshotWriter
 
 T = TypeVar("T", bound=msgspec.Struct)
 
@@ -353,9 +353,9 @@ def member_status(
     raft: Raft,
     *,
     now: float,
-    observations: Observations,
-    snapshots: Snapshots,
-    fetching: Fetching,
+    observations: RuntimeMetrics,
+    snapshots: SnapshotWriter,
+    fetching: SnapshotFetcher,
     connections: Mapping[NodeId, PeerStatus],
     oldest_write: float | None,
     storage: LogStorage,
@@ -508,7 +508,7 @@ def _configuration_status(raft: Raft) -> ConfigurationStatus:
     )
 
 
-def _snapshot_status(snapshots: Snapshots, fetching: Fetching, now: float) -> SnapshotStatus:
+def _snapshot_status(snapshots: SnapshotWriter, fetching: SnapshotFetcher, now: float) -> SnapshotStatus:
     newest, offer = snapshots.newest, fetching.offer
     return SnapshotStatus(
         index=0 if newest is None else newest.snapshot.index,

@@ -21,7 +21,7 @@ from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.server.settings import Settings
 from oarlock.storage import DataDir
 
-log = logging.getLogger("oarlock.server")
+_log = logging.getLogger("oarlock.server")
 
 SERVICES = {"https": "etcd-server-ssl", "http": "etcd-server"}
 
@@ -43,7 +43,7 @@ async def with_members(settings: Settings) -> Settings:
     except UsageError as error:
         if is_lost or DataDir.identity(directory) is None:
             raise UsageError(f"--discovery-srv {settings.discovery_srv}: {error}") from None
-        log.warning("--discovery-srv %s: %s. The data has the members", settings.discovery_srv, error)
+        _log.warning("--discovery-srv %s: %s. The data has the members", settings.discovery_srv, error)
         return settings
 
 
@@ -76,7 +76,7 @@ async def _discovered(settings: Settings) -> Settings:
             f"{', '.join(settings.advertise_peer_urls)}, but one has to be this member: set "
             "--initial-advertise-peer-urls to its URL"
         )
-    log.info("DNS names the members %s", ", ".join(urls))
+    _log.info("DNS names the members %s", ", ".join(urls))
     # Named after their addresses, because the first log entry has to be the same on all members. Each one
     # publishes its own name later.
     cluster = tuple(sorted((urlsplit(url).netloc, (url,)) for url in urls))

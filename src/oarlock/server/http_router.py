@@ -1,7 +1,7 @@
 """Routes HTTP requests that are not gRPC to their handlers.
 
 ==============  =========================================================
-``/v3/…``       the JSON gateway (`oarlock.etcd.gateway.gateway`)
+``/v3/…``       the JSON gateway (`oarlock.server.api.gateway.gateway`)
 ``/metrics``    metrics for Prometheus (`metrics`)
 others          the pages of the member (`oarlock.monitoring.pages`)
 ==============  =========================================================
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from oarlock.http2.exchange import Exchange, Handler, Headers
+from oarlock.rpc.http2.exchange import Exchange, Handler, Headers
 
 _CORS = (
     ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
@@ -26,7 +26,7 @@ _TEXT = [("Content-Type", "text/plain; charset=utf-8")]
 class HttpRouter:
     """Routes requests to the JSON gateway, the metrics or the member's pages.
 
-    It is a handler for `oarlock.grpc.Server.http`.
+    It is a handler for `oarlock.rpc.grpc.Server.http`.
 
     Args:
         origins: Origins of web pages that may use the API; "*" allows all.

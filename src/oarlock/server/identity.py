@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import logging
 
-from oarlock import etcd
 from oarlock.node.ports import Bootstrap
 from oarlock.raft import Configuration, Member
 from oarlock.runtime import Runtime
+from oarlock.server import api
 from oarlock.server.settings import Settings
 
-log = logging.getLogger("oarlock.server")
+_log = logging.getLogger("oarlock.server")
 
 
 def initial_configuration(settings: Settings) -> Configuration:
@@ -22,7 +22,7 @@ def initial_configuration(settings: Settings) -> Configuration:
     for name, peer_urls in settings.initial_cluster:
         # Without client URLs: this becomes the log's first entry, so it has to be the same on all members,
         # but each knows only its own. They are published through the log later.
-        member_id = etcd.member_id(peer_urls, settings.initial_cluster_token)
+        member_id = api.member_id(peer_urls, settings.initial_cluster_token)
         members.append(Member(member_id, name, tuple(sorted(peer_urls))))
     members.sort(key=lambda member: member.id)
     return Configuration(voters=tuple(member.id for member in members), members=tuple(members))
@@ -33,12 +33,12 @@ def bootstrap_of(settings: Settings) -> Bootstrap | None:
     if settings.join:
         return None
     configuration = initial_configuration(settings)
-    member_id = etcd.member_id(settings.advertise_peer_urls, settings.initial_cluster_token)
-    return Bootstrap(etcd.cluster_id(configuration.voters), member_id, configuration, _sole_cluster_id)
+    member_id = api.member_id(settings.advertise_peer_urls, settings.initial_cluster_token)
+    return Bootstrap(api.cluster_id(configuration.voters), member_id, configuration, _sole_cluster_id)
 
 
 def _sole_cluster_id(member_id: int) -> int:
-    return etcd.cluster_id((member_id,))
+    return api.cluster_id((member_id,))
 
 
 def warn_of_others(settings: Settings, runtime: Runtime, token: str) -> None:
@@ -52,7 +52,7 @@ def warn_of_others(settings: Settings, runtime: Runtime, token: str) -> None:
         return
     whose = f"{settings.data_dir} belongs to member {runtime.node_id:x} of cluster {runtime.cluster_id:x}"
     if token and token != settings.initial_cluster_token:
-        log.warning(
+        _log.warning(
             "%s, which began with --initial-cluster-token %s. The token %s is ignored. This is normal after "
             "a restore; otherwise this is another cluster's data directory",
             *(whose, token, settings.initial_cluster_token),
@@ -64,7 +64,7 @@ def warn_of_others(settings: Settings, runtime: Runtime, token: str) -> None:
     flagged = {frozenset(member.peer_urls) for member in initial.members}
     stored = {frozenset(member.peer_urls) for member in runtime.configuration.members}
     if not (is_initial or has_moved) and flagged != stored:
-        log.warning(
+        _log.warning(
             "%s, whose members differ from --initial-cluster, which is ignored. This is normal if members "
             "were added, removed or moved; otherwise this is another member's data directory",
             whose,

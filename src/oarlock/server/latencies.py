@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from oarlock.runtime.observations import Histogram
+from oarlock.runtime.metrics import Histogram
 
 # Bucket bounds in seconds, the same as etcd's: histograms can only be added up if their buckets agree.
 _CALL_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)

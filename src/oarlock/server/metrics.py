@@ -13,9 +13,6 @@ from typing import Any, Protocol
 
 from prometheus_client.metrics_core import Metric
 
-from oarlock.etcd import ETCD_VERSION, Hub
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Server, StatusCode
 from oarlock.monitoring.metrics import (
     MetricsPage,
     counter,
@@ -24,7 +21,10 @@ from oarlock.monitoring.metrics import (
     member_metrics,
     value_in_label,
 )
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Server, StatusCode
 from oarlock.runtime.status import Status
+from oarlock.server.api import ETCD_VERSION, WatchHub
 from oarlock.server.latencies import Latencies
 from oarlock.server.operations import CountedStore
 
@@ -45,14 +45,14 @@ class _Replica(Protocol):
 
 
 class Metrics(MetricsPage):
-    """The metrics page of a member, a handler for `oarlock.grpc.Server.http`."""
+    """The metrics page of a member, a handler for `oarlock.rpc.grpc.Server.http`."""
 
     def __init__(
         self,
         replica: _Replica,
         store: CountedStore,
         server: Server,
-        hub: Hub,
+        hub: WatchHub,
         latencies: Latencies,
         quota_bytes: int,
     ) -> None:

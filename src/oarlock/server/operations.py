@@ -16,13 +16,13 @@ from typing import Any, Final
 
 import lmdb
 
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.kv import DeleteResult, Expire, KvError, PutResult, RangeResult, Store, TxnResult
-from oarlock.kv.commands import GrantToken, decode
-from oarlock.kv.records import is_deletion
-from oarlock.kv.requests import Put, Transaction
 from oarlock.machine.ports import Command, InThread
-from oarlock.runtime.observations import Histogram
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.runtime.metrics import Histogram
+from oarlock.server.kv import DeleteResult, Expire, KvError, PutResult, RangeResult, Store, TxnResult
+from oarlock.server.kv.commands import GrantToken, decode
+from oarlock.server.kv.records import is_deletion
+from oarlock.server.kv.requests import Put, Transaction
 
 APPLY_BOUNDS: Final = tuple(0.0001 * 2**power for power in range(20))
 """Bucket bounds in seconds, the same as etcd's."""

@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING
 from oarlock.errors import OarlockError
 
 if TYPE_CHECKING:
-    from oarlock.server.trial_certificates import TrialCertificates
+    from oarlock.server.demo_certificates import DemoCertificates
 
 OARLOCK = (sys.executable, "-m", "oarlock.cli", "serve")
 HOST = "127.0.0.1"
@@ -270,7 +270,7 @@ class ProcessCluster:
         *,
         program: Sequence[str] = OARLOCK,
         flags: Sequence[str] = (),
-        tls: TrialCertificates | None = None,
+        tls: DemoCertificates | None = None,
         environments: Mapping[str, Mapping[str, str]] | None = None,
     ) -> None:
         self.directory = directory

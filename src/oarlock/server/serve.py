@@ -21,7 +21,7 @@ from oarlock.server.server import Server
 from oarlock.server.settings import Settings
 from oarlock.storage.files import Files
 
-log = logging.getLogger("oarlock.server")
+_log = logging.getLogger("oarlock.server")
 
 GC_THRESHOLDS = (50_000, 25, 100)
 """Requests create no reference cycles, so the garbage collector rarely has to run."""
@@ -74,14 +74,14 @@ async def _serve(settings: Settings, files: Files | None, supervisor: Supervisor
     except Stopped:
         if not stop.done():
             raise
-        log.info("stopped on %s, while this member waited", stop.result().name)
+        _log.info("stopped on %s, while this member waited", stop.result().name)
         return 0
     supervisor.stopping()
     if stop.done():
-        log.info("stopping on %s", stop.result().name)
+        _log.info("stopping on %s", stop.result().name)
     else:
         # Exit code 0, so that a supervisor that restarts failed processes does not restart this one.
-        log.warning(
+        _log.warning(
             "this member, %s (%x), is no longer in the cluster: %s. It stops and cannot be started again. To "
             "bring this server back, delete its data in %s and add it as a new member: `oarlock member add`",
             *(settings.name, server.node_id, server.replica.removed.result(), settings.data_dir),
@@ -89,7 +89,7 @@ async def _serve(settings: Settings, files: Files | None, supervisor: Supervisor
     await server.close()
     for number in _STOP_SIGNALS:
         signal.signal(number, signal.SIG_IGN)  # a late signal must not change the exit code
-    log.info("stopped")
+    _log.info("stopped")
     return 0
 
 
@@ -142,7 +142,7 @@ def run(settings: Settings, files: Files | None = None) -> int:
     keep_freed_memory()
     faulthandler.disable()  # the store's mark records crashes, which the next start reports
     for warning in settings.warnings:
-        log.warning("%s", warning)
+        _log.warning("%s", warning)
     try:
         import uvloop
 

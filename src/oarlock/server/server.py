@@ -19,46 +19,46 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from oarlock import etcd, grpc
 from oarlock.errors import UsageError
-from oarlock.etcd.upkeep.store_keeper import StoreKeeper
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.kv import Store
 from oarlock.monitoring.health import catch_up
 from oarlock.monitoring.pages import StatusPages
+from oarlock.node.instance import MemberInstance
 from oarlock.node.node import Node
-from oarlock.node.opening import Opening
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.raft import Config, Member
+from oarlock.rpc import grpc
+from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.runtime import (
     COMMIT_DELAY,
     EARLY_BYTES_MAX,
     SPARE_INTERVAL,
     Host,
-    OwnEntry,
+    MemberAttributes,
     Runtime,
     RuntimeLimits,
     SnapshotPolicy,
 )
 from oarlock.runtime.status import AlarmStatus
-from oarlock.server import certificates
+from oarlock.server import api, certificates
 from oarlock.server.addresses import check_free, listen, places_of
+from oarlock.server.api.background.store_manager import StoreManager
 from oarlock.server.discovery import with_members
 from oarlock.server.http_router import HttpRouter
 from oarlock.server.identity import bootstrap_of, warn_of_others
-from oarlock.server.importing import import_from_etcd
+from oarlock.server.import_etcd import import_from_etcd
+from oarlock.server.kv import Store
 from oarlock.server.latencies import Latencies
 from oarlock.server.metrics import Metrics
 from oarlock.server.operations import CountedStore
 from oarlock.server.settings import Settings
+from oarlock.server.startup_listener import StartupListener
 from oarlock.server.values import Address
-from oarlock.server.waiting_room import WaitingRoom
 from oarlock.storage import DataDir, DiskStorage, Files, RealFiles, UnsyncedFiles
-from oarlock.storage.store_mark import STORE_FILE
+from oarlock.storage.dirty_marker import STORE_FILE
 from oarlock.storage.write_back import WriteBack
 from oarlock.transport import TcpTransport
 
-log = logging.getLogger("oarlock.server")
+_log = logging.getLogger("oarlock.server")
 _Alarm: Any = rpc_pb2.AlarmType
 
 DRAIN_SECONDS = 5.0
@@ -70,9 +70,9 @@ OPENING_NS = 60_000_000_000
 REQUEST_SECONDS = 5.0
 """Time limit of a request, to which two election timeouts are added, as in etcd."""
 VERSION = {
-    "etcdserver": etcd.ETCD_VERSION,
-    "etcdcluster": etcd.CLUSTER_VERSION,
-    "storage": etcd.CLUSTER_VERSION,
+    "etcdserver": api.ETCD_VERSION,
+    "etcdcluster": api.CLUSTER_VERSION,
+    "storage": api.CLUSTER_VERSION,
 }
 
 
@@ -88,14 +88,14 @@ class Server(Application):
         # An absolute path, so that `os.chdir` has no effect.
         self.settings = replace(settings, data_dir=settings.data_dir.absolute())
         self._files = files or (UnsyncedFiles() if settings.unsafe_no_fsync else RealFiles())
-        self._keeper = StoreKeeper()
+        self._keeper = StoreManager()
         self._latencies = Latencies()
         self._node: Node | None = None
         self._stopping = False
         self._began = time.monotonic()
         # These are set by `start`, and when the member is opened:
         self._contexts: certificates.Contexts
-        self._waiting_room: WaitingRoom
+        self._waiting_room: StartupListener
         self._directory: DataDir
         self._store: CountedStore
 
@@ -140,7 +140,9 @@ class Server(Application):
         self._node = node = Node(node_settings(settings), self, environment)
         if self._stopping:
             node.stop()
-        self._waiting_room = WaitingRoom(node, VERSION, self._listen_while_waiting, settings.host_whitelist)
+        self._waiting_room = StartupListener(
+            node, VERSION, self._listen_while_waiting, settings.host_whitelist
+        )
         self._waiting_room.open()
         try:
             await node.start()
@@ -228,7 +230,7 @@ class Server(Application):
             lost = partial(_lost_pages, directory, store)
             write_back = WriteBack(directory.kv_dir / STORE_FILE, lambda: store.applied_index, lost)
             parts.callback(write_back.close)
-        log.info(
+        _log.info(
             "member %s (%x) of cluster %x is serving after %.2f s: clients %s, peers %s, data in %s",
             *(settings.name, runtime.node_id, runtime.cluster_id, time.monotonic() - self._began),
             ", ".join(address.url for address in settings.listen_client),
@@ -257,23 +259,23 @@ class Server(Application):
             return tuple(AlarmStatus(_Alarm.Name(kind), f"{member:x}") for kind, member in active)
 
         pages = StatusPages(replica, VERSION, alarms)
-        hub = etcd.Hub(store)
+        hub = api.WatchHub(store)
         metrics = Metrics(replica, store, server, hub, self._latencies, settings.quota_backend_bytes)
-        gateway = etcd.Gateway(server) if settings.enable_grpc_gateway else pages
+        gateway = api.Gateway(server) if settings.enable_grpc_gateway else pages
         server.http = HttpRouter(gateway, metrics, pages, settings.cors, settings.host_whitelist)
         watching = asyncio.get_running_loop().create_task(catch_up(replica, settings.heartbeat_interval))
         parts.callback(watching.cancel)
         limits = service_limits(settings)
-        auth = etcd.AuthSettings(
+        auth = api.AuthSettings(
             tokens=settings.auth_token,
             token_seconds=settings.auth_token_ttl,
             password_cost=settings.bcrypt_cost,
         )
-        comparison = etcd.Comparison(store, replica, limits.compare_seconds, limits.timeout)
+        comparison = api.CorruptionCheck(store, replica, limits.compare_seconds, limits.timeout)
         check = self._keeper.watch(store, replica, limits.timeout)
         comparison.heal = check.healing.differs
-        disk = cast(DiskStorage, cast(Opening, self.node.opening).storage)
-        upkeep = etcd.register_services(server, store, replica, limits, auth, disk, hub, comparison, check)
+        disk = cast(DiskStorage, cast(MemberInstance, self.node.instance).storage)
+        upkeep = api.register_services(server, store, replica, limits, auth, disk, hub, comparison, check)
         server.time_calls(self._latencies.add_call)
         parts.callback(replica.run_beside(upkeep()).cancel)
         if settings.compare_first:
@@ -322,7 +324,7 @@ def node_settings(settings: Settings) -> NodeSettings:
             lease_reads=settings.lease_reads,
             strict_reconfiguration=settings.strict_reconfig_check,
         ),
-        own=OwnEntry(
+        own=MemberAttributes(
             name=settings.name, client_urls=settings.advertise_client_urls, priority=settings.member_priority
         ),
         policy=snapshot_policy(settings.snapshot_count),
@@ -334,9 +336,9 @@ def node_settings(settings: Settings) -> NodeSettings:
     )
 
 
-def service_limits(settings: Settings) -> etcd.Limits:
+def service_limits(settings: Settings) -> api.Limits:
     """The limits of the etcd services. Those without a flag depend on the election timeout, as in etcd."""
-    return etcd.Limits(
+    return api.Limits(
         request_bytes=settings.max_request_bytes,
         txn_operations=settings.max_txn_ops,
         quota_bytes=settings.quota_backend_bytes,

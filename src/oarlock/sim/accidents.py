@@ -1,7 +1,7 @@
 """Accidents that mislead many members at once. One follows the verdict, on the cluster that is left.
 
-Most of them lose acknowledged writes or begin a second history, so `oarlock.sim.checks.lineages` checks them.
-Each ends with the demand that the members whose data is intact serve again, with their keys.
+Most of them lose acknowledged writes or begin a second history, so `oarlock.sim.checks.accidents` checks
+them. Each ends with the demand that the members whose data is intact serve again, with their keys.
 """
 
 from __future__ import annotations
@@ -16,22 +16,22 @@ from oarlock.errors import StorageError
 from oarlock.machine import Machine
 from oarlock.node.force_flag import PROBE_SECONDS
 from oarlock.node.force_new_cluster import examine, mark_as_restored
-from oarlock.node.opening import SWEEP_SECONDS
+from oarlock.node.instance import SWEEP_SECONDS
 from oarlock.raft import Configuration, Member
-from oarlock.raft.types import HardState, LogBase, Snapshot
+from oarlock.raft.types import CompactedPrefix, HardState, Snapshot
 from oarlock.runtime.status import Status
-from oarlock.sim.checks.lineages import ORIGINAL, VALUE, Lineages, keys_on
+from oarlock.sim.checks.accidents import ORIGINAL, VALUE, AccidentChecker, keys_on
 from oarlock.sim.checks.machines import unequal
 from oarlock.sim.engine.cluster import Cluster
+from oarlock.sim.engine.context import CLUSTER_ID
 from oarlock.sim.engine.member import SimMember
-from oarlock.sim.engine.setting import CLUSTER_ID
 from oarlock.sim.engine.torn_store import tear
 from oarlock.sim.engine.transport import url_of
 from oarlock.storage import DataDir, DiskSnapshots
+from oarlock.storage.dirty_marker import STORE_FILE
 from oarlock.storage.memory_files import MemoryFiles
 from oarlock.storage.recovery import recover
 from oarlock.storage.space import SEGMENT_BYTES_MIN
-from oarlock.storage.store_mark import STORE_FILE
 from oarlock.storage.writer import LogWriter
 
 Condition = Callable[[], bool]
@@ -60,7 +60,7 @@ class Accidents:
         voters = (cluster.configuration() or Configuration()).voters
         self._voters = [member for member in self._members if member.id in voters]
         self._unmounted: list[MemoryFiles] = []
-        self._lineages = Lineages(cluster.world.log, fail)
+        self._lineages = AccidentChecker(cluster.world.log, fail)
 
     def run(self, kind: str) -> None:
         for member in self._cluster.members.values():
@@ -297,7 +297,7 @@ class Accidents:
             snapshots.write(snapshot, backup)
         log, tail = recover(files, directory.wal_dir)
         writer = LogWriter(files, directory.wal_dir, SEGMENT_BYTES_MIN, log, tail, random)
-        writer.append(HardState(1, commit_index=snapshot.index), (), LogBase(snapshot.index, 1))
+        writer.append(HardState(1, commit_index=snapshot.index), (), CompactedPrefix(snapshot.index, 1))
         writer.close(clean=True)
         mark_as_restored(files, member.directory, *ids, random, self._world.now)
         directory.close(clean=True)

@@ -20,14 +20,14 @@ from typing import Any
 import msgspec
 
 from oarlock.sim.checks.checkers import Checkers
-from oarlock.sim.checks.history import Judgement, Recorder
+from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
+from oarlock.sim.engine.context import Observer, SimContext
 from oarlock.sim.engine.event_log import NOBODY, EventLog
 from oarlock.sim.engine.faults import Faults
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.network import Network
 from oarlock.sim.engine.scratch import ScratchDirectory
-from oarlock.sim.engine.setting import Observer, Setting
 from oarlock.sim.engine.world import Stuck, World
 from oarlock.sim.plan import Plan
 from oarlock.sim.workloads.sessions import SessionsWorkload
@@ -112,7 +112,7 @@ class Simulation:
         self._observe = observe
         self._workload = WORKLOADS[plan.parameters.workload]() if workload is None else workload
         self._failure: str | None = None
-        self._judgement = Judgement()
+        self._judgement = HistoryVerdict()
         self._phase = "safety"
         self._clients: list[Client] = []
         self._working = 0
@@ -130,7 +130,7 @@ class Simulation:
         self.checkers = Checkers(self.log, self._fail)
         observer = self.checkers if self._observe is None else self._observe(self.checkers)
         serve, make_machine = serving(self._workload), self._workload.make_machine
-        setting = Setting(world, network, parameters, directory, make_machine, serve, observer, self._fail)
+        setting = SimContext(world, network, parameters, directory, make_machine, serve, observer, self._fail)
         self.cluster = cluster = Cluster(setting)
         try:
             self._safety(cluster)

@@ -7,7 +7,7 @@ Read the modules in this order:
   commit).
 - For snapshots: `snapshot_file` (one file), `snapshots` (the directory).
 - Then `datadir` (lock, identity, and whether the key-value store is intact) and `space` (full disks).
-- For a server's store: `store_mark` (whether it survived a kill), `write_back` (when it reaches the disk).
+- For a server's store: `dirty_marker` (whether it survived a kill), `write_back` (when it reaches the disk).
 
 All of them use the file system through `files`; for tests, `memory_files` simulates a disk.
 `docs/internals/storage.md` describes the formats and each kind of crash.

@@ -19,9 +19,9 @@
     kv/           the state machine's store, derived from log and snapshot; only synced when it is closed
 
 **The store** in kv/ is kept after a clean shutdown. It is also kept if only the process was killed, and the
-machine kept running (`oarlock.storage.store_mark` checks this). Otherwise, `DataDir.open` deletes the store,
-and the member rebuilds it from the newest snapshot and the log. This always works, because the log keeps
-every entry after that snapshot.
+machine kept running (`oarlock.storage.dirty_marker` checks this). Otherwise, `DataDir.open` deletes the
+store, and the member rebuilds it from the newest snapshot and the log. This always works, because the log
+keeps every entry after that snapshot.
 
 **The IDs** of the member and its cluster do not change while it belongs to this cluster. An existing member
 reads them from IDENTITY, because its command-line flags may be out of date.
@@ -41,11 +41,11 @@ import msgspec
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, DataDirError, DataLost, DiskFailure, NotAvailable, StorageError
 from oarlock.storage import space
+from oarlock.storage.dirty_marker import DirtyMarkerFile, reason_for_doubt, remove_mark
 from oarlock.storage.disk import disk_failure
-from oarlock.storage.files import FULL, Exchanged, Files, Lock, RealFiles
+from oarlock.storage.files import FULL, DirectoryReplaced, Files, Lock, RealFiles
 from oarlock.storage.recovery import recover
 from oarlock.storage.snapshots import DiskSnapshots
-from oarlock.storage.store_mark import StoreMark, reason_for_doubt, remove_mark
 
 FORMAT_VERSION = 1
 GUARDED_VERSION = 2
@@ -56,7 +56,7 @@ T = TypeVar("T")
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _FILE_BYTES_MAX = 64 << 10
 """Limit for the small files, such as IDENTITY."""
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -131,7 +131,7 @@ class DataDir:
         self._lock: Lock | None = lock
         self._boot_id = ""
         self._has_marks = False
-        self._mark: StoreMark | None = None
+        self._mark: DirtyMarkerFile | None = None
         self._store_doubted = False
 
     @classmethod
@@ -234,13 +234,13 @@ class DataDir:
             raise _damaged(path / "IDENTITY", error) from None
         return found
 
-    def mark_store(self) -> StoreMark:
+    def mark_store(self) -> DirtyMarkerFile:
         """Return the store's mark, which must be told of every write from now on.
 
         Without it, the next start only trusts the store if this use ends cleanly.
         """
         if self._mark is None:
-            self._mark = StoreMark(self.kv_dir, self._boot_id)
+            self._mark = DirtyMarkerFile(self.kv_dir, self._boot_id)
         return self._mark
 
     def doubt_store(self, reason: str) -> None:
@@ -323,7 +323,7 @@ class DataDir:
         try:
             return read_file(self._files, self.path / "LAST_USE", LastUse)
         except DataDirError:
-            _logger.warning("%s: damaged; it is written again", self.path / "LAST_USE")
+            _log.warning("%s: damaged; it is written again", self.path / "LAST_USE")
             return None
 
     def _reason_for_doubt(self) -> str:
@@ -335,7 +335,7 @@ class DataDir:
         return reason_for_doubt(self.kv_dir, self._boot_id) if self._has_marks else ""
 
     def _discard_store(self, reason: str) -> None:
-        _logger.warning("%s: %s: the store is rebuilt from the snapshot and the log", self.path, reason)
+        _log.warning("%s: %s: the store is rebuilt from the snapshot and the log", self.path, reason)
         self.store_discarded = True
         if self._has_marks:
             remove_mark(self.kv_dir)  # first, because the reason for doubt may not be found a second time
@@ -454,7 +454,7 @@ def unusable(path: Path, error: OSError, problem: str = "cannot use this data di
 
     It is no `DataDirError` if the disk is full or was exchanged, because the same start can succeed later.
     """
-    if error.errno in FULL or isinstance(error, Exchanged):
+    if error.errno in FULL or isinstance(error, DirectoryReplaced):
         return disk_failure(error, path)
     return DataDirError(f"{path}: {problem}: {error.strerror or error}")
 

@@ -21,15 +21,15 @@ from random import Random, SystemRandom
 import msgspec
 
 from oarlock.errors import DataDirError, DiskFailure, DiskFull, invariant
-from oarlock.raft.types import Entry, HardState, Index, LogBase, Recovered
-from oarlock.storage.files import FULL, Exchanged, Files, RealFiles
-from oarlock.storage.kept_entries import ENTRIES_KEPT
+from oarlock.raft.types import CompactedPrefix, Entry, HardState, Index, Recovered
+from oarlock.storage.entry_cache import ENTRIES_KEPT
+from oarlock.storage.files import FULL, DirectoryReplaced, Files, RealFiles
 from oarlock.storage.recovery import recover
 from oarlock.storage.space import SEGMENT_BYTES, DiskSpace
 from oarlock.storage.worker import ThreadWorker, Worker
 from oarlock.storage.writer import LogWriter
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 OnDurable = Callable[[BaseException | None], None]
 
@@ -47,7 +47,7 @@ class Append(msgspec.Struct, frozen=True):
     hard_state: HardState | None
     entries: Sequence[Entry]
     on_durable: OnDurable
-    base: LogBase | None = None
+    base: CompactedPrefix | None = None
     compact: Index = 0
     """Entries up to this index may be deleted as soon as all earlier appends are written."""
 
@@ -167,7 +167,7 @@ class DiskStorage:
         hard_state: HardState | None,
         entries: Sequence[Entry],
         on_durable: OnDurable,
-        base: LogBase | None = None,
+        base: CompactedPrefix | None = None,
     ) -> None:
         """Add to the next batch: see `oarlock.runtime.ports.LogStorage.append`."""
         self._submit(Append(hard_state, entries, on_durable, base, 0 if base is None else base.index))
@@ -238,13 +238,13 @@ class DiskStorage:
         if self._held:
             self._held = []
             if self._failure is None:
-                _logger.warning("%s: there is space again: this member takes part", self._directory)
+                _log.warning("%s: there is space again: this member takes part", self._directory)
         return partial(_deliver, appends, self._failure)
 
     def _hold(self, appends: list[Append], written: int, error: OSError) -> Callable[[], None]:
         """Keep the appends that found no space: all but the first `written`. Called by the worker."""
         if not self._held:
-            _logger.error(
+            _log.error(
                 "%s: out of space: this member takes no part until there is space again (%s)",
                 self._directory,
                 error.strerror,
@@ -307,13 +307,13 @@ def batches(appends: Sequence[Append], bytes_max: int) -> Iterator[Sequence[Appe
     yield appends[begin:]
 
 
-def merge(appends: Sequence[Append]) -> tuple[HardState | None, Sequence[Entry], LogBase | None]:
+def merge(appends: Sequence[Append]) -> tuple[HardState | None, Sequence[Entry], CompactedPrefix | None]:
     """Return one append that has the same effect as all of them in order."""
     if len(appends) == 1:
         return appends[0].hard_state, appends[0].entries, appends[0].base
     hard_state: HardState | None = None
     entries: list[Entry] = []
-    base: LogBase | None = None
+    base: CompactedPrefix | None = None
     for append in appends:
         if append.hard_state is not None:
             hard_state = append.hard_state
@@ -333,7 +333,7 @@ def disk_failure(error: OSError, path: Path) -> DiskFailure:
     where = error.filename or path
     if error.errno in FULL:
         return DiskFull(f"{where}: the disk is out of space: free some, and start this member again")
-    if isinstance(error, Exchanged):
+    if isinstance(error, DirectoryReplaced):
         return DiskFailure(f"{where}: {error.strerror}. It is unchanged: start this member again to use it")
     return DiskFailure(
         f"{where}: the disk failed: {error.strerror or error}. Its content is unknown, so this member has to "

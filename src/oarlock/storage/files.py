@@ -33,7 +33,7 @@ FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 """Error numbers of a full disk."""
 
 
-class Exchanged(OSError):
+class DirectoryReplaced(OSError):
     """Another directory has taken the place of one that this process has locked."""
 
     def __init__(self, directory: Path) -> None:
@@ -245,12 +245,12 @@ class RealFiles:
         """The directories with a lock."""
 
     def check_in_place(self, path: Path) -> None:
-        """Raise `Exchanged` if the path is in a locked directory whose place another one has taken."""
+        """Raise `DirectoryReplaced` if the path is in a locked directory that has been replaced."""
         for directory, locked in self._locked.copy().items():  # other threads may change it
             if path.is_relative_to(directory):
                 with suppress(FileNotFoundError):
                     if not os.path.samestat(os.stat(directory), locked):
-                        raise Exchanged(directory)
+                        raise DirectoryReplaced(directory)
 
     def open(self, path: Path) -> RealFile:
         self.check_in_place(path)

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from oarlock.errors import WireError
-from oarlock.raft.types import Entry, HardState, Index, LogBase
+from oarlock.raft.types import CompactedPrefix, Entry, HardState, Index
 
 _SUMMARY = struct.Struct("<QQQQQQ")
 _BASE = struct.Struct("<QQ")
@@ -30,7 +30,7 @@ class Summary(NamedTuple):
     """The state of the log at the start of a segment: its hard state, last entry and first segment."""
 
     hard_state: HardState
-    last: LogBase
+    last: CompactedPrefix
     """The log's last entry."""
     first_segment: int
     """Number of the segment with which the log starts. Earlier ones may have been deleted."""
@@ -55,9 +55,9 @@ class LogState:
     """
 
     hard_state: HardState = field(default_factory=HardState)
-    base: LogBase = field(default_factory=LogBase)
+    base: CompactedPrefix = field(default_factory=CompactedPrefix)
     """The entry before the log's first one when it was read, or after the latest reset."""
-    last: LogBase = field(default_factory=LogBase)
+    last: CompactedPrefix = field(default_factory=CompactedPrefix)
     """The last entry, or the base if there is none."""
     commit_index: Index = 0
     """The highest commit index that was stored."""
@@ -72,14 +72,16 @@ class LogState:
         """Add a new segment, which starts after all records so far."""
         self.segments.append(Segment(number, size, self.last.index))
 
-    def problem(self, entries: Sequence[Entry], base: LogBase | None) -> str | None:
+    def problem(self, entries: Sequence[Entry], base: CompactedPrefix | None) -> str | None:
         """Return why this batch cannot follow, or None if it can."""
         before, last = (self.base, self.last) if base is None else (base, base)
         if entries and not before.index < entries[0].index <= last.index + 1:
             return f"entry {entries[0].index} does not fit entries {before.index + 1} to {last.index}"
         return None
 
-    def add(self, hard_state: HardState | None, entries: Sequence[Entry], base: LogBase | None) -> None:
+    def add(
+        self, hard_state: HardState | None, entries: Sequence[Entry], base: CompactedPrefix | None
+    ) -> None:
         """Update the state for a batch that was stored. It must not have a `problem`."""
         if hard_state is not None:
             self.hard_state = hard_state
@@ -93,7 +95,7 @@ class LogState:
         if entries:
             if entries[0].index <= self.last.index:
                 self._replaced_from(entries[0].index)
-            self.last = LogBase(entries[-1].index, entries[-1].term)
+            self.last = CompactedPrefix(entries[-1].index, entries[-1].term)
 
     def _replaced_from(self, index: Index) -> None:
         for segment in self.segments:
@@ -120,16 +122,18 @@ def decode_summary(payload: bytes) -> Summary:
     if len(payload) != SUMMARY_BYTES:
         raise WireError(f"a summary has {len(payload)} bytes")
     term, voted_for, commit_index, last_index, last_term, first_segment = _SUMMARY.unpack(payload)
-    return Summary(HardState(term, voted_for, commit_index), LogBase(last_index, last_term), first_segment)
+    return Summary(
+        HardState(term, voted_for, commit_index), CompactedPrefix(last_index, last_term), first_segment
+    )
 
 
-def encode_base(base: LogBase) -> bytes:
+def encode_base(base: CompactedPrefix) -> bytes:
     """Encode the base of a reset, which precedes its batch."""
     return _BASE.pack(base.index, base.term)
 
 
-def split_base(payload: bytes) -> tuple[LogBase, bytes]:
+def split_base(payload: bytes) -> tuple[CompactedPrefix, bytes]:
     """Return the base of a reset, and its encoded batch. Raises `WireError`."""
     if len(payload) < _BASE.size:
         raise WireError(f"a reset has {len(payload)} bytes")
-    return LogBase(*_BASE.unpack_from(payload)), payload[_BASE.size :]
+    return CompactedPrefix(*_BASE.unpack_from(payload)), payload[_BASE.size :]

@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable, Sequence
 
 from oarlock.errors import invariant
-from oarlock.raft.types import Entry, HardState, Index, LogBase, Recovered
+from oarlock.raft.types import CompactedPrefix, Entry, HardState, Index, Recovered
 
 
 class MemoryStorage:
@@ -20,7 +20,7 @@ class MemoryStorage:
     def __init__(self, previous: MemoryStorage | None = None) -> None:
         self._hard_state: HardState = HardState() if previous is None else previous._hard_state
         self._entries: list[Entry] = [] if previous is None else list(previous._entries)
-        self._base: LogBase = LogBase() if previous is None else previous._base
+        self._base: CompactedPrefix = CompactedPrefix() if previous is None else previous._base
         self._waiting: list[Callable[[BaseException | None], None]] = []
         self._loaded = False
         self._closed = False
@@ -40,7 +40,7 @@ class MemoryStorage:
         hard_state: HardState | None,
         entries: Sequence[Entry],
         on_durable: Callable[[BaseException | None], None],
-        base: LogBase | None = None,
+        base: CompactedPrefix | None = None,
     ) -> None:
         invariant(self._loaded and not self._closed, "append() is called between load() and close()")
         if hard_state is not None:
@@ -61,7 +61,7 @@ class MemoryStorage:
         count = min(index - self._base.index, len(self._entries))
         if count > 0:
             last = self._entries[count - 1]
-            self._base = LogBase(last.index, last.term)
+            self._base = CompactedPrefix(last.index, last.term)
             del self._entries[:count]
 
     async def close(self) -> None:

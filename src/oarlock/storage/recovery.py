@@ -26,9 +26,9 @@ from functools import cached_property
 from pathlib import Path
 
 from oarlock.errors import CorruptLog, WireError
-from oarlock.raft.types import Index, LogBase, Recovered
+from oarlock.raft.types import CompactedPrefix, Index, Recovered
+from oarlock.storage.entry_cache import ENTRIES_KEPT, EntryCache
 from oarlock.storage.files import File, Files, write_zeros
-from oarlock.storage.kept_entries import ENTRIES_KEPT, KeptEntries
 from oarlock.storage.log_state import SUMMARY_BYTES, LogState, decode_summary, split_base
 from oarlock.storage.record import (
     ALIGNMENT,
@@ -50,7 +50,7 @@ from oarlock.storage.segment import (
 )
 from oarlock.wire.entries import decode_batch
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 _ZEROS = bytes(1 << 20)
 
 
@@ -59,7 +59,7 @@ class Log:
     """The content of a stored log, as far as its records have been read."""
 
     state: LogState = field(default_factory=LogState)
-    kept: KeptEntries = field(default_factory=KeptEntries)
+    kept: EntryCache = field(default_factory=EntryCache)
     begun: bool = False
     """Whether the first summary was read."""
     closed: bool = False
@@ -122,7 +122,7 @@ def recover(
     numbers = sorted(number for name in names if (number := segment_number(name)) is not None)
     last, begin = _last_segment(files, directory / segment_name(numbers[-1])) if numbers else (None, 1)
     paths = _segments(directory, [number for number in numbers if number >= begin])
-    log = Log(kept=KeptEntries(max(durable_index, snapshot_index), entries_kept, snapshot_index))
+    log = Log(kept=EntryCache(max(durable_index, snapshot_index), entries_kept, snapshot_index))
     if durable_index <= snapshot_index:
         durable_index = 0
     if not paths and (durable_index or snapshot_index):
@@ -161,7 +161,7 @@ def recover(
     return log, tail
 
 
-def find_end(files: Files, directory: Path) -> tuple[LogBase, Index] | None:
+def find_end(files: Files, directory: Path) -> tuple[CompactedPrefix, Index] | None:
     """Return the last entry and the commit index of a log that may be damaged; None if they are not certain.
 
     Raises OSError.
@@ -178,7 +178,7 @@ def find_end(files: Files, directory: Path) -> tuple[LogBase, Index] | None:
     finally:
         file.close()
     data, salt = segment.data, segment.header.salt
-    last: LogBase | None = None
+    last: CompactedPrefix | None = None
     commit_index = 0
     offset: int | None = SEGMENT_HEADER_BYTES
     while offset is not None:
@@ -196,7 +196,7 @@ def find_end(files: Files, directory: Path) -> tuple[LogBase, Index] | None:
             if record.kind == RecordKind.RESET:
                 last, payload = split_base(payload)
             hard_state, entries = decode_batch(payload)
-            last = LogBase(entries[-1].index, entries[-1].term) if entries else last
+            last = CompactedPrefix(entries[-1].index, entries[-1].term) if entries else last
             commit_index = commit_index if hard_state is None else hard_state.commit_index
         offset += record.record_bytes
     return None if last is None else (last, commit_index)
@@ -320,7 +320,7 @@ def _add_summary(payload: bytes, log: Log) -> str | None:
     return None
 
 
-def _add_batch(record: RecordHeader, base: LogBase | None, payload: bytes, log: Log) -> str | None:
+def _add_batch(record: RecordHeader, base: CompactedPrefix | None, payload: bytes, log: Log) -> str | None:
     hard_state, entries = decode_batch(payload)
     if entries and (entries[0].index, entries[-1].index) != (record.first_index, record.last_index):
         return "other entries than the record's header says"
@@ -354,7 +354,7 @@ def _torn_bytes(
 
 def _cut(file: File, path: Path, offset: int, broken: str, torn: int) -> None:
     """Replace a torn write by zeros."""
-    _logger.warning(
+    _log.warning(
         "%s: removed a torn write of %d bytes at offset %d (%s); it was never acknowledged",
         *(path, torn, offset, broken),
     )

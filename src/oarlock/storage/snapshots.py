@@ -38,7 +38,7 @@ from oarlock.storage.snapshot_file import (
 )
 from oarlock.storage.space import RESERVE_NAME, DiskSpace
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 _NAME = re.compile(r"([0-9a-f]{16})\.snap")
 _TEMPORARY = re.compile(r"[0-9a-f]{16}\.tmp")
 _PART = re.compile(r"([0-9a-f]{16})-[0-9a-f]+-[0-9a-f]+-[0-9a-f]+\.part")
@@ -152,7 +152,7 @@ class DiskSnapshots:
             return
         try:
             if size > self._space.free and self._space.release():
-                _logger.warning("%s: a snapshot needs the disk's reserve", self._directory)
+                _log.warning("%s: a snapshot needs the disk's reserve", self._directory)
             free = self._space.free
         except OSError as error:
             raise snapshot_failure(error, self._directory) from error

@@ -10,7 +10,7 @@ when an important write finds no space, and created again when there is enough s
 
 Usually, the log is much smaller: about an eighth of the disk, or 1 GiB if that is less.
 
-`oarlock.etcd.upkeep.quota` decides when the server refuses requests.
+`oarlock.server.api.background.quota` decides when the server refuses requests.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pathlib import Path
 from oarlock.host.file_system import is_remote, kind_of
 from oarlock.storage.files import FULL, Files
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 RESERVE_NAME = "ffffffffffffffff.tmp"
 """The name of an unfinished snapshot, so that every version of Oarlock deletes the file at the start."""
@@ -53,7 +53,7 @@ class DiskSpace:
         self._path = snapshots / RESERVE_NAME
         kind = kind_of(snapshots)
         if is_remote(kind):
-            _logger.warning(
+            _log.warning(
                 "%s is on a network file system (%s), which may let a second machine use and damage the same "
                 "data: use a local disk",
                 snapshots.parent,

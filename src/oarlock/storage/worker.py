@@ -15,7 +15,7 @@ from typing import Generic, Protocol, TypeVar
 
 T = TypeVar("T")
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 
 class Worker(Protocol[T]):
@@ -84,7 +84,7 @@ class ThreadWorker(Generic[T]):
         try:
             self._loop.call_soon_threadsafe(callback)
         except RuntimeError:  # the loop is closed, so nobody waits for this
-            _logger.debug("the event loop closed before the log storage did")
+            _log.debug("the event loop closed before the log storage did")
 
 
 class LoopWorker(Generic[T]):

@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 
 from oarlock.errors import InvariantViolated, invariant
-from oarlock.raft.types import Entry, HardState, Index, LogBase
+from oarlock.raft.types import CompactedPrefix, Entry, HardState, Index
 from oarlock.storage.files import FULL, File, Files, write_zeros
 from oarlock.storage.log_state import SUMMARY_BYTES, encode_base, encode_summary
 from oarlock.storage.record import PAYLOAD_BYTES_MAX, RecordKind, encode_record, record_bytes
@@ -28,7 +28,7 @@ from oarlock.storage.segment import (
 from oarlock.storage.space import DiskSpace
 from oarlock.wire.entries import encode_batch
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 _SUMMARY_RECORD_BYTES = record_bytes(SUMMARY_BYTES)
 _LEFT_BYTES = _SUMMARY_RECORD_BYTES + record_bytes(0)
 """Space that batches leave free in each segment, so that the log can be compacted and closed on a full
@@ -90,7 +90,7 @@ class LogWriter:
         return sum([segment.size for segment in self._state.segments])
 
     def append(
-        self, hard_state: HardState | None, entries: Sequence[Entry], base: LogBase | None = None
+        self, hard_state: HardState | None, entries: Sequence[Entry], base: CompactedPrefix | None = None
     ) -> None:
         """Write and sync one batch. `entries` replace everything stored from their first index on.
 
@@ -171,7 +171,7 @@ class LogWriter:
             except OSError as error:
                 # This is no problem yet: it is tried again when the segment is needed.
                 if not self._lacks_segment:
-                    _logger.warning("cannot reserve the next log segment in advance: %s", error)
+                    _log.warning("cannot reserve the next log segment in advance: %s", error)
                 self._lacks_segment = True
         self.full = lacks_zeros or self._lacks_segment
 
@@ -187,7 +187,7 @@ class LogWriter:
         except OSError as error:
             if error.errno not in FULL:
                 raise
-            _logger.warning("cannot mark the log as closed cleanly: %s", error)
+            _log.warning("cannot mark the log as closed cleanly: %s", error)
         finally:
             file, self._file = self._file, None
             if file is not None:

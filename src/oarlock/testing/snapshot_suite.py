@@ -16,7 +16,7 @@ import google_crc32c
 
 from oarlock.errors import StorageError, WireError
 from oarlock.raft.types import Configuration, Index, Member, Snapshot, StoredSnapshot
-from oarlock.transport.bulk import SnapshotReader
+from oarlock.transport.snapshot_transfer import SnapshotReader
 
 CONFIGURATION = Configuration(
     (1, 2**64 - 1), members=(Member(1, "a", ("http://a:2380",)), Member(2**64 - 1, "b", priority=3))

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from oarlock.errors import invariant
-from oarlock.raft.types import Entry, EntryKind, HardState, Index, LogBase, Recovered
+from oarlock.raft.types import CompactedPrefix, Entry, EntryKind, HardState, Index, Recovered
 
 
 class Storage(Protocol):
@@ -27,7 +27,7 @@ class Storage(Protocol):
         hard_state: HardState | None,
         entries: Sequence[Entry],
         on_durable: Callable[[BaseException | None], None],
-        base: LogBase | None = None,
+        base: CompactedPrefix | None = None,
     ) -> None: ...
 
     def compact(self, index: Index) -> None: ...
@@ -43,7 +43,10 @@ def make_entries(first: int, last: int, term: int = 1, data: bytes = b"data") ->
 
 
 async def store(
-    storage: Storage, hard_state: HardState | None, entries: Sequence[Entry], base: LogBase | None = None
+    storage: Storage,
+    hard_state: HardState | None,
+    entries: Sequence[Entry],
+    base: CompactedPrefix | None = None,
 ) -> None:
     """Append and wait until the data is durable; raises the error that `on_durable` receives."""
     done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -172,27 +175,27 @@ class StorageSuite:
     async def test_log_that_begins_anew_has_nothing_of_what_was_before(self) -> None:
         storage = self._loaded()
         await store(storage, HardState(2, 1, 3), make_entries(1, 9))
-        await store(storage, HardState(4, 0, 50), (), LogBase(50, 3))
+        await store(storage, HardState(4, 0, 50), (), CompactedPrefix(50, 3))
         storage, recovered = await self.reopen(storage)
-        _check(recovered, HardState(4, 0, 50), [], LogBase(50, 3))
+        _check(recovered, HardState(4, 0, 50), [], CompactedPrefix(50, 3))
         await store(storage, None, make_entries(51, 53, term=4))
         storage, recovered = await self.reopen(storage)
-        _check(recovered, HardState(4, 0, 50), make_entries(51, 53, term=4), LogBase(50, 3))
-        await store(storage, None, make_entries(71, 72, term=5), LogBase(70, 5))
+        _check(recovered, HardState(4, 0, 50), make_entries(51, 53, term=4), CompactedPrefix(50, 3))
+        await store(storage, None, make_entries(71, 72, term=5), CompactedPrefix(70, 5))
         storage, recovered = await self.reopen(storage)
-        _check(recovered, HardState(4, 0, 50), make_entries(71, 72, term=5), LogBase(70, 5))
+        _check(recovered, HardState(4, 0, 50), make_entries(71, 72, term=5), CompactedPrefix(70, 5))
         await storage.close()
 
     async def test_beginning_anew_works_within_appends_that_become_durable_together(self) -> None:
         storage = self._loaded()
         done: list[BaseException | None] = []
         storage.append(HardState(2, 1, 1), make_entries(1, 9, term=2), done.append)
-        storage.append(None, make_entries(21, 25, term=2), done.append, LogBase(20, 2))
+        storage.append(None, make_entries(21, 25, term=2), done.append, CompactedPrefix(20, 2))
         storage.append(None, make_entries(24, 26, term=3), done.append)
-        storage.append(None, (), done.append, LogBase(40, 3))
+        storage.append(None, (), done.append, CompactedPrefix(40, 3))
         storage.append(HardState(3, 0, 40), make_entries(41, 42, term=3), done.append)
         storage, recovered = await self.reopen(storage)
-        _check(recovered, HardState(3, 0, 40), make_entries(41, 42, term=3), LogBase(40, 3))
+        _check(recovered, HardState(3, 0, 40), make_entries(41, 42, term=3), CompactedPrefix(40, 3))
         if done != [None] * 5:
             raise AssertionError(f"close() must call every callback first, got {done}")
         await storage.close()
@@ -213,16 +216,16 @@ class StorageSuite:
         if base.index > 30:
             raise AssertionError(f"the log begins after {base.index}, but entry 31 is still needed")
         term = every[base.index - 1].term if base.index else 0
-        _check(recovered, HardState(11, 7, 39), every[base.index :], LogBase(base.index, term))
+        _check(recovered, HardState(11, 7, 39), every[base.index :], CompactedPrefix(base.index, term))
         await storage.close()
 
     async def test_compacting_behind_the_end_of_the_log_is_allowed(self) -> None:
         storage = self._loaded()
         await self._fill(storage, 1, 9)
         storage.compact(100)
-        await store(storage, None, make_entries(101, 102, term=2), LogBase(100, 2))
+        await store(storage, None, make_entries(101, 102, term=2), CompactedPrefix(100, 2))
         storage, recovered = await self.reopen(storage)
-        _check(recovered, HardState(), make_entries(101, 102, term=2), LogBase(100, 2))
+        _check(recovered, HardState(), make_entries(101, 102, term=2), CompactedPrefix(100, 2))
         await storage.close()
 
     async def _fill(self, storage: Storage, first: Index, last: Index) -> list[Entry]:
@@ -238,9 +241,9 @@ class StorageSuite:
 
 
 def _check(
-    recovered: Recovered, hard_state: HardState, entries: Sequence[Entry], base: LogBase | None = None
+    recovered: Recovered, hard_state: HardState, entries: Sequence[Entry], base: CompactedPrefix | None = None
 ) -> None:
-    if recovered.base != (base or LogBase()):
+    if recovered.base != (base or CompactedPrefix()):
         raise AssertionError(f"the log begins after {recovered.base}, expected {base}")
     if recovered.hard_state != hard_state:
         raise AssertionError(f"hard state {recovered.hard_state}, expected {hard_state}")

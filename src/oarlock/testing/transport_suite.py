@@ -50,19 +50,19 @@ class Inbox:
         return self.messages
 
 
-class Shelf:
+class FakeSnapshotStore:
     """The snapshots that a transport under test can send. Counts the bytes read, and detects wrong use."""
 
     def __init__(self, snapshots: dict[int, bytes]) -> None:
         self.snapshots = snapshots
-        self.readers: list[ShelfReader] = []
+        self.readers: list[FakeSnapshotReader] = []
         self.read_seconds = 0.0
         """Seconds that the disk takes for each read."""
 
-    def __call__(self, index: int) -> ShelfReader | None:
+    def __call__(self, index: int) -> FakeSnapshotReader | None:
         if index not in self.snapshots:
             return None
-        self.readers.append(ShelfReader(self, self.snapshots[index]))
+        self.readers.append(FakeSnapshotReader(self, self.snapshots[index]))
         return self.readers[-1]
 
     @property
@@ -80,10 +80,10 @@ class Shelf:
             raise AssertionError(f"a reader was used wrongly: {problems}")
 
 
-class ShelfReader:
+class FakeSnapshotReader:
     """An open snapshot that a transport under test sends. Detects wrong use, such as a read after `close`."""
 
-    def __init__(self, shelf: Shelf, data: bytes) -> None:
+    def __init__(self, shelf: FakeSnapshotStore, data: bytes) -> None:
         self.size = len(data)
         self.read_bytes = 0
         self.closed = False
@@ -265,7 +265,7 @@ class TransportSuite:
         one.set_members(GROUP, [self.member(one, 1)])
         two.register(GROUP, answers)
         two.set_members(GROUP, [self.member(one, 1), self.member(two, 2)])
-        two.serve_snapshots(GROUP, Shelf({7: b"abc"}))
+        two.serve_snapshots(GROUP, FakeSnapshotStore({7: b"abc"}))
         await self.connected(two, inbox, 2, 1)
         await self.connected(one, answers, 1, 2)
         _equal(await self.fetched(one, 2, 7, 1), b"bc")
@@ -361,7 +361,7 @@ class TransportSuite:
     async def test_snapshot_arrives_whole_and_from_any_offset(self) -> None:
         one, two, _, inbox = await self.pair()
         data = pattern(1_500_001)
-        shelf = Shelf({7: data, 8: b""})
+        shelf = FakeSnapshotStore({7: data, 8: b""})
         one.serve_snapshots(GROUP, shelf)
         for offset in (0, 1, 262_144, 1_500_000, 1_500_001):
             _equal(await self.fetched(two, 1, 7, offset), data[offset:])
@@ -374,7 +374,7 @@ class TransportSuite:
     async def test_snapshot_that_is_not_there_is_said_so(self) -> None:
         one, two, _, _ = await self.pair()
         await self.unavailable(two, 7, 0)
-        shelf = Shelf({7: b"abc"})
+        shelf = FakeSnapshotStore({7: b"abc"})
         one.serve_snapshots(GROUP, shelf)
         await self.unavailable(two, 6, 0)
         await self.unavailable(two, 7, 4)
@@ -398,7 +398,7 @@ class TransportSuite:
     async def test_snapshot_is_read_no_faster_than_it_is_taken(self) -> None:
         one, two, _, inbox = await self.pair()
         size = 64 << 20
-        shelf = Shelf({7: bytes(size)})
+        shelf = FakeSnapshotStore({7: bytes(size)})
         one.serve_snapshots(GROUP, shelf)
         async with aclosing(two.fetch_snapshot(GROUP, 1, 7, 0)) as chunks:
             taken = len(await anext(chunks))
@@ -415,7 +415,7 @@ class TransportSuite:
 
     async def test_snapshot_that_nobody_takes_any_more_is_closed(self) -> None:
         one, two, _, _ = await self.pair()
-        shelf = Shelf({7: bytes(32 << 20)})
+        shelf = FakeSnapshotStore({7: bytes(32 << 20)})
         shelf.read_seconds = 0.02
         one.serve_snapshots(GROUP, shelf)
         async with aclosing(two.fetch_snapshot(GROUP, 1, 7, 0)) as chunks:
@@ -434,7 +434,7 @@ class TransportSuite:
     async def test_closing_either_end_ends_a_transfer_with_an_os_error(self) -> None:
         for end in (0, 1):
             one, two, _, _ = await self.pair()
-            shelf = Shelf({7: bytes(64 << 20)})
+            shelf = FakeSnapshotStore({7: bytes(64 << 20)})
             one.serve_snapshots(GROUP, shelf)
             chunks = two.fetch_snapshot(GROUP, 1, 7, 0)
             await anext(chunks)

@@ -25,7 +25,7 @@ from oarlock.host.descriptors import is_in_reserve
 from oarlock.tls.contexts import RenewedContext
 from oarlock.tls.reasons import reason
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 HANDSHAKES_MAX = 1000
 """Number of simultaneous handshakes on each port. Above it, the oldest is cut: an honest client takes only
@@ -97,7 +97,7 @@ class Acceptor:
             del self._complaints[next(iter(self._complaints))]
         self._complaints[host, why] = now
         place = host if port is None else f"{host}:{port}"
-        _logger.warning("a TLS connection from %s failed: %s", place, why)
+        _log.warning("a TLS connection from %s failed: %s", place, why)
 
     async def close(self) -> None:
         """Cut connections in their handshake. Established connections belong to their protocol."""

@@ -23,7 +23,7 @@ from oarlock.tls.names import common_name, stands_for
 from oarlock.tls.reasons import reason
 from oarlock.tls.revocation import Revoked
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 """The versions as etcd's flags name them, the oldest first."""
@@ -156,11 +156,9 @@ class RenewedContext(ssl.SSLContext):
             try:
                 self._load()
             except UsageError as error:
-                _logger.error(
-                    "cannot load the renewed certificates; still using the previous ones: %s", error
-                )
+                _log.error("cannot load the renewed certificates; still using the previous ones: %s", error)
             else:
-                _logger.info("certificates were renewed: %s", ", ".join(self.certificates.files))
+                _log.info("certificates were renewed: %s", ", ".join(self.certificates.files))
         return self._current
 
 

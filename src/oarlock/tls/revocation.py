@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from oarlock.errors import UsageError
 from oarlock.tls import pem
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 _LIST = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 
 
@@ -36,7 +36,7 @@ class Revoked:
         except ValueError as error:
             raise UsageError(f"{file} does not hold {pem.REVOKED.what}: {error}") from None
         if ends and min(ends) < datetime.now(UTC):
-            _logger.warning(
+            _log.warning(
                 "%s: a list has expired on %s. Certificates that were revoked later are accepted",
                 *(file, f"{min(ends):%F}"),
             )

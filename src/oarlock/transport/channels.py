@@ -10,8 +10,8 @@ from contextlib import aclosing, closing
 from oarlock.errors import SnapshotUnavailable, StorageError
 from oarlock.raft.messages import AppendEntries, Message, Propose
 from oarlock.raft.types import Member, NodeId
-from oarlock.transport.bulk import SnapshotReader, read_chunks
 from oarlock.transport.groups import Groups
+from oarlock.transport.snapshot_transfer import SnapshotReader, read_chunks
 from oarlock.transport.status import PeerStatus
 
 QUEUE_BYTES_MAX = 64 << 20

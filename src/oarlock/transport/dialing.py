@@ -12,17 +12,17 @@ from typing import Any, cast
 from oarlock.errors import WireError
 from oarlock.host import keep_from_children
 from oarlock.tls import reason
+from oarlock.transport.ack_timeout import AckTimeout
 from oarlock.transport.addresses import Address
-from oarlock.transport.echoes import Echoes
-from oarlock.transport.silence import Silence
+from oarlock.transport.rtt_probe import RttProbe
 from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST, FrameKind, FrameReader
 from oarlock.wire.handshake import (
     HANDSHAKE_BYTES_MAX,
     REASON_CHARACTERS_MAX,
     Handshake,
     Hello,
-    Refusal,
-    Welcome,
+    HelloAccepted,
+    HelloRejected,
     decode_handshake,
     encode_handshake,
 )
@@ -38,7 +38,7 @@ UNACKNOWLEDGED_SECONDS_MAX = 10
 class Refused(Exception):
     """A peer refused the connection that this member tried to make."""
 
-    def __init__(self, refusal: Refusal) -> None:
+    def __init__(self, refusal: HelloRejected) -> None:
         self.refusal = refusal
         super().__init__(refusal.reason[:REASON_CHARACTERS_MAX])
 
@@ -51,7 +51,7 @@ async def dial(
     *,
     on_writable: Callable[[], None],
     on_round_trip: Callable[[float], None],
-) -> Dialed:
+) -> OutboundConnection:
     """Connect to a peer, and return the connection when the peer has welcomed us.
 
     Args:
@@ -63,11 +63,11 @@ async def dial(
         Refused: the peer refused us.
         OSError, WireError: the connection failed.
     """
-    connection: Dialed | None = None
+    connection: OutboundConnection | None = None
     try:
         async with asyncio.timeout(HANDSHAKE_SECONDS_MAX):
             _, connection = await asyncio.get_running_loop().create_connection(
-                lambda: Dialed(hello, on_writable, on_round_trip, silence_max),
+                lambda: OutboundConnection(hello, on_writable, on_round_trip, silence_max),
                 sock=await connected(address, silence_max),
                 **address.tls_options(ssl_client),
             )
@@ -79,7 +79,7 @@ async def dial(
         raise
 
 
-class Dialed(asyncio.Protocol):
+class OutboundConnection(asyncio.Protocol):
     """A connection that this member made to a peer, to send messages to it.
 
     The peer sends only two things back: its answer to the handshake, and the echoes that measure the
@@ -96,7 +96,7 @@ class Dialed(asyncio.Protocol):
         loop = asyncio.get_running_loop()
         self.paused = False
         """Whether the socket's buffer is full."""
-        self.welcomed: asyncio.Future[Welcome] = loop.create_future()
+        self.welcomed: asyncio.Future[HelloAccepted] = loop.create_future()
         self.lost: asyncio.Future[str] = loop.create_future()
         """Resolves to the reason when the connection ends."""
         self.gone = asyncio.Event()
@@ -104,9 +104,9 @@ class Dialed(asyncio.Protocol):
         self._hello = hello
         self._resume = resume
         self._on_round_trip = on_round_trip
-        self._echoes: Echoes | None = None
+        self._echoes: RttProbe | None = None
         """None until the peer has welcomed us."""
-        self._silence: Silence | None = None
+        self._silence: AckTimeout | None = None
         self._silence_max = silence_max
         self._reader = FrameReader(HANDSHAKE_BYTES_MAX)
         self._transport: asyncio.Transport
@@ -150,17 +150,17 @@ class Dialed(asyncio.Protocol):
             self._fail(error)
 
     def _answer(self, answer: Handshake) -> None:
-        if isinstance(answer, Refusal):
+        if isinstance(answer, HelloRejected):
             self._fail(Refused(answer))
-        elif not isinstance(answer, Welcome):
+        elif not isinstance(answer, HelloAccepted):
             raise WireError(f"the peer answered with a {type(answer).__name__}")
         elif not PROTOCOL_VERSION_OLDEST <= answer.version <= PROTOCOL_VERSION:
             raise WireError(f"the peer chose protocol version {answer.version}, which we did not offer")
         else:
             self.welcomed.set_result(answer)
-            self._echoes = Echoes(self._ask, self._on_round_trip)
+            self._echoes = RttProbe(self._ask, self._on_round_trip)
             raw = self._transport.get_extra_info("socket")
-            self._silence = Silence(raw, self._silence_max, self._silent)
+            self._silence = AckTimeout(raw, self._silence_max, self._silent)
 
     def _silent(self) -> None:
         self._fail(TimeoutError(f"the peer's machine has acknowledged nothing for {self._silence_max:g} s"))

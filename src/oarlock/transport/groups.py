@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from oarlock.raft.messages import Message
 from oarlock.raft.types import NodeId
-from oarlock.transport.bulk import SnapshotReader
+from oarlock.transport.snapshot_transfer import SnapshotReader
 
 OpenSnapshot = Callable[[int], SnapshotReader | None]
 

@@ -16,10 +16,10 @@ from typing import Protocol, cast
 from oarlock.errors import StorageError, WireError
 from oarlock.raft.messages import Message
 from oarlock.tls.accepting import FIRST_BYTES
-from oarlock.transport.bulk import TRANSFERS_MAX, Sending, SnapshotReader
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX, set_socket_options
-from oarlock.transport.echoes import ECHO
-from oarlock.transport.introductions import Introductions, version_refusal
+from oarlock.transport.handshake import Handshaker, version_refusal
+from oarlock.transport.rtt_probe import ECHO
+from oarlock.transport.snapshot_transfer import TRANSFERS_MAX, SnapshotReader, SnapshotSender
 from oarlock.wire.framing import (
     FRAME_BYTES_MAX,
     Frame,
@@ -30,17 +30,17 @@ from oarlock.wire.handshake import (
     HANDSHAKE_BYTES_MAX,
     Fetch,
     Hello,
-    Invitation,
+    HelloAccepted,
+    HelloRejected,
     Join,
-    Refusal,
-    RefusalCode,
-    Welcome,
+    JoinResponse,
+    RejectionCode,
     decode_handshake,
     encode_handshake,
 )
 from oarlock.wire.messages import decode_messages
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 HANDSHAKES_MAX = 64
 """Connections that may be in their handshake at once. A peer needs one round trip for it, so more than this
@@ -54,7 +54,7 @@ PEERS_MAX = 256
 class Owner(Protocol):
     """The part of a transport that its accepted connections use."""
 
-    introductions: Introductions
+    introductions: Handshaker
 
     @property
     def node_id(self) -> int: ...
@@ -68,7 +68,7 @@ class Owner(Protocol):
     def open_snapshot(self, group: int, index: int) -> SnapshotReader | None:
         """Open a snapshot, or return None if it does not exist. Raises `StorageError`."""
 
-    def answer_join(self, join: Join) -> Invitation | Refusal: ...
+    def answer_join(self, join: Join) -> JoinResponse | HelloRejected: ...
 
     def deliver(self, group: int, messages: list[Message]) -> None: ...
 
@@ -101,7 +101,7 @@ class Inbound:
     def _connections(self) -> list[_Accepted]:
         return [*self._unidentified, *self._peers.values(), *self._transfers.values()]
 
-    def sending_to(self, peer: int) -> Sending | None:
+    def sending_to(self, peer: int) -> SnapshotSender | None:
         """Return the snapshot transfer to a peer, if there is one."""
         for (to, _), connection in self._transfers.items():
             if to == peer:
@@ -148,25 +148,25 @@ class Inbound:
             previous.abort()
         return True
 
-    def asked(self, connection: _Accepted, fetch: Fetch) -> SnapshotReader | Refusal:
+    def asked(self, connection: _Accepted, fetch: Fetch) -> SnapshotReader | HelloRejected:
         """Open a snapshot for a peer. An older transfer to the peer must be dead, and is closed."""
         key = fetch.hello.sender, fetch.group
         previous = self._transfers.get(key)
         # Transfers that are ending count, because each of them holds a thread while its disk hangs.
         others = len(self._transfers) + len(self._ending) - (previous is not None)
         if others >= TRANSFERS_MAX:
-            return Refusal(f"{TRANSFERS_MAX} snapshots are being sent already", RefusalCode.BUSY)
+            return HelloRejected(f"{TRANSFERS_MAX} snapshots are being sent already", RejectionCode.BUSY)
         try:
             reader = self.owner.open_snapshot(fetch.group, fetch.index)
         except StorageError as error:
-            return Refusal(f"the snapshot cannot be read: {error}", RefusalCode.UNAVAILABLE)
+            return HelloRejected(f"the snapshot cannot be read: {error}", RejectionCode.UNAVAILABLE)
         if reader is None:
-            return Refusal(f"this member has no snapshot {fetch.index}", RefusalCode.UNAVAILABLE)
+            return HelloRejected(f"this member has no snapshot {fetch.index}", RejectionCode.UNAVAILABLE)
         if fetch.offset > reader.size:
             reader.close()
-            return Refusal(
+            return HelloRejected(
                 f"snapshot {fetch.index} has {reader.size} bytes, so none at offset {fetch.offset}",
-                RefusalCode.UNAVAILABLE,
+                RejectionCode.UNAVAILABLE,
             )
         self._unidentified.pop(connection, None)
         self._transfers[key] = connection
@@ -199,7 +199,7 @@ class Inbound:
         """Log a refusal, but only once for each reason: a misconfigured peer keeps dialing."""
         if reason not in self._refusals and len(self._refusals) < HANDSHAKES_MAX:
             self._refusals[reason] = None
-            _logger.warning("refused a connection from %s: %s", address, reason)
+            _log.warning("refused a connection from %s: %s", address, reason)
 
 
 class _Accepted(asyncio.Protocol):
@@ -208,7 +208,7 @@ class _Accepted(asyncio.Protocol):
     def __init__(self, inbound: Inbound) -> None:
         self.sender = 0
         """The peer whose messages arrive on this connection; 0 before the handshake."""
-        self.sending: Sending | None = None
+        self.sending: SnapshotSender | None = None
         """The snapshot that we send on this connection, if it does not carry messages."""
         self.aborted = False
         """Whether we closed the connection."""
@@ -288,9 +288,9 @@ class _Accepted(asyncio.Protocol):
 
     def _begin_messages(self, hello: Hello) -> bool:
         answer = self._inbound.owner.introductions.answer(hello)
-        if isinstance(answer, Welcome) and not self._inbound.introduced(self, hello.sender):
-            answer = Refusal("too many members are connected")
-        if isinstance(answer, Refusal):
+        if isinstance(answer, HelloAccepted) and not self._inbound.introduced(self, hello.sender):
+            answer = HelloRejected("too many members are connected")
+        if isinstance(answer, HelloRejected):
             self._answer(answer)
             return False
         self._welcome(answer)
@@ -301,24 +301,27 @@ class _Accepted(asyncio.Protocol):
 
     def _begin_snapshot(self, fetch: Fetch) -> None:
         answer = self._inbound.owner.introductions.answer(fetch.hello)
-        if isinstance(answer, Refusal):
+        if isinstance(answer, HelloRejected):
             self._answer(answer)
             return
         reader = self._inbound.asked(self, fetch)
-        if isinstance(reader, Refusal):
+        if isinstance(reader, HelloRejected):
             self._answer(reader)
             return
         self._welcome(answer)
-        self.sending = Sending(self._transport, fetch, reader)
+        self.sending = SnapshotSender(self._transport, fetch, reader)
 
-    def _welcome(self, welcome: Welcome) -> None:
+    def _welcome(self, welcome: HelloAccepted) -> None:
         if self._deadline is not None:
             self._deadline.cancel()
         self._transport.write(encode_handshake(welcome))
 
-    def _answer(self, answer: Refusal | Invitation) -> None:
+    def _answer(self, answer: HelloRejected | JoinResponse) -> None:
         """Send an answer and close. The deadline stays, because the caller may never read the answer."""
-        if isinstance(answer, Refusal) and answer.code not in (RefusalCode.UNAVAILABLE, RefusalCode.BUSY):
+        if isinstance(answer, HelloRejected) and answer.code not in (
+            RejectionCode.UNAVAILABLE,
+            RejectionCode.BUSY,
+        ):
             self._inbound.warn_once(self._address, answer.reason)
         self._closing = True
         self._transport.write(encode_handshake(answer))

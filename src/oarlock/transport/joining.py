@@ -24,27 +24,27 @@ from oarlock.wire.handshake import (
     HANDSHAKE_BYTES_MAX,
     INVITATION_BYTES_MAX,
     REASON_CHARACTERS_MAX,
+    HelloRejected,
     History,
-    Invitation,
     Join,
-    Refusal,
-    RefusalCode,
+    JoinResponse,
+    RejectionCode,
     decode_handshake,
     encode_handshake,
 )
 
 TIMEOUT_SECONDS = 5.0
-STARTING = Refusal(
-    "this member is starting and does not know the cluster yet: ask another one", RefusalCode.LATER
+STARTING = HelloRejected(
+    "this member is starting and does not know the cluster yet: ask another one", RejectionCode.LATER
 )
 _PIECE_BYTES = 1 << 16
 
 
-Ask = Callable[[Address, Join], Awaitable[Invitation | Refusal]]
+Ask = Callable[[Address, Join], Awaitable[JoinResponse | HelloRejected]]
 """Asks the member at an address, and returns its answer. Raises `OSError` or `WireError`."""
 
 
-class AskLater(ConnectionError):
+class RetryLater(ConnectionError):
     """A member cannot answer this server yet, for example because it is replacing the lost predecessor."""
 
 
@@ -62,7 +62,7 @@ async def ask_to_join(
     lost: bool = False,
     ask: Ask | None = None,
     history: History | None = None,
-) -> Invitation:
+) -> JoinResponse:
     """Ask members for an invitation, one after the other, until one gives it.
 
     Args:
@@ -103,38 +103,40 @@ async def ask_to_join(
         except (OSError, WireError) as error:
             answers.append(f"{address}: {explained(error, address)}")
         else:
-            if isinstance(answer, Invitation):
+            if isinstance(answer, JoinResponse):
                 if answer.member_id == successor or not lost:
                     return answer
                 # An older release would let a learner return with its old ID.
-                answer = Refusal(f"it cannot replace member {answer.member_id:x}: upgrade it, or ask another")
+                answer = HelloRejected(
+                    f"it cannot replace member {answer.member_id:x}: upgrade it, or ask another"
+                )
             refusals += 1
             codes.add(answer.code)
             answers.append(f"{address}: {answer.reason[:REASON_CHARACTERS_MAX]}")
     line = f"cannot join the cluster: {'; '.join(answers)}"
-    if not codes.isdisjoint((RefusalCode.LATER, RefusalCode.BUSY)):
-        raise AskLater(line)
-    if RefusalCode.RUNNING in codes:
+    if not codes.isdisjoint((RejectionCode.LATER, RejectionCode.BUSY)):
+        raise RetryLater(line)
+    if RejectionCode.RUNNING in codes:
         raise AddressTaken(line)
     # Members of older releases refuse every member that is lost: another one may be able to replace it.
     final = refusals == len(addresses) if lost else refusals > 0
     raise UsageError(line) if final else ConnectionError(line)
 
 
-def invitation_for(configuration: Configuration, cluster_id: int, join: Join) -> Invitation | Refusal:
+def invitation_for(configuration: Configuration, cluster_id: int, join: Join) -> JoinResponse | HelloRejected:
     """Answer a server that wants to join, from this member's committed configuration."""
     member = member_for(configuration, join)
-    if isinstance(member, Refusal):
+    if isinstance(member, HelloRejected):
         return member
     if configuration.is_voter(member.id):
-        return Refusal(
+        return HelloRejected(
             f"member {member.id:x} is a voter already; a voter that lost its data cannot come back: "
             "remove it with `oarlock member remove`, then add it again"
         )
-    return Invitation(cluster_id, member.id, configuration.members)
+    return JoinResponse(cluster_id, member.id, configuration.members)
 
 
-def member_for(configuration: Configuration, join: Join) -> Member | Refusal:
+def member_for(configuration: Configuration, join: Join) -> Member | HelloRejected:
     """Return the member that a server wants to be, or a refusal if there is none.
 
     The server is identified by any of its peer URLs. Its name is used only if it gives no URL, because names
@@ -143,9 +145,9 @@ def member_for(configuration: Configuration, join: Join) -> Member | Refusal:
     try:
         urls = {_normal(url) for url in join.peer_urls}
     except UsageError as error:
-        return Refusal(str(error)[:REASON_CHARACTERS_MAX])
+        return HelloRejected(str(error)[:REASON_CHARACTERS_MAX])
     if not urls and not join.name:
-        return Refusal("it gives neither a peer URL nor a name")
+        return HelloRejected("it gives neither a peer URL nor a name")
     if urls:
         identity = f"the peer URL {min(urls)}"
         found = [member for member in configuration.members if not urls.isdisjoint(_urls_of(member))]
@@ -153,16 +155,18 @@ def member_for(configuration: Configuration, join: Join) -> Member | Refusal:
         identity = f"the name {join.name!r}"
         found = [member for member in configuration.members if member.name == join.name]
     if not found:
-        return Refusal(
+        return HelloRejected(
             f"no member with {identity[:200]}: add it first with `oarlock member add` or `Replica.add_member`"
         )
     if len(found) > 1:
         ids = ", ".join(f"{member.id:x}" for member in found)
-        return Refusal(f"several members with {identity[:200]}: {ids}")
+        return HelloRejected(f"several members with {identity[:200]}: {ids}")
     return found[0]
 
 
-async def ask_member(address: Address, join: Join, ssl_client: ssl.SSLContext | None) -> Invitation | Refusal:
+async def ask_member(
+    address: Address, join: Join, ssl_client: ssl.SSLContext | None
+) -> JoinResponse | HelloRejected:
     """Ask the member at an address, and return its answer. Raises `OSError` or `WireError`."""
     stream, writer = await asyncio.open_connection(
         address.host, address.port, **address.tls_options(ssl_client)
@@ -173,7 +177,7 @@ async def ask_member(address: Address, join: Join, ssl_client: ssl.SSLContext | 
         while data := await stream.read(_PIECE_BYTES):
             for frame in reader.feed(data):
                 answer = decode_handshake(frame.payload)
-                if isinstance(answer, Invitation | Refusal):
+                if isinstance(answer, JoinResponse | HelloRejected):
                     return answer
                 raise WireError(f"it answered with a {type(answer).__name__}")
         raise ConnectionError("it closed the connection without an answer")

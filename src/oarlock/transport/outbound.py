@@ -29,12 +29,12 @@ from random import Random
 
 from oarlock.errors import WireError
 from oarlock.transport.addresses import Address
-from oarlock.transport.dialing import SOCKET_BUFFER_BYTES, Dialed, Refused, dial, explained
-from oarlock.transport.introductions import Introductions
+from oarlock.transport.dialing import SOCKET_BUFFER_BYTES, OutboundConnection, Refused, dial, explained
+from oarlock.transport.handshake import Handshaker
 from oarlock.transport.status import PeerStatus
-from oarlock.wire.handshake import Refusal, RefusalCode
+from oarlock.wire.handshake import HelloRejected, RejectionCode
 
-_logger = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 BACKOFF_SECONDS_MIN = 0.05
 BACKOFF_SECONDS_MAX = 1.0
@@ -69,7 +69,7 @@ class Link:
     def __init__(
         self,
         peer: int,
-        introductions: Introductions,
+        introductions: Handshaker,
         own_urls: Callable[[], tuple[str, ...]],
         ssl_client: ssl.SSLContext | None,
         random: Random,
@@ -107,7 +107,7 @@ class Link:
         """How many more times to dial at once, to find out whether the peer's process is gone."""
         self._short_lived = 0
         """Number of consecutive connections that ended right after they were made."""
-        self._connection: Dialed | None = None
+        self._connection: OutboundConnection | None = None
         self._connected_at = 0.0
         self._trying = False
         self._task: asyncio.Task[None] | None = None
@@ -224,7 +224,7 @@ class Link:
         """Number of consecutive addresses whose machine refused a connection."""
         while True:
             self._address = self._addresses[attempt % len(self._addresses)]
-            connection: Dialed | None = None
+            connection: OutboundConnection | None = None
             self._wake.clear()
             try:
                 self._trying = True
@@ -232,7 +232,7 @@ class Link:
                 self._connected(connection)
                 backoff, refusals = BACKOFF_SECONDS_MIN, 0
                 why = await connection.lost
-                _logger.info("peer %s at %s: connection lost: %s", self.name, self._address, why)
+                _log.info("peer %s at %s: connection lost: %s", self.name, self._address, why)
                 self._on_connection(False, why)
                 short = self._loop.time() - self._connected_at < BACKOFF_SECONDS_MIN
                 self._short_lived = self._short_lived + 1 if short else 0
@@ -255,7 +255,7 @@ class Link:
                 await self._back_off(backoff)
                 backoff = min(backoff * 2, BACKOFF_SECONDS_MAX)
 
-    async def _dial(self, address: Address) -> Dialed:
+    async def _dial(self, address: Address) -> OutboundConnection:
         """Connect to the peer. Raises `Refused` if it refuses us, or if the guard refuses its answer."""
         guard = self._introductions.guard
         try:
@@ -269,9 +269,9 @@ class Link:
             )
         except Refused as refused:
             answer = guard.review(self._peer, refused.refusal)
-            raise Refused(answer if isinstance(answer, Refusal) else refused.refusal) from None
+            raise Refused(answer if isinstance(answer, HelloRejected) else refused.refusal) from None
         answer = guard.review(self._peer, connection.welcomed.result())
-        if isinstance(answer, Refusal):
+        if isinstance(answer, HelloRejected):
             connection.abort()
             raise Refused(answer)
         return connection
@@ -281,17 +281,17 @@ class Link:
         if not isinstance(error, Refused) and self._address == self._addresses[-1]:
             self._introductions.guard.unreachable(self._peer)  # not before all addresses were tried
         if why != self._last_error and isinstance(error, Refused):
-            _logger.warning("peer %s at %s refuses us: %s", self.name, self._address, why)
-            if error.refusal.code == RefusalCode.REMOVED:
+            _log.warning("peer %s at %s refuses us: %s", self.name, self._address, why)
+            if error.refusal.code == RejectionCode.REMOVED:
                 self._on_removed()
         elif why != self._last_error:
-            _logger.info("peer %s at %s cannot be reached: %s", self.name, self._address, why)
+            _log.info("peer %s at %s cannot be reached: %s", self.name, self._address, why)
         if not self._probes:
             return
         if refusals >= len(self._addresses):
             self._probes = 0
             self._present = False
-            _logger.info("peer %s: its process is gone", self.name)
+            _log.info("peer %s: its process is gone", self.name)
             self._on_lost()
         elif refusals:
             pass  # dial the next address at once
@@ -308,13 +308,13 @@ class Link:
         except TimeoutError:
             pass
 
-    def _connected(self, connection: Dialed) -> None:
+    def _connected(self, connection: OutboundConnection) -> None:
         self._connection = connection
         self._connected_at = self._loop.time()
         self._present = True
         self._probes = 0
         self._trying = False
         self._last_error = ""
-        _logger.info("peer %s at %s: connected", self.name, self._address)
+        _log.info("peer %s at %s: connected", self.name, self._address)
         self._on_connection(True, "")
         self._flush()

@@ -22,13 +22,13 @@ from oarlock.raft.messages import Message
 from oarlock.raft.types import Member, NodeId
 from oarlock.tls import Acceptor, stop_listening
 from oarlock.transport.addresses import Address, format_host, parse_peer_url
-from oarlock.transport.bulk import SnapshotReader, fetch
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX
 from oarlock.transport.groups import Groups
+from oarlock.transport.handshake import Handshaker
 from oarlock.transport.inbound import Inbound
-from oarlock.transport.introductions import Introductions
 from oarlock.transport.joining import STARTING
 from oarlock.transport.outbound import Link
+from oarlock.transport.snapshot_transfer import SnapshotReader, fetch
 from oarlock.transport.status import PeerStatus
 from oarlock.wire.framing import (
     FRAME_BYTES_MAX,
@@ -38,9 +38,9 @@ from oarlock.wire.framing import (
 from oarlock.wire.handshake import (
     HELLO_URL_BYTES_MAX,
     Fetch,
-    Invitation,
+    HelloRejected,
     Join,
-    Refusal,
+    JoinResponse,
     encode_handshake,
 )
 from oarlock.wire.messages import encode_messages
@@ -107,8 +107,8 @@ class TcpTransport:
         self._closing: dict[asyncio.Task[None], None] = {}
         """Tasks that close links that are no longer needed."""
         self._fetches: dict[asyncio.StreamWriter, None] = {}
-        self._answer_joins: Callable[[Join], Invitation | Refusal] = lambda join: STARTING
-        self.introductions = Introductions(cluster_id, node_id, self.was_removed, self.has_member_at)
+        self._answer_joins: Callable[[Join], JoinResponse | HelloRejected] = lambda join: STARTING
+        self.introductions = Handshaker(cluster_id, node_id, self.was_removed, self.has_member_at)
         self._inbound = Inbound(self)
         self._servers: list[asyncio.Server] = []
         self._acceptors: list[Acceptor] = []
@@ -166,7 +166,7 @@ class TcpTransport:
         if self._members.pop(group, None) is not None:
             self._update_links()
 
-    def answer_joins(self, answer: Callable[[Join], Invitation | Refusal]) -> None:
+    def answer_joins(self, answer: Callable[[Join], JoinResponse | HelloRejected]) -> None:
         """Answer servers that want to join with `answer`: see `oarlock.transport.joining`."""
         self._answer_joins = answer
 
@@ -340,7 +340,7 @@ class TcpTransport:
     def open_snapshot(self, group: int, index: int) -> SnapshotReader | None:
         return self._groups.open_snapshot(group, index)
 
-    def answer_join(self, join: Join) -> Invitation | Refusal:
+    def answer_join(self, join: Join) -> JoinResponse | HelloRejected:
         return self._answer_joins(join)
 
     def has_member_at(self, urls: tuple[str, ...]) -> bool:
@@ -428,7 +428,7 @@ class TcpTransport:
 
 
 def _refusal(why: str) -> bytes:
-    return encode_handshake(Refusal(why))
+    return encode_handshake(HelloRejected(why))
 
 
 def listen_problem(error: OSError) -> str:

@@ -51,7 +51,7 @@ class FrameKind(enum.IntEnum):
     SNAPSHOT_END = 4
     """The end of a snapshot. The payload is the snapshot's size, so that a missing chunk is detected."""
     ECHO = 5
-    """An empty frame that the receiver sends back at once: see `oarlock.transport.echoes`."""
+    """An empty frame that the receiver sends back at once: see `oarlock.transport.rtt_probe`."""
 
 
 class Frame(msgspec.Struct, frozen=True, gc=False):

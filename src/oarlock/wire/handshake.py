@@ -46,7 +46,7 @@ INVITATION_BYTES_MAX = 1 << 20
 REASON_CHARACTERS_MAX = 500
 
 
-class RefusalCode(enum.IntEnum):
+class RejectionCode(enum.IntEnum):
     """The reason why a member refused a connection, as a number for programs. The values never change."""
 
     OTHER = 0
@@ -124,7 +124,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=
     """Whether the dialer knows a leader, so that its cluster has a majority."""
 
 
-class Welcome(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=2):
+class HelloAccepted(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=2):
     """Accepts a connection from another member, and says which version of the protocol to use."""
 
     version: int
@@ -135,11 +135,11 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", ta
     """Whether the listener takes part. False for a founding member that is still waiting itself."""
     seen_term: int = 0
     """The highest term in which the listener has heard from the dialer. If the dialer's data are older, they
-    are stale: see `oarlock.node.marks`."""
+    are stale: see `oarlock.node.high_water_marks`."""
     seen_index: int = 0
     """The last index that the dialer acknowledged to the listener in that term."""
     unlogged_renewals: bool = False
-    """Whether the listener renews leases without the log (`oarlock.etcd.unlogged_renewals`)."""
+    """Whether the listener renews leases without the log (`oarlock.server.api.unlogged_renewals`)."""
     seen_entry_term: int = 0
     """The term of the entry at `seen_index`; 0 if it is not known."""
     seen_vote: bool = False
@@ -147,16 +147,16 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", ta
     history: History | None = None
 
 
-class Refusal(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=3):
+class HelloRejected(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=3):
     """Refuses a connection from another member or a joining server, and gives the reason."""
 
     reason: str
     """One line for the dialer's log."""
-    code: int = RefusalCode.OTHER
-    """A `RefusalCode`, or a value that a later version defines."""
+    code: int = RejectionCode.OTHER
+    """A `RejectionCode`, or a value that a later version defines."""
     seen_term: int = 0
     seen_index: int = 0
-    """How far the listener knows the dialer's data to reach: see `Welcome`."""
+    """How far the listener knows the dialer's data to reach: see `HelloAccepted`."""
     replaced: bool = False
     """Whether the dialer was removed, and another member has its address. So it has returned with a new ID,
     and its data is stale."""
@@ -193,7 +193,7 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
     """The only history that the server may return to; None for any."""
 
 
-class Invitation(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=6):
+class JoinResponse(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=6):
     """Tells a new server its ID, its cluster's ID and the members."""
 
     cluster_id: int
@@ -204,7 +204,7 @@ class Invitation(msgspec.Struct, frozen=True, array_like=True, tag_field="kind",
     history: History | None = None
 
 
-Handshake = Hello | Welcome | Refusal | Fetch | Join | Invitation
+Handshake = Hello | HelloAccepted | HelloRejected | Fetch | Join | JoinResponse
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Handshake).decode
@@ -240,12 +240,12 @@ def _problem(message: Handshake) -> str | None:
         return problem
     if isinstance(message, Hello):
         return number_problem(message.incarnation, "incarnation")
-    if isinstance(message, Welcome | Refusal):
+    if isinstance(message, HelloAccepted | HelloRejected):
         position = message.seen_term, message.seen_index, message.seen_entry_term
         return number_problem(position, "the dialer's position")
     if isinstance(message, Join):
         return number_problem(message.successor, "successor")
-    if isinstance(message, Invitation):
+    if isinstance(message, JoinResponse):
         ids = [member.id for member in message.members]
         if problem := number_problem(message, "Invitation"):
             return problem

@@ -11,7 +11,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from oarlock.etcd_pb import auth_pb2, rpc_pb2
+from oarlock.rpc.etcd_pb import auth_pb2, rpc_pb2
 from tests.compat.sequences import kv, lease
 from tests.compat.sequences.kinds import Call, Chance, Kind, Step
 from tests.compat.sequences.server import Server

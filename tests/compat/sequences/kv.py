@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from oarlock.etcd_pb import rpc_pb2
+from oarlock.rpc.etcd_pb import rpc_pb2
 from tests.compat.sequences.kinds import LEASES, Call, Chance
 
 _VALUES = (b"1", b"2", b"3", b"\0\xff", b"")

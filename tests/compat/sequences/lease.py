@@ -6,8 +6,8 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import RpcError
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import RpcError
 from tests.compat.sequences.kinds import LEASES, Call, Chance
 from tests.compat.sequences.server import Server
 

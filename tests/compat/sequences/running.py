@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from google.protobuf.message import Message
 from google.protobuf.text_format import MessageToString
 
-from oarlock.etcd_pb import rpc_pb2
+from oarlock.rpc.etcd_pb import rpc_pb2
 from tests.compat.sequences.kinds import Step
 from tests.compat.sequences.server import Disturbed, Server, is_error
 from tests.polling import eventually

@@ -7,8 +7,8 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import Channel, ClientStream, RpcError, StatusCode
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Channel, ClientStream, RpcError, StatusCode
 from tests.compat.sequences.kinds import Step
 from tests.compat.sequences.revisions import move
 

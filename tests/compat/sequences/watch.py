@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.grpc import ClientStream, RpcError
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import ClientStream, RpcError
 from tests.compat.sequences.kinds import Chance
 from tests.compat.sequences.server import Server
 

@@ -14,6 +14,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
+from oarlock.runtime.cluster_events import ClusterEvent, EventHistory
 from oarlock.runtime.status import (
     ConfigurationStatus,
     DiskStatus,
@@ -22,7 +23,6 @@ from oarlock.runtime.status import (
     Status,
     VoteStatus,
 )
-from oarlock.runtime.turning_points import History, TurningPoint
 from tests.lab.browser.conftest import Pages
 
 pytestmark = pytest.mark.processes
@@ -104,8 +104,8 @@ def hostile_member() -> Iterator[str]:
         election_timeout=1.0,
         version=HOSTILE,
     )
-    point = TurningPoint(number=1, time=-1e300, last=1e300, kind="vote", text=HOSTILE, changed=1)
-    history = History(id="1", now=0.0, mark="1.1", points=(point,))
+    point = ClusterEvent(number=1, time=-1e300, last=1e300, kind="vote", text=HOSTILE, changed=1)
+    history = EventHistory(id="1", now=0.0, mark="1.1", points=(point,))
 
     class Member(BaseHTTPRequestHandler):
         def do_GET(self) -> None:

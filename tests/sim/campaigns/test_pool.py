@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from oarlock.sim.campaigns.pool import Pool, Tally, fresh_seed, plans_of, run_all
+from oarlock.sim.campaigns.pool import CampaignStats, Pool, fresh_seed, plans_of, run_all
 from oarlock.sim.campaigns.worker import Outcome, run_plan
 from oarlock.sim.plan import Plan, draw
 from tests.polling import eventually
@@ -106,7 +106,7 @@ async def test_the_tally_counts_each_outcome_once() -> None:
     good, bad = run_plan(QUIET), run_plan(HOPELESS)
     assert good.report is not None
     open_ = Outcome(plan=QUIET, report=msgspec.structs.replace(good.report, undecided=True))
-    tally = Tally()
+    tally = CampaignStats()
     for outcome in (good, bad, open_, Outcome(plan=QUIET, failure="the process died of SIGKILL")):
         tally.add(outcome)
     assert (tally.passed, tally.failed, tally.undecided, tally.done) == (1, 2, 1, 4)

@@ -13,10 +13,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from oarlock.kv import Store
 from oarlock.machine.sessions import Sessions
 from oarlock.raft import Raft, leader, reads
 from oarlock.raft.types import HardState, Recovered
+from oarlock.server.kv import Store
 from oarlock.sim.plan import LEADER, Fault, Parameters, Plan
 from oarlock.sim.simulation import Report, Simulation
 from oarlock.storage import DiskStorage

@@ -8,7 +8,7 @@ import pytest
 
 from oarlock.raft import Config, Configuration, Entry, EntryKind, HardState, Member, Raft, Role, log_changes
 from oarlock.raft.membership import encode_configuration
-from oarlock.raft.types import LogBase, Snapshot, StoredSnapshot
+from oarlock.raft.types import CompactedPrefix, Snapshot, StoredSnapshot
 from oarlock.sim.checks.logs import LogChecker
 
 CONFIGURATION = encode_configuration(
@@ -58,7 +58,7 @@ def core_behind(node_id: int, base: int, term: int, *entries: Entry) -> Raft:
         random=random.Random(1),
         now=0.0,
         applied_index=base,
-        base=LogBase(base, term),
+        base=CompactedPrefix(base, term),
         snapshot=snapshot,
     )
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 import oarlock
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.kv import Store
-from oarlock.kv.commands import PUT
 from oarlock.machine import Command, MachineAdapter, StateMachine, encode_call, encode_open
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.kv import Store
+from oarlock.server.kv.commands import PUT
 from oarlock.sim.checks.machines import STORE_EVERY, MachineChecker, WatchedMachine, describe, digest_of
 
 

@@ -15,7 +15,7 @@ from oarlock.raft.messages import (
     RequestVoteReply,
 )
 from oarlock.raft.types import EntryKind
-from oarlock.sim.checks.promises import PromiseChecker
+from oarlock.sim.checks.durability import DurabilityChecker
 from tests.sim.checks.test_logs import core, core_behind, entry
 
 LOG = tuple(entry(index, 1) for index in range(1, 6))
@@ -24,7 +24,7 @@ LOG = tuple(entry(index, 1) for index in range(1, 6))
 class Heard:
     def __init__(self) -> None:
         self.violations: list[str] = []
-        self.checker = PromiseChecker(self.violations.append)
+        self.checker = DurabilityChecker(self.violations.append)
 
     def sent(self, raft: Raft, message: Message) -> None:
         self.checker.sent(f"n{raft.id}", raft, message)

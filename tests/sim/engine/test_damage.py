@@ -10,7 +10,7 @@ import pytest
 
 from oarlock.errors import CorruptLog, CorruptSnapshot
 from oarlock.raft.types import HardState
-from oarlock.sim.engine.damage import Sealed, sealed
+from oarlock.sim.engine.bit_rot import ChecksummedRange, sealed
 from oarlock.storage import DiskSnapshots, DiskStorage, LoopWorker, MemoryFiles
 from oarlock.testing.snapshot_suite import make_snapshot
 from oarlock.testing.storage_suite import make_entries, store
@@ -51,7 +51,7 @@ PARTS = sealed(written())
 
 
 @pytest.mark.parametrize("part", PARTS, ids=lambda part: f"{part.path.name[-8:]}-{part.begin}")
-def test_every_flipped_bit_in_sealed_data_is_found(part: Sealed) -> None:
+def test_every_flipped_bit_in_sealed_data_is_found(part: ChecksummedRange) -> None:
     chance = Random(str(part.begin))
     positions = {part.begin, part.end - 1, *(chance.randrange(part.begin, part.end) for _ in range(6))}
     for position in sorted(positions):

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from random import Random
 
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.kv import Store
-from oarlock.kv.commands import PUT
 from oarlock.machine import Command
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.kv import Store
+from oarlock.server.kv.commands import PUT
 from oarlock.sim.engine.torn_store import tear
 
 MAP_BYTES = 256 << 10

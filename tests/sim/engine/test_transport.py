@@ -19,7 +19,7 @@ from oarlock.sim.engine.network import Network
 from oarlock.sim.engine.transport import SimTransport, url_of
 from oarlock.sim.plan import LinkQuality
 from oarlock.testing import transport_suite
-from oarlock.testing.transport_suite import GROUP, Shelf, TransportSuite, pattern, probe
+from oarlock.testing.transport_suite import GROUP, FakeSnapshotStore, TransportSuite, pattern, probe
 from tests.sim.worlds import new_process, new_world, run_in
 
 
@@ -224,7 +224,7 @@ def test_proposals_are_never_duplicated_but_other_messages_are() -> None:
     assert len(peers.got[2]) > 220
 
 
-def fetching(peers: Peers, shelf: Shelf, got: bytearray, offset: int = 0) -> asyncio.Task[None]:
+def fetching(peers: Peers, shelf: FakeSnapshotStore, got: bytearray, offset: int = 0) -> asyncio.Task[None]:
     """Let member 2 fetch snapshot 7 from member 1."""
     peers.transports[1].serve_snapshots(GROUP, shelf)
 
@@ -240,7 +240,7 @@ def fetching(peers: Peers, shelf: Shelf, got: bytearray, offset: int = 0) -> asy
 @pytest.mark.parametrize("how", ["killed", "power", "cut"])
 def test_a_broken_transfer_resumes_where_it_stopped(how: str) -> None:
     peers, data, got = Peers(latency=0.01), pattern(5000), bytearray()
-    shelf = Shelf({7: data})
+    shelf = FakeSnapshotStore({7: data})
     first = fetching(peers, shelf, got)
     peers.run(0.4)
     assert 0 < len(got) < len(data)
@@ -263,7 +263,7 @@ def test_a_broken_transfer_resumes_where_it_stopped(how: str) -> None:
 
 def test_a_transfer_succeeds_on_a_lossy_network() -> None:
     peers, data, got = Peers(loss=0.3), pattern(5000), bytearray()
-    task = fetching(peers, Shelf({7: data}), got)
+    task = fetching(peers, FakeSnapshotStore({7: data}), got)
     peers.run(60.0)
     assert task.exception() is None
     assert bytes(got) == data

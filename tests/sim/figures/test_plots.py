@@ -7,19 +7,19 @@ from xml.etree import ElementTree
 
 import pytest
 
-from oarlock.sim.figures import FIGURES, Figure, Played, play, table
+from oarlock.sim.figures import FIGURES, Figure, MeasuredSeries, play, table
 from oarlock.sim.figures.plots import plots
 from oarlock.sim.figures.svg import Axis, Curve, chart
 
 
 @pytest.fixture(scope="module")
-def played() -> dict[str, tuple[Figure, list[Played]]]:
+def played() -> dict[str, tuple[Figure, list[MeasuredSeries]]]:
     return {figure.number: (figure, series) for figure, series in play(list(FIGURES.values()), runs=5)}
 
 
 @pytest.mark.parametrize("number", FIGURES)
 def test_a_plot_is_well_formed_small_and_always_the_same(
-    played: dict[str, tuple[Figure, list[Played]]], number: str
+    played: dict[str, tuple[Figure, list[MeasuredSeries]]], number: str
 ) -> None:
     (name, text), *more = plots(*played[number]).items()
     assert not more
@@ -33,7 +33,7 @@ def test_a_plot_is_well_formed_small_and_always_the_same(
 
 @pytest.mark.parametrize("number", FIGURES)
 def test_a_table_has_three_lines_for_each_series(
-    played: dict[str, tuple[Figure, list[Played]]], number: str
+    played: dict[str, tuple[Figure, list[MeasuredSeries]]], number: str
 ) -> None:
     figure, series = played[number]
     lines = table.text(figure, series).splitlines()
@@ -44,7 +44,7 @@ def test_a_table_has_three_lines_for_each_series(
 
 
 def test_a_difference_is_next_to_its_number(
-    played: dict[str, tuple[Figure, list[Played]]],
+    played: dict[str, tuple[Figure, list[MeasuredSeries]]],
 ) -> None:
     figure, series = played["9.9"]
     mean = series[0].like_for_like.measures()["mean"]
@@ -52,7 +52,7 @@ def test_a_difference_is_next_to_its_number(
     assert f"{mean:.1f} ({100 * (mean / 430 - 1):+5.1f} %)" in line
 
 
-def test_the_json_output_is_complete(played: dict[str, tuple[Figure, list[Played]]]) -> None:
+def test_the_json_output_is_complete(played: dict[str, tuple[Figure, list[MeasuredSeries]]]) -> None:
     found = json.loads(json.dumps(table.as_json(*played["9.8b"])))
     assert (found["figure"], found["unit"], len(found["series"])) == ("9.8b", "ms", 5)
     first = found["series"][0]

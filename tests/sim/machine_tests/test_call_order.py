@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from oarlock.machine import Command, encode_call, encode_open
-from oarlock.sim.machine_tests.call_order import Asked, Told, check_order
+from oarlock.sim.machine_tests.call_order import Request, Response, check_order
 from oarlock.sim.machine_tests.ledger import Finding, Ledger
-from oarlock.sim.machine_tests.trial import Trial
+from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest
 from tests.sim.storm_machines import Counter
 
 
-def trial(ledger: Ledger | None = None) -> Trial:
-    return Trial(Counter, replica="n1", number=1, modules=(), ledger=ledger)
+def trial(ledger: Ledger | None = None) -> ReplicaUnderTest:
+    return ReplicaUnderTest(Counter, replica="n1", number=1, modules=(), ledger=ledger)
 
 
 class Run:
@@ -27,8 +27,8 @@ class Run:
         for tag, amount in enumerate(amounts, 1):
             data = encode_call(Counter.add, (amount,), {})
             machine.apply([Command(2 * tag, 1, data, tag)], 2 * tag)
-        self.commands: list[Asked] = []
-        self.queries: list[Asked] = []
+        self.commands: list[Request] = []
+        self.queries: list[Request] = []
 
     def add(self, tag: int, called: float, returned: float, result: Any) -> Run:
         self.commands.append(asked(Counter.add, called, returned, result, tag))
@@ -42,8 +42,8 @@ class Run:
         check_order(trial(), self.ledger, self.commands, self.queries)
 
 
-def asked(method: Callable[..., Any], called: float, returned: float, result: Any, tag: int) -> Asked:
-    return Asked(method, (), called, returned, Told(result, "n1", tag))
+def asked(method: Callable[..., Any], called: float, returned: float, result: Any, tag: int) -> Request:
+    return Request(method, (), called, returned, Response(result, "n1", tag))
 
 
 def test_an_ordinary_run_passes() -> None:

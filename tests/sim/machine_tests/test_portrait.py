@@ -8,7 +8,7 @@ import enum
 
 import msgspec
 
-from oarlock.sim.machine_tests.portrait import differences, digest, portrait
+from oarlock.sim.machine_tests.canonical_form import differences, digest, portrait
 
 
 class Colour(enum.Enum):

@@ -11,13 +11,13 @@ from oarlock import UsageError
 from oarlock.machine import Command, encode_call
 from oarlock.sim.machine_tests.ledger import Finding, Ledger
 from oarlock.sim.machine_tests.replay import Origin, _mismatches, elsewhere, origin_of, restoring, step_of
-from oarlock.sim.machine_tests.trial import Trial, modules_of
+from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest, modules_of
 from tests.sim.storm_machines import Counter, Forgetful, HashOfAText
 
 
 def executed(machine: type, *calls: tuple[object, ...]) -> Ledger:
     ledger = Ledger(machine.__name__)
-    trial = Trial(machine, replica="n1", number=1, modules=modules_of(machine), ledger=ledger)
+    trial = ReplicaUnderTest(machine, replica="n1", number=1, modules=modules_of(machine), ledger=ledger)
     for index, (method, *arguments) in enumerate(calls, 1):
         data = encode_call(method, tuple(arguments), {})  # type: ignore[arg-type]
         trial.apply([Command(index, 1, data)], index)

@@ -14,13 +14,13 @@ from time import time_ns as taken_time_ns
 
 import pytest
 
-from oarlock.sim.machine_tests.surroundings import Surroundings
+from oarlock.sim.machine_tests.fake_environment import FakeEnvironment
 
 HERE = (__name__,)
 
 
-def two() -> tuple[Surroundings, Surroundings]:
-    return Surroundings(1, lambda: 5.0, HERE), Surroundings(2, lambda: 5.0, HERE)
+def two() -> tuple[FakeEnvironment, FakeEnvironment]:
+    return FakeEnvironment(1, lambda: 5.0, HERE), FakeEnvironment(2, lambda: 5.0, HERE)
 
 
 LOOKS = {
@@ -116,7 +116,7 @@ def test_only_use_by_the_users_modules_is_recorded() -> None:
     assert list(surroundings.used) == ["uuid.uuid4()"]
     surroundings.forget()
     assert not surroundings.used
-    elsewhere = Surroundings(1, lambda: 5.0, ())
+    elsewhere = FakeEnvironment(1, lambda: 5.0, ())
     with elsewhere.entered():
         time.time()
     assert not elsewhere.used
@@ -124,5 +124,5 @@ def test_only_use_by_the_users_modules_is_recorded() -> None:
 
 def test_a_module_that_is_no_longer_loaded_is_ignored() -> None:
     assert "no.such.module" not in sys.modules
-    with Surroundings(1, lambda: 0.0, ("no.such.module",)).entered():
+    with FakeEnvironment(1, lambda: 0.0, ("no.such.module",)).entered():
         pass

@@ -9,7 +9,7 @@ import pytest
 
 from oarlock.errors import StorageError
 from oarlock.sim.machine_tests.operations import Operations
-from oarlock.sim.machine_tests.trial import Trial
+from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest
 from oarlock.sim.machine_tests.workload import MachineWorkload
 from oarlock.sim.plan import LEADER, Fault, Parameters, Plan
 from oarlock.sim.simulation import Report, Simulation
@@ -70,4 +70,4 @@ def test_a_snapshot_that_the_member_abandons_is_not_reported_as_a_fault_of_the_m
         raise StorageError("the snapshot is abandoned")
 
     with pytest.raises(StorageError, match="abandoned"):
-        Trial(Counter, replica="n1", number=1, modules=()).prepare(chunks())
+        ReplicaUnderTest(Counter, replica="n1", number=1, modules=()).prepare(chunks())

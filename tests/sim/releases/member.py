@@ -26,7 +26,7 @@ from oarlock.sim.engine.member import CLUSTER_ID, SimMember
 from oarlock.sim.engine.world import World
 from oarlock.sim.workloads.kv import MAP_BYTES
 from oarlock.transport.joining import STARTING
-from oarlock.wire.handshake import Invitation, Join, Refusal
+from oarlock.wire.handshake import HelloRejected, Join, JoinResponse
 from tests.sim.releases.package import before
 from tests.sim.releases.translation import View, earlier, today
 
@@ -150,7 +150,7 @@ class MixedMember(SimMember):
         parts.push_async_callback(runtime.close)
         await runtime.start()
 
-        def answer(join: Join) -> Invitation | Refusal:
+        def answer(join: Join) -> JoinResponse | HelloRejected:
             known = runtime.committed_configuration
             return (
                 today(before("server.joining").answer(known, CLUSTER_ID, join)) if known.voters else STARTING
@@ -177,7 +177,7 @@ class _EarlierNode:
 
     def __init__(self, member: MixedMember, loop: ProcessLoop) -> None:
         self.on_state: Any = None
-        self.opening: Any = None
+        self.instance: Any = None
         self._member, self._loop, self._parts = member, loop, AsyncExitStack()
 
     async def start(self) -> Any:
@@ -187,7 +187,7 @@ class _EarlierNode:
             await self._parts.__aexit__(type(error), error, None)
             raise
         admission = SimpleNamespace(fork="")
-        self.opening = SimpleNamespace(runtime=runtime, storage=self._member.storage, admission=admission)
+        self.instance = SimpleNamespace(runtime=runtime, storage=self._member.storage, admission=admission)
         self.on_state(State.SERVING)
         return runtime
 
@@ -198,8 +198,8 @@ class _EarlierNode:
         pass
 
     async def close(self) -> None:
-        if not self.opening.runtime.removed.done():
-            await self.opening.runtime.hand_over()
+        if not self.instance.runtime.removed.done():
+            await self.instance.runtime.hand_over()
         await self._parts.aclose()
 
 

@@ -16,16 +16,16 @@ from typing import Any
 
 import msgspec
 
-import oarlock.kv
-import oarlock.kv.auth.errors
-import oarlock.kv.lease_table
-import oarlock.kv.results
 import oarlock.machine
 import oarlock.raft.messages
 import oarlock.raft.progress
 import oarlock.raft.roles
 import oarlock.raft.trace
 import oarlock.raft.types
+import oarlock.server.kv
+import oarlock.server.kv.auth.errors
+import oarlock.server.kv.lease_table
+import oarlock.server.kv.results
 import oarlock.wire.handshake
 from oarlock.machine import TakesLong
 from oarlock.sim.checks.machines import _equal
@@ -37,16 +37,28 @@ _MODULES = (
     oarlock.raft.progress,
     oarlock.raft.roles,
     oarlock.raft.trace,
-    oarlock.kv,
-    oarlock.kv.results,
-    oarlock.kv.lease_table,
-    oarlock.kv.auth.errors,
+    oarlock.server.kv,
+    oarlock.server.kv.results,
+    oarlock.server.kv.lease_table,
+    oarlock.server.kv.auth.errors,
     oarlock.machine,
     oarlock.wire.handshake,
 )
 _TODAY = {
     name: value for module in _MODULES for name, value in vars(module).items() if isinstance(value, type)
 }
+_RENAMED = {
+    "LogBase": "CompactedPrefix",
+    "LeftOut": "SkippedEntries",
+    "Welcome": "HelloAccepted",
+    "Refusal": "HelloRejected",
+    "RefusalCode": "RejectionCode",
+    "Invitation": "JoinResponse",
+    "Statement": "HashReport",
+    "Unread": "LazyPairs",
+}
+"""The previous release's name of a class → today's."""
+_TODAY |= {old: _TODAY[new] for old, new in _RENAMED.items()}
 
 _STRUCTS_MAX = 10_000
 _structs: dict[int, tuple[msgspec.Struct, Any]] = {}
@@ -156,7 +168,8 @@ def _is_earlier(kind: type) -> bool:
 
 @cache
 def _earlier_types() -> dict[str, type]:
-    return {name: each for name, each in vars(before("raft.types")).items() if isinstance(each, type)}
+    types = vars(before("raft.types")).items()
+    return {_RENAMED.get(name, name): each for name, each in types if isinstance(each, type)}
 
 
 def equal(one: Any, other: Any) -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from oarlock.sim.checks.history import Call, Judgement
+from oarlock.sim.checks.history import Call, HistoryVerdict
 from oarlock.sim.plan import Plan
 from oarlock.sim.simulation import WORKLOADS, Simulation
 
@@ -23,7 +23,7 @@ class PassedRun:
         assert report.passed, report.failure
         self.calls = self.simulation.recorder.calls
 
-    def judge(self) -> Judgement:
+    def judge(self) -> HistoryVerdict:
         return self.workload.judge(self.simulation.recorder, self.simulation.cluster)
 
     def answered(self, name: str, fits: Callable[[Call], bool] = lambda call: True) -> Call:

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.kv.commands import DELETE_RANGE, PUT
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.kv.commands import DELETE_RANGE, PUT
 from oarlock.sim.checks import history
-from oarlock.sim.checks.history import Judgement
+from oarlock.sim.checks.history import HistoryVerdict
 from oarlock.sim.plan import Fault, Parameters, Plan
 from oarlock.sim.simulation import Simulation
-from oarlock.sim.workloads.kv import Delete, Look, Put, command_of
+from oarlock.sim.workloads.kv import Delete, Put, ServedRead, command_of
 from oarlock.sim.workloads.model_kv import KvModel, Pair
 from tests.sim.workloads.passed_run import PassedRun
 
@@ -48,7 +48,7 @@ def run(finished: PassedRun) -> Iterator[PassedRun]:
 
 
 def test_all_kinds_of_requests_are_made(run: PassedRun) -> None:
-    assert run.judge() == Judgement()
+    assert run.judge() == HistoryVerdict()
     names = {call.name for call in run.calls if call.returned is not None}
     assert names == {"put", "cas", "delete", "get", "serializable", "stale"}
     assert {call.result["succeeded"] for call in run.calls if call.name == "cas" and call.result} == {
@@ -91,7 +91,7 @@ def test_a_read_of_the_future_is_noticed(run: PassedRun) -> None:
     assert run.judge().problem == f"{look.member} answered a get at revision 1000000, which never existed"
 
 
-def changed(look: Look, **fields: object) -> Look:
+def changed(look: ServedRead, **fields: object) -> ServedRead:
     return msgspec.structs.replace(look, told=msgspec.structs.replace(look.told, **fields))
 
 

@@ -15,7 +15,7 @@ from oarlock.errors import (
     Stopped,
     UsageError,
 )
-from oarlock.sim.checks.history import Call, Judgement, Recorder
+from oarlock.sim.checks.history import Call, HistoryVerdict, Recorder
 from oarlock.sim.plan import Fault, Parameters, Plan
 from oarlock.sim.workloads.client_session import ClientSession, Contradiction, Submit
 from oarlock.sim.workloads.sessions import Failed, SessionsWorkload, _answer, judge_notes
@@ -96,7 +96,7 @@ def test_a_client_has_several_requests_in_flight(run: PassedRun) -> None:
 
 
 def test_a_stale_register_is_noticed(run: PassedRun) -> None:
-    assert run.judge() == Judgement()
+    assert run.judge() == HistoryVerdict()
     reads = [call for call in run.calls if call.name == "read" and call.returned is not None and call.result]
     call = reads[-1]
     call.result, right = None, call.result

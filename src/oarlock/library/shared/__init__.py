@@ -8,9 +8,10 @@ Unix socket that only their user can open::
     worker ── access ── link ──┼── SOCKET ── service ── LocalAccess ── the cluster
     worker ── access ── link ──┘
 
-Reading order: `access` (what a `Replica` uses in a worker), `link` (keeps the worker connected), `meeting`
+Reading order: `access` (what a `Replica` uses in a worker), `link` (keeps the worker connected), `rendezvous`
 (finds the member's process, or starts it), `process` and `service` (run the member and answer the workers),
-and `messages` (what they send to each other). `blueprint` describes a state machine, so that the member's
-process can build it. `methods` has its commands and queries by name, `failures` passes on exceptions, and
-`hidden` raises an error if a worker reads the state machine's attributes, because it does not have the state.
+and `messages` (what they send to each other). `type_reference` describes a state machine, so that the
+member's process can build it. `methods` has its commands and queries by name, `failures` passes on
+exceptions, and `state_guard` raises an error if a worker reads the state machine's attributes, because it
+does not have the state.
 """

@@ -16,21 +16,19 @@ from typing import Any, NoReturn
 import msgspec
 
 from oarlock.errors import OutcomeUnknown, RequestTimeout, SessionExpired, Stopped, UsageError
-from oarlock.library.access import CLOSED, NOT_STARTED, Access, Question, View
+from oarlock.library.access import CLOSED, NOT_STARTED, Access, ClusterView, QueryCall
 from oarlock.library.assembly import Assembly
 from oarlock.library.changes import StateChange
 from oarlock.library.session import Session
-from oarlock.library.shared import blueprint
-from oarlock.library.shared.blueprint import Blueprint, Program
-from oarlock.library.shared.hidden import hide_state
+from oarlock.library.shared import type_reference
 from oarlock.library.shared.link import Link
 from oarlock.library.shared.messages import (
     ChangeMembership,
-    Greeting,
-    News,
+    Hello,
     NextChange,
     Query,
     Start,
+    StatusUpdate,
     Submit,
     TransferLeadership,
     Upgrade,
@@ -39,6 +37,8 @@ from oarlock.library.shared.messages import (
     decode_change,
 )
 from oarlock.library.shared.methods import Methods
+from oarlock.library.shared.state_guard import hide_state
+from oarlock.library.shared.type_reference import Program, TypeReference
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, Refused, encode_open, encode_query
 from oarlock.raft import Configuration, NodeId
@@ -73,7 +73,7 @@ class SharedAccess(Access):
             raise UsageError("a shared Replica needs a data_dir, in which the processes find its member")
         self._directory = assembly.data_dir
         self._timeout = assembly.limits.request_timeout
-        greeting = Greeting.of(Blueprint.of(machine.machine), assembly, code_of(source_files(machine)))
+        greeting = Hello.of(TypeReference.of(machine.machine), assembly, code_of(source_files(machine)))
         self._start = Start(os.fsencode(self._directory), greeting, Program.current())
         self._machine = machine.machine
         self.commands = machine.commands
@@ -85,7 +85,7 @@ class SharedAccess(Access):
 
     async def start(self) -> None:
         """Wait until the member has started. In its own process, which imports the program, do nothing."""
-        if blueprint.in_member:
+        if type_reference.in_member:
             return
         link = self._here()
         try:
@@ -115,7 +115,7 @@ class SharedAccess(Access):
 
     @property
     def removed(self) -> asyncio.Future[str]:
-        if blueprint.in_member:
+        if type_reference.in_member:
             return asyncio.get_running_loop().create_future()
         link = self._here()
         if link.removed.cancelled():  # a time limit for waiting does that; the next news sets its result
@@ -133,7 +133,7 @@ class SharedAccess(Access):
         """Return the link of this process and event loop, which is created with the first call."""
         if self._closed:
             raise Stopped(CLOSED)
-        if blueprint.in_member:
+        if type_reference.in_member:
             raise UsageError(
                 "this program uses its shared Replica while it is imported, but the member imports the "
                 "program before it starts: move such calls into functions, or below `if __name__ == "
@@ -194,13 +194,13 @@ class SharedAccess(Access):
         result = await self._here().ask(partial(Submit, command), timeout)
         return self._methods.decode_result(command, result)
 
-    async def query(self, question: Question, timeout: float, max_staleness: float) -> Any:
+    async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
         machine, prefix = question.machine, question.prefix
         call = encode_query(machine, question.method, question.args, question.kwargs, prefix=prefix)
         result = await self._here().ask(partial(Query, call, max_staleness), timeout, repeat=True)
         return self._methods.decode_result(call, result)
 
-    def peek(self, question: Question, timeout: float) -> NoReturn:
+    def peek(self, question: QueryCall, timeout: float) -> NoReturn:
         name = question.method.__qualname__
         raise UsageError(
             f"peek({name}) reads the state in this process, but a shared Replica has it in another one: use "
@@ -255,7 +255,7 @@ class SharedAccess(Access):
 
     # ---- State
 
-    def view(self) -> View | None:
+    def view(self) -> ClusterView | None:
         link = self._own_link()
         if link is None or link.news is None:
             return None
@@ -278,7 +278,7 @@ class SharedAccess(Access):
             "without shared=True, in a process of its own"
         )
 
-    def _known(self, link: Link | None) -> News:
+    def _known(self, link: Link | None) -> StatusUpdate:
         if link is None or link.news is None:
             raise Stopped(NOT_STARTED)
         return link.news

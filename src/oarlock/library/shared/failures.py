@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed
-from oarlock.library.shared.blueprint import module_of
+from oarlock.library.shared.type_reference import module_of
 
 _TEXT_MAX = 10_000
 """Longer texts are cut off, in characters."""

@@ -16,17 +16,17 @@ from oarlock.library.access import CLOSED, ONE_LOOP
 from oarlock.library.changes import StateChange
 from oarlock.library.session import Session
 from oarlock.library.shared.failures import Failure
-from oarlock.library.shared.meeting import connect
 from oarlock.library.shared.messages import (
     Answer,
-    News,
     Request,
     Start,
+    StatusUpdate,
     decode_answer,
     encode,
     frame,
     receive,
 )
+from oarlock.library.shared.rendezvous import connect
 
 _log = logging.getLogger("oarlock.library")
 
@@ -59,7 +59,7 @@ class Link:
         self.own_loop = OwnLoop("this Replica", "replica.submit(…)", ONE_LOOP)
         self.process = os.getpid()
         self.loop = loop = asyncio.get_running_loop()
-        self.news: News | None = None
+        self.news: StatusUpdate | None = None
         self.heard_at = 0.0
         self.session: Session[Any] | None = None
         self.former_session = former_session
@@ -130,7 +130,7 @@ class Link:
                 raise OutcomeUnknown("the member's process ended before it answered") from None
             if isinstance(answer, Failure):
                 raise answer.exception()
-            return b"" if isinstance(answer, News) else answer.value
+            return b"" if isinstance(answer, StatusUpdate) else answer.value
 
     async def _exchange(self, writer: asyncio.StreamWriter, request: Request) -> Answer:
         """Send a request and wait for its answer. Raises `_Lost`."""
@@ -196,7 +196,7 @@ class Link:
 
     def _take(self, writer: asyncio.StreamWriter, number: int, message: Answer) -> None:
         """Take a message of the member's process."""
-        if isinstance(message, News):
+        if isinstance(message, StatusUpdate):
             self.news, self.heard_at = message, self.loop.time()
             if message.removed and not self.removed.done():
                 self.removed.set_result(message.removed)

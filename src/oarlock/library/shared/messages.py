@@ -1,8 +1,8 @@
 """The messages between a worker and the member's process, in the same frames as those between members.
 
-A worker first sends a `Greeting`. The answer is `News` if the worker may use the member, or else a `Failure`,
-after which the connection ends. Each request of the worker has a number, which its `Result` or `Failure`
-repeats. Greetings and `News` have the number 0.
+A worker first sends a `Hello`. The answer is `StatusUpdate` if the worker may use the member, or else a
+`Failure`, after which the connection ends. Each request of the worker has a number, which its `Result` or
+`Failure` repeats. Greetings and `StatusUpdate` have the number 0.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import UsageError
-from oarlock.library.access import View
+from oarlock.library.access import ClusterView
 from oarlock.library.assembly import Assembly
 from oarlock.library.changes import StateChange
-from oarlock.library.shared.blueprint import Blueprint, Program
 from oarlock.library.shared.failures import Failure
+from oarlock.library.shared.type_reference import Program, TypeReference
 from oarlock.raft import NodeId
 from oarlock.raft.types import Change
 from oarlock.runtime import RuntimeLimits, Status
@@ -34,23 +34,23 @@ _ARGUMENTS = {
 """The arguments of `Replica` that determine fields with other names."""
 
 
-class Greeting(msgspec.Struct, frozen=True):
+class Hello(msgspec.Struct, frozen=True):
     """The member that a worker expects: its state machine and its settings."""
 
-    machine: Blueprint
+    machine: TypeReference
     settings: Assembly
     """Without the directory, which is where the worker has found the member."""
     code: int = 0
     """See `oarlock.library.source_code`."""
 
     @classmethod
-    def of(cls, machine: Blueprint, assembly: Assembly, code: int = 0) -> Greeting:
+    def of(cls, machine: TypeReference, assembly: Assembly, code: int = 0) -> Hello:
         """Describe the member of a `Replica`. Each worker can have a request timeout of its own."""
         seconds = RuntimeLimits().request_timeout
         limits = msgspec.structs.replace(assembly.limits, request_timeout=seconds)
         return cls(machine, msgspec.structs.replace(assembly, data_dir=None, limits=limits), code)
 
-    def check(self, worker: Greeting) -> None:
+    def check(self, worker: Hello) -> None:
         """Raise `UsageError` if a later worker expects another member than the first one."""
         what = ""
         if worker.machine != self.machine:
@@ -68,7 +68,7 @@ class Start(msgspec.Struct, frozen=True):
     """Everything that the member's process needs to start."""
 
     data_dir: bytes
-    greeting: Greeting
+    greeting: Hello
     program: Program
 
 
@@ -145,27 +145,27 @@ class Result(msgspec.Struct, frozen=True, tag="result"):
     value: bytes = b""
 
 
-class News(msgspec.Struct, frozen=True, tag="news"):
+class StatusUpdate(msgspec.Struct, frozen=True, tag="news"):
     """A report of the member on the cluster and on itself. It is sent when something has changed."""
 
-    view: View
+    view: ClusterView
     status: Status
     removed: str = ""
     """How the member learned that it was removed from the cluster; "" if it was not."""
 
 
-Answer = Result | Failure | News
+Answer = Result | Failure | StatusUpdate
 
 decode_start = msgpack_decoder(Start).decode
 decode_change = msgpack_decoder(StateChange).decode
-decode_greeting = msgpack_decoder(Greeting).decode
+decode_greeting = msgpack_decoder(Hello).decode
 _requests: msgspec.msgpack.Decoder[Request] = msgpack_decoder(Request)  # type: ignore[arg-type]
 _answers: msgspec.msgpack.Decoder[Answer] = msgpack_decoder(Answer)  # type: ignore[arg-type]
 decode_request, decode_answer = _requests.decode, _answers.decode
 encode = msgspec.msgpack.Encoder().encode
 
 
-def frame(number: int, message: Greeting | Request | Answer) -> bytes:
+def frame(number: int, message: Hello | Request | Answer) -> bytes:
     """Encode a message. Raises `UsageError` if it is too large."""
     data = encode(message)
     if len(data) > FRAME_BYTES_MAX:

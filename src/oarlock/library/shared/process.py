@@ -17,11 +17,11 @@ import msgspec
 from oarlock.errors import OarlockError, UsageError
 from oarlock.host import fill_standard_streams, keep_from_children
 from oarlock.library.access import LocalAccess
-from oarlock.library.shared import blueprint
+from oarlock.library.shared import type_reference
 from oarlock.library.shared.failures import Failure
-from oarlock.library.shared.meeting import remove_socket
 from oarlock.library.shared.messages import Start, decode_start, frame, receive
 from oarlock.library.shared.methods import Methods
+from oarlock.library.shared.rendezvous import remove_socket
 from oarlock.library.shared.service import Service
 from oarlock.machine import MachineAdapter
 
@@ -74,7 +74,7 @@ class _Output(io.FileIO):
 
 def _build(start: Start) -> MachineAdapter:
     """Import the class of the state machine, and create one. Raises `UsageError`."""
-    blueprint.in_member = True
+    type_reference.in_member = True
     sys.argv[:] = start.program.arguments
     kind = start.greeting.machine
     try:

@@ -18,16 +18,16 @@ from pathlib import Path
 from typing import cast
 
 from oarlock.errors import DECODE_ERRORS, Stopped, UsageError, WireError
-from oarlock.library.access import LocalAccess, View
+from oarlock.library.access import ClusterView, LocalAccess
 from oarlock.library.shared.failures import Failure
 from oarlock.library.shared.messages import (
     ChangeMembership,
-    Greeting,
-    News,
+    Hello,
     NextChange,
     Query,
     Request,
     Result,
+    StatusUpdate,
     Submit,
     TransferLeadership,
     Upgrade,
@@ -65,17 +65,17 @@ class Service:
         greeting: The message with which a worker started this process. It describes the member.
     """
 
-    def __init__(self, access: LocalAccess, methods: Methods, greeting: Greeting) -> None:
+    def __init__(self, access: LocalAccess, methods: Methods, greeting: Hello) -> None:
         self.access = access
         self.methods = methods
         self.greeting = greeting
-        self._talks: set[Talk] = set()
+        self._talks: set[WorkerConnection] = set()
         """The connections of workers that may use the member."""
         self._linger = LINGER_SECONDS
         self._over = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._timer = self._loop.call_later(self._linger, self._over.set)
-        self._news: News | None = None
+        self._news: StatusUpdate | None = None
         self._told_at = 0.0
 
     async def serve(self, listener: socket.socket) -> None:
@@ -98,7 +98,7 @@ class Service:
             self._over.set()
 
     async def _talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        talk = Talk(self, writer)
+        talk = WorkerConnection(self, writer)
         try:
             await talk.run(reader)
         except (ConnectionError, WireError, *DECODE_ERRORS) as error:
@@ -129,7 +129,7 @@ class Service:
         _log.error("the shared member cannot continue, and is started again: %s", failed.result())
         self._over.set()
 
-    def accept(self, talk: Talk, greeting: bytes) -> UsageError | None:
+    def accept(self, talk: WorkerConnection, greeting: bytes) -> UsageError | None:
         """Let a worker use the member, or return the reason why it cannot."""
         try:
             worker = decode_greeting(greeting)
@@ -151,7 +151,7 @@ class Service:
 
     # ---- News
 
-    def news(self) -> News:
+    def news(self) -> StatusUpdate:
         """Return what the member knows, and tell all workers if it is new."""
         news = self._news
         if (
@@ -169,11 +169,11 @@ class Service:
                 self._tell()
             await asyncio.sleep(_LOOK_SECONDS)
 
-    def _tell(self) -> News:
+    def _tell(self) -> StatusUpdate:
         """Tell all workers what the member knows."""
-        view = cast(View, self.access.view())  # the member has started
+        view = cast(ClusterView, self.access.view())  # the member has started
         removed = self.access.removed
-        news = News(view, self.access.status(0.0), removed.result() if removed.done() else "")
+        news = StatusUpdate(view, self.access.status(0.0), removed.result() if removed.done() else "")
         self._news, self._told_at = news, self._loop.time()
         message = frame(0, news)
         for talk in self._talks:
@@ -181,7 +181,7 @@ class Service:
         return news
 
 
-class Talk:
+class WorkerConnection:
     """The connection of one worker."""
 
     def __init__(self, service: Service, writer: asyncio.StreamWriter) -> None:

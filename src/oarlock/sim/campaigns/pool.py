@@ -170,7 +170,7 @@ class _Worker:
             process.stdin.close()
 
 
-class Tally(msgspec.Struct):
+class CampaignStats(msgspec.Struct):
     """Counts how many simulations passed, failed or were undecided.
 
     A simulation is undecided if it was too hard to check whether its clients' history is linearizable.

@@ -19,8 +19,8 @@ from typing import IO
 
 import msgspec
 
+from oarlock.sim.engine.context import Observer
 from oarlock.sim.engine.event_log import EventLog
-from oarlock.sim.engine.setting import Observer
 from oarlock.sim.plan import Plan
 from oarlock.sim.simulation import Report, Simulation
 

@@ -3,7 +3,7 @@
 ==================  ==========================================================================================
 `LogChecker`        election safety, leader append-only, log matching, leader completeness, state machine
                     safety of the logs, one configuration change at a time
-`PromiseChecker`    after a restart, a member still has its votes, and the entries that it acknowledged
+`DurabilityChecker`    after a restart, a member still has its votes, and the entries that it acknowledged
 `MachineChecker`    the members' state machines return equal results and are in equal states
 `ReadChecker`       reads see what was committed before they were requested; during a read lease, no other
                     member leads
@@ -24,9 +24,9 @@ from oarlock.machine import Command, Machine
 from oarlock.raft import Index, Message, Role, trace
 from oarlock.raft.invariants import View, check, check_step
 from oarlock.sim.checks.clock import ClockChecker
+from oarlock.sim.checks.durability import DurabilityChecker
 from oarlock.sim.checks.logs import LogChecker
 from oarlock.sim.checks.machines import MachineChecker, WatchedMachine
-from oarlock.sim.checks.promises import PromiseChecker
 from oarlock.sim.checks.reads import ReadChecker
 from oarlock.sim.engine.event_log import EventLog
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 class Checkers:
     """Passes each event of the simulated members to all checkers.
 
-    Implements `oarlock.sim.engine.setting.Observer`.
+    Implements `oarlock.sim.engine.context.Observer`.
 
     Args:
         log: the simulation's event log, which gets a line for most events.
@@ -52,7 +52,7 @@ class Checkers:
         self._log = log
         self._on_violation = on_violation
         self.logs = LogChecker(on_violation)
-        self.promises = PromiseChecker(on_violation)
+        self.promises = DurabilityChecker(on_violation)
         self.machines = MachineChecker(on_violation)
         self.reads = ReadChecker(self.logs, on_violation)
         self.clock = ClockChecker(on_violation)

@@ -79,7 +79,7 @@ class Recorder:
             call.failed = True
 
 
-class Judgement(msgspec.Struct, frozen=True):
+class HistoryVerdict(msgspec.Struct, frozen=True):
     """The verdict on the clients' requests and answers: whether they are linearizable."""
 
     problem: str | None = None
@@ -90,7 +90,7 @@ class Judgement(msgspec.Struct, frozen=True):
     """With a problem: an HTML page that shows it."""
 
 
-def judge_history(calls: Iterable[Call], model: Model[Any]) -> Judgement:
+def judge_history(calls: Iterable[Call], model: Model[Any]) -> HistoryVerdict:
     """Check whether calls are linearizable. Those that certainly failed do not count."""
     operations = [
         Operation(
@@ -110,15 +110,15 @@ def judge_history(calls: Iterable[Call], model: Model[Any]) -> Judgement:
     except HistoryError as error:
         # The simulated clients send only valid requests, so the fault is an answer that no correct member
         # gives.
-        return Judgement(f"linearizability: an impossible answer: {error}")
+        return HistoryVerdict(f"linearizability: an impossible answer: {error}")
     if result.verdict is Verdict.LINEARIZABLE:
-        return Judgement()
+        return HistoryVerdict()
     if result.verdict is Verdict.UNDECIDED:
-        return Judgement(undecided=True)
-    return Judgement(f"linearizability: {result.explain()}", page=render_page(result))
+        return HistoryVerdict(undecided=True)
+    return HistoryVerdict(f"linearizability: {result.explain()}", page=render_page(result))
 
 
-class Placed(msgspec.Struct, frozen=True):
+class LoggedOperation(msgspec.Struct, frozen=True):
     """A client's operation and its place in the log, to check that the log's order fits real time."""
 
     called: float
@@ -131,7 +131,7 @@ class Placed(msgspec.Struct, frozen=True):
     """Description for messages."""
 
 
-def find_reversed(operations: Sequence[Placed]) -> tuple[Placed, Placed] | None:
+def find_reversed(operations: Sequence[LoggedOperation]) -> tuple[LoggedOperation, LoggedOperation] | None:
     """Find two operations whose order in the log contradicts real time; None if there are none.
 
     Returns:
@@ -141,7 +141,7 @@ def find_reversed(operations: Sequence[Placed]) -> tuple[Placed, Placed] | None:
     events += [
         (each.returned, 1, number) for number, each in enumerate(operations) if each.returned is not None
     ]
-    last: Placed | None = None
+    last: LoggedOperation | None = None
     """Of all operations that have returned, the one that comes last in the log."""
     for _, returned, number in sorted(events):
         each = operations[number]

@@ -21,7 +21,7 @@ from oarlock.machine import Capture, CaptureFailed, Command, InThread, Machine, 
 from oarlock.machine.calls import Call
 
 if TYPE_CHECKING:
-    from oarlock.kv import Store
+    from oarlock.server.kv import Store
     from oarlock.sim.engine.member import SimMember
 
 STORE_EVERY = 64
@@ -265,10 +265,10 @@ def describe(data: bytes) -> str:
         pass
     from google.protobuf.message import Message  # here, because `storm` also works without it
 
-    from oarlock.etcd_pb.rpc_pb2 import PutRequest
-    from oarlock.kv.commands import decode
-    from oarlock.kv.errors import KvError
-    from oarlock.kv.requests import Put
+    from oarlock.rpc.etcd_pb.rpc_pb2 import PutRequest
+    from oarlock.server.kv.commands import decode
+    from oarlock.server.kv.errors import KvError
+    from oarlock.server.kv.requests import Put
 
     try:
         request = decode(data)

@@ -7,16 +7,16 @@ returns on the same machine with another ID: `n3` has ID 3, and later 10003 or 2
 from __future__ import annotations
 
 from oarlock.raft import Configuration, Member, Role
+from oarlock.sim.engine.context import SimContext
 from oarlock.sim.engine.disk import Disk
 from oarlock.sim.engine.member import SimMember
-from oarlock.sim.engine.setting import Setting
 from oarlock.sim.engine.transport import url_of
 
 
 class Cluster:
     """The members of one simulated cluster, by machine."""
 
-    def __init__(self, setting: Setting) -> None:
+    def __init__(self, setting: SimContext) -> None:
         self.world = setting.world
         self.network = setting.network
         self.parameters = setting.parameters

@@ -44,7 +44,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from oarlock.raft import Config
-from oarlock.sim.engine.damage import sealed
+from oarlock.sim.engine.bit_rot import sealed
 from oarlock.sim.engine.event_log import NOBODY
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.operator import Operator, can_lose

@@ -27,19 +27,19 @@ from oarlock.node.node import Node
 from oarlock.node.ports import Application, Bootstrap, Environment, NodeSettings, OnRoundTrip
 from oarlock.node.rules import State
 from oarlock.raft import Configuration, Member, NodeId
-from oarlock.runtime import Host, OwnEntry, Runtime, RuntimeLimits
+from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits
 from oarlock.runtime.status import Status
+from oarlock.sim.engine.context import CLUSTER_ID, SimContext
 from oarlock.sim.engine.disk import Disk, DiskWorker, Flip
 from oarlock.sim.engine.loop import Killed, ProcessLoop
-from oarlock.sim.engine.setting import CLUSTER_ID, Setting
 from oarlock.sim.engine.transport import SimTransport, asking, url_of
 from oarlock.storage import DataDir, DiskStorage
+from oarlock.storage.dirty_marker import STORE_FILE
 from oarlock.storage.memory_files import MemoryFiles
-from oarlock.storage.store_mark import STORE_FILE
 
 if TYPE_CHECKING:
-    from oarlock.etcd.upkeep.store_keeper import StoreKeeper
-    from oarlock.kv import Store
+    from oarlock.server.api.background.store_manager import StoreManager
+    from oarlock.server.kv import Store
 
 _RESTART_SECONDS = 0.05
 """Delay before a process that ended on its own is restarted, as by a supervisor. It doubles each time that
@@ -71,7 +71,7 @@ class SimMember(Application):
 
     def __init__(
         self,
-        setting: Setting,
+        setting: SimContext,
         disk: Disk,
         number: int,
         founding: Configuration | None,
@@ -107,7 +107,7 @@ class SimMember(Application):
         self._next_id = number + _NEXT_ID
         self._stored_id: NodeId = number
         self.node: Node | None = None
-        self._keeper: StoreKeeper | None = None
+        self._keeper: StoreManager | None = None
         """Looks after the process's store, if the state machine is one."""
         self._store: Store | None = None
         self._newest: MemoryFiles | None = None
@@ -146,7 +146,7 @@ class SimMember(Application):
     @property
     def fork(self) -> str:
         """Why the member has left its cluster, whose leader lacks committed entries; otherwise ""."""
-        opening = self.node and self.runtime and self.node.opening
+        opening = self.node and self.runtime and self.node.instance
         return opening.admission.fork if opening else ""
 
     def status(self) -> Status | None:
@@ -329,7 +329,7 @@ class SimMember(Application):
             bootstrap=None if founding is None else Bootstrap(CLUSTER_ID, self.number, founding),
             join=tuple(url for url in self._addresses() if url != own_url and founding is None),
             config=self._setting.core_config(1),
-            own=OwnEntry(name=self.name, priority=self._setting.priority(self.number)),
+            own=MemberAttributes(name=self.name, priority=self._setting.priority(self.number)),
             policy=self._setting.snapshot_policy,
             limits=RuntimeLimits(request_timeout=parameters.request_timeout),
             force_new_cluster=self.force_flag,
@@ -369,9 +369,9 @@ class SimMember(Application):
 
     def _state_changed(self, state: State) -> None:
         self.runtime = None
-        if state is State.SERVING and self.node is not None and self.node.opening is not None:
-            self.storage = cast(DiskStorage, self.node.opening.storage)
-            self._take_part(self.node.opening.runtime)
+        if state is State.SERVING and self.node is not None and self.node.instance is not None:
+            self.storage = cast(DiskStorage, self.node.instance.storage)
+            self._take_part(self.node.instance.runtime)
         elif state is State.SUSPECT:
             self.lost = True
 
@@ -449,9 +449,11 @@ class SimMember(Application):
         self._parts, self._store_synced = parts, False
         self.openings += 1
         if self._setting.has_store:
-            from oarlock.etcd.upkeep.store_keeper import StoreKeeper  # `storm` also works without LMDB
+            from oarlock.server.api.background.store_manager import (
+                StoreManager,
+            )  # `storm` also works without LMDB
 
-            self._keeper = self._keeper or StoreKeeper()
+            self._keeper = self._keeper or StoreManager()
             open_store = cast("Callable[[Any], Store]", self._setting.make_machine)
             machine: Machine = self._keeper.open(directory, open_store)
             self._store = cast("Store", machine)

@@ -90,7 +90,7 @@ class Operator:
         if runtime.raft.configuration_index > runtime.commit_index:
             self._log(f"change: {asked.name} knows of one in progress")
             return
-        change = Wishes(cluster, runtime, chance).choose()
+        change = ChangePicker(cluster, runtime, chance).choose()
         if change is None:
             self._log("change: none is possible")
             return
@@ -161,7 +161,7 @@ _WISHES = (
 """Changes that the operator may request."""
 
 
-class Wishes:
+class ChangePicker:
     """Chooses the next membership change that the operator of a simulated cluster requests.
 
     Args:

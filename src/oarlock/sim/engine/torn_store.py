@@ -14,8 +14,8 @@ from pathlib import Path
 
 import lmdb
 
-from oarlock.kv.file import environment
-from oarlock.kv.records import Tables, record_key
+from oarlock.server.kv.file import environment
+from oarlock.server.kv.records import Tables, record_key
 
 RECENT = 50
 """Number of the latest changes that a store may lose."""

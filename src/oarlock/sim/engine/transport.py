@@ -8,7 +8,7 @@ from sharing objects.
 must tolerate that. Only a `Propose` never arrives twice: the algorithm relies on TCP for this.
 
 **Connections.** The transport introduces itself to every peer once a second. The peer answers as on a real
-connection (`oarlock.transport.introductions`): so a member learns that it was removed, or that it has lost
+connection (`oarlock.transport.handshake`): so a member learns that it was removed, or that it has lost
 its data. Messages are only accepted from a process whose latest introduction was, and only sent to a peer
 whose latest answer was no refusal. When a peer's process ends, its machine reports that, and the transport
 introduces itself again at once. If no new process runs there, it tells its own member that the peer is lost.
@@ -29,11 +29,11 @@ from oarlock.raft.types import Index, Member, NodeId
 from oarlock.sim.engine.network import ENDED_PORT, Host, Network, Refused, Reply
 from oarlock.transport.addresses import Address, parse_peer_url
 from oarlock.transport.groups import Groups
-from oarlock.transport.introductions import Introductions
+from oarlock.transport.handshake import Handshaker
 from oarlock.transport.joining import STARTING, Ask
 from oarlock.transport.status import PeerStatus
 from oarlock.wire import decode_messages, encode_messages
-from oarlock.wire.handshake import Hello, Invitation, Join, Refusal, RefusalCode, Welcome
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, JoinResponse, RejectionCode
 
 PEER_PORT = "peer"
 BULK_PORT = "bulk"
@@ -60,7 +60,7 @@ class _Frame(NamedTuple):
     receiver: NodeId
     answers: int = 0
     """In an answer: the number of the process that introduced itself."""
-    handshake: Hello | Welcome | Refusal | None = None
+    handshake: Hello | HelloAccepted | HelloRejected | None = None
     group: int = 0
     payload: bytes = b""
 
@@ -95,8 +95,8 @@ def _host_at(url: str) -> str:
 def asking(network: Network, host: str) -> Ask:
     """Return how a process on this host asks members to join their cluster, before it has a transport."""
 
-    async def ask(address: Address, join: Join) -> Invitation | Refusal:
-        answer: Invitation | Refusal = await network.call(
+    async def ask(address: Address, join: Join) -> JoinResponse | HelloRejected:
+        answer: JoinResponse | HelloRejected = await network.call(
             host, address.host, JOIN_PORT, join, _JOIN_SECONDS, resent=True
         )
         return answer
@@ -126,7 +126,7 @@ class SimTransport:
         self._network = network
         self._host = host
         self.node_id = node_id
-        self.introductions = Introductions(cluster_id, node_id, self._was_removed, self._has_member_at)
+        self.introductions = Handshaker(cluster_id, node_id, self._was_removed, self._has_member_at)
         self._on_delivered = on_delivered
         self._groups = Groups()
         self._chunk_bytes = chunk_bytes
@@ -150,7 +150,7 @@ class SimTransport:
         self._greeting: asyncio.TimerHandle | None = None
         self.on_sent: Callable[[Iterable[Message]], None] | None = None
         """Receives the messages that are sent, which are promises from then on."""
-        self.answer_join: Callable[[Join], Invitation | Refusal] = lambda join: STARTING
+        self.answer_join: Callable[[Join], JoinResponse | HelloRejected] = lambda join: STARTING
         """Answers servers that want to join."""
         self.connection_observers: list[Callable[[NodeId, bool, str], None]] = []
 
@@ -254,7 +254,7 @@ class SimTransport:
         for peer in self._peers():
             self._greet(peer)
 
-    def answer_joins(self, answer: Callable[[Join], Invitation | Refusal]) -> None:
+    def answer_joins(self, answer: Callable[[Join], JoinResponse | HelloRejected]) -> None:
         self.answer_join = answer
 
     def disconnect(self, peer: NodeId) -> None:
@@ -319,7 +319,7 @@ class SimTransport:
         frame = _Frame("hello", self.node_id, self._number, peer, handshake=hello)
         self._send(self._host_of(peer), frame)
 
-    def _answer(self, host: str, frame: _Frame, answer: Welcome | Refusal) -> None:
+    def _answer(self, host: str, frame: _Frame, answer: HelloAccepted | HelloRejected) -> None:
         # From the peer that was asked for, which may have run here before this member.
         self._send(host, _Frame("answer", frame.receiver, self._number, frame.sender, frame.number, answer))
 
@@ -343,7 +343,7 @@ class SimTransport:
         if frame.kind == "hello" and isinstance(frame.handshake, Hello):
             told = self.introductions.answer(frame.handshake)
             self._answer(source, frame, told)
-            if isinstance(told, Refusal):
+            if isinstance(told, HelloRejected):
                 if frame.receiver == self.node_id:
                     self.disconnect(sender)
                 return
@@ -371,13 +371,13 @@ class SimTransport:
             return
         answer = self.introductions.guard.review(peer, answer)
         self._refusing[peer] = None
-        if isinstance(answer, Welcome):
+        if isinstance(answer, HelloAccepted):
             del self._refusing[peer]
             self.remembered = max(self.remembered, (answer.seen_term, answer.seen_index))
             self._present[peer] = max(frame.number, self._present.get(peer, 0))
             if answer.unlogged_renewals:
                 self._unlogged[peer] = frame.number
-        elif answer.code == RefusalCode.REMOVED:
+        elif answer.code == RejectionCode.REMOVED:
             self._tell(self._groups.removed, peer)
         else:
             self._lost(peer, frame.number)

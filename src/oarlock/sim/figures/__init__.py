@@ -5,6 +5,6 @@ Reading order: `election` (one election), `catalogue` (how to simulate each figu
 """
 
 from oarlock.sim.figures.catalogue import FIGURES, Figure, Series
-from oarlock.sim.figures.runner import Played, play
+from oarlock.sim.figures.runner import MeasuredSeries, play
 
-__all__ = ["FIGURES", "Figure", "Played", "Series", "play"]
+__all__ = ["FIGURES", "Figure", "MeasuredSeries", "Series", "play"]

@@ -90,7 +90,7 @@ class Outcome(NamedTuple):
     """Number of terms that the election took: more than one after a split vote."""
 
 
-class Narrowed(random.Random):
+class NarrowedRandom(random.Random):
     """Random numbers that make the core draw its election timeouts from a smaller range than usual.
 
     The core computes each timeout as T × (1 + random()), where T is the shortest timeout. So timeouts are
@@ -114,7 +114,7 @@ class Election:
     def __init__(self, setup: Setup, seed: str) -> None:
         self._setup = setup
         self._chance = random.Random(seed)
-        timeouts = Narrowed(seed + " timeouts")
+        timeouts = NarrowedRandom(seed + " timeouts")
         timeouts.share = setup.timeout_max / setup.timeout_min - 1
         self.now = 0.0
         self._serial = 0

@@ -6,14 +6,14 @@ from collections.abc import Callable, Sequence
 
 from oarlock.sim.figures import formulas
 from oarlock.sim.figures.catalogue import CLUSTERS, LATENCIES, Figure
-from oarlock.sim.figures.runner import Played
+from oarlock.sim.figures.runner import MeasuredSeries
 from oarlock.sim.figures.summary import Summary
 from oarlock.sim.figures.svg import Axis, Curve, Point, chart
 
 _SHARES = (*(number / 200 for number in range(1, 200)), 0.999, 1.0)
 
 
-def plots(figure: Figure, played: Sequence[Played]) -> dict[str, str]:
+def plots(figure: Figure, played: Sequence[MeasuredSeries]) -> dict[str, str]:
     """Return file names and the SVG text of each."""
     if figure.number == "9.5":
         return {"9.5.svg": _split_votes(figure, played)}
@@ -22,7 +22,7 @@ def plots(figure: Figure, played: Sequence[Played]) -> dict[str, str]:
     return {f"{figure.number}.svg": _distribution(figure, played)}
 
 
-def _distribution(figure: Figure, played: Sequence[Played]) -> str:
+def _distribution(figure: Figure, played: Sequence[MeasuredSeries]) -> str:
     logarithmic = figure.number == "9.8a"  # from a tenth of a second to minutes
     low, high, ticks = _across(figure)
     curves = [
@@ -60,7 +60,7 @@ def _steps(summary: Summary, high: float) -> tuple[Point, ...]:
     return ((points[0][0], 0.0), *(point for point in points if point[0] <= high))
 
 
-def _split_votes(figure: Figure, played: Sequence[Played]) -> str:
+def _split_votes(figure: Figure, played: Sequence[MeasuredSeries]) -> str:
     latencies = [number / 100 for number in range(51)]
     return chart(
         f"Figure {figure.number}: {figure.title}",
@@ -76,7 +76,7 @@ def _split_votes(figure: Figure, played: Sequence[Played]) -> str:
     )
 
 
-def _expected_time(figure: Figure, played: Sequence[Played]) -> str:
+def _expected_time(figure: Figure, played: Sequence[MeasuredSeries]) -> str:
     latencies = [1 / (number / 4) for number in range(8, 101)]
     return chart(
         f"Figure {figure.number}: {figure.title}",
@@ -96,10 +96,10 @@ def _expected_time(figure: Figure, played: Sequence[Played]) -> str:
 
 
 def _of_clusters(
-    played: Sequence[Played],
+    played: Sequence[MeasuredSeries],
     latencies: Sequence[float],
     formula: Callable[[int, int, float], Point],
-    ours: Callable[[float, Played], Point],
+    ours: Callable[[float, MeasuredSeries], Point],
 ) -> list[Curve]:
     """Return a curve for each of `CLUSTERS`; `played` has a series for each of their `LATENCIES`."""
     curves = []

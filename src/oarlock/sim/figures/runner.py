@@ -21,7 +21,7 @@ _CHUNK = 100
 """Number of elections that a process plays at a time; they take a fraction of a second."""
 
 
-class Played(msgspec.Struct, frozen=True):
+class MeasuredSeries(msgspec.Struct, frozen=True):
     """A curve or point of a figure in the Raft dissertation, with the results of simulated elections."""
 
     series: Series
@@ -45,7 +45,7 @@ def play(
     runs: int = 0,
     jobs: int = 1,
     progress: Callable[[int, int], None] = lambda played, total: None,
-) -> Iterator[tuple[Figure, list[Played]]]:
+) -> Iterator[tuple[Figure, list[MeasuredSeries]]]:
     """Play the figures, one after the other.
 
     Args:
@@ -112,6 +112,8 @@ def _play(chunk: tuple[_Play, int]) -> list[Outcome]:
     ]
 
 
-def _summed_up(series: Series, plays: tuple[_Play, _Play], outcomes: dict[_Play, list[Outcome]]) -> Played:
+def _summed_up(
+    series: Series, plays: tuple[_Play, _Play], outcomes: dict[_Play, list[Outcome]]
+) -> MeasuredSeries:
     like_for_like, as_shipped = (Summary.of(outcomes[play], series.unit) for play in plays)
-    return Played(series, like_for_like, as_shipped)
+    return MeasuredSeries(series, like_for_like, as_shipped)

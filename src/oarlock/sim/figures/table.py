@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from oarlock.sim.figures.catalogue import Figure
-from oarlock.sim.figures.runner import Played
+from oarlock.sim.figures.runner import MeasuredSeries
 from oarlock.sim.figures.summary import MEASURES, Summary, difference
 
 _NOTHING = "–"
 
 
-def text(figure: Figure, played: Sequence[Played]) -> str:
+def text(figure: Figure, played: Sequence[MeasuredSeries]) -> str:
     """Format a figure as a table, with three lines for each series: published, like for like, as shipped.
 
     Differences are in per cent of the published value; those of split votes are in percentage points.
@@ -28,7 +28,7 @@ def text(figure: Figure, played: Sequence[Played]) -> str:
     return f"Figure {figure.number}: {figure.title}\n{_aligned(rows)}"
 
 
-def _ways(played: Played) -> tuple[tuple[str, Summary], tuple[str, Summary]]:
+def _ways(played: MeasuredSeries) -> tuple[tuple[str, Summary], tuple[str, Summary]]:
     return ("like for like", played.like_for_like), ("as shipped", played.as_shipped)
 
 
@@ -58,7 +58,7 @@ def _aligned(rows: Sequence[Sequence[str]]) -> str:
     return "\n".join(lines)
 
 
-def as_json(figure: Figure, played: Sequence[Played]) -> dict[str, Any]:
+def as_json(figure: Figure, played: Sequence[MeasuredSeries]) -> dict[str, Any]:
     """Return the results as data for programs."""
     return {
         "figure": figure.number,
@@ -69,7 +69,7 @@ def as_json(figure: Figure, played: Sequence[Played]) -> dict[str, Any]:
     }
 
 
-def _series_as_json(played: Played) -> dict[str, Any]:
+def _series_as_json(played: MeasuredSeries) -> dict[str, Any]:
     expected = played.series.expected
     found: dict[str, Any] = {"name": played.series.label, "expected": _rounded(expected)}
     for way, summary in _ways(played):

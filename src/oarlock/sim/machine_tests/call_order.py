@@ -22,13 +22,13 @@ from typing import Any
 import msgspec
 
 from oarlock.machine import Command
-from oarlock.sim.checks.history import Placed, find_reversed
-from oarlock.sim.machine_tests.ledger import Done, Finding, Ledger
-from oarlock.sim.machine_tests.portrait import Portrait, digest, outcome, show
-from oarlock.sim.machine_tests.trial import Trial
+from oarlock.sim.checks.history import LoggedOperation, find_reversed
+from oarlock.sim.machine_tests.canonical_form import Portrait, digest, outcome, show
+from oarlock.sim.machine_tests.ledger import ExecutedCommand, Finding, Ledger
+from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest
 
 
-class Told(msgspec.Struct, frozen=True):
+class Response(msgspec.Struct, frozen=True):
     """A simulated member's answer to a command or query of a tested state machine."""
 
     value: Portrait
@@ -39,14 +39,14 @@ class Told(msgspec.Struct, frozen=True):
     """Why the result cannot be returned to the client; "" if it can."""
 
 
-class Asked(msgspec.Struct, eq=False):
+class Request(msgspec.Struct, eq=False):
     """A simulated client's command or query on a tested state machine, with its answer."""
 
     method: Callable[..., Any]
     arguments: tuple[Any, ...]
     called: float
     returned: float
-    told: Told
+    told: Response
     place: int = 0
     """Of a command: its position among the executed commands, from 1."""
     lowest: int = 0
@@ -58,7 +58,9 @@ class Asked(msgspec.Struct, eq=False):
         return f"{self.method.__name__}({', '.join(show(argument) for argument in self.arguments)})"
 
 
-def check_order(trial: Trial, ledger: Ledger, commands: Sequence[Asked], queries: Sequence[Asked]) -> None:
+def check_order(
+    trial: ReplicaUnderTest, ledger: Ledger, commands: Sequence[Request], queries: Sequence[Request]
+) -> None:
     """Check the answered calls against the log.
 
     Args:
@@ -81,7 +83,7 @@ def check_order(trial: Trial, ledger: Ledger, commands: Sequence[Asked], queries
             raise _unexplained(trial, ledger, late, done)
 
 
-def _check_commands(ledger: Ledger, done: Sequence[Done], commands: Sequence[Asked]) -> None:
+def _check_commands(ledger: Ledger, done: Sequence[ExecutedCommand], commands: Sequence[Request]) -> None:
     """Check each command's result, and the order of the commands in real time."""
     places = {each.index: number for number, each in enumerate(done, 1)}
     for command in commands:
@@ -95,7 +97,7 @@ def _check_commands(ledger: Ledger, done: Sequence[Done], commands: Sequence[Ask
                     f"the command returned: {show(done[command.place - 1].result)}",
                 ],
             )
-    placed = [Placed(each.called, each.returned, each.place, True, "") for each in commands]
+    placed = [LoggedOperation(each.called, each.returned, each.place, True, "") for each in commands]
     if (found := find_reversed(placed)) is not None:
         later, earlier = (ledger.place(done[each.index - 1].index) for each in found)
         raise Finding(
@@ -103,16 +105,16 @@ def _check_commands(ledger: Ledger, done: Sequence[Done], commands: Sequence[Ask
         )
 
 
-def _set_bounds(commands: Sequence[Asked], queries: Sequence[Asked], end: int) -> None:
+def _set_bounds(commands: Sequence[Request], queries: Sequence[Request], end: int) -> None:
     for query in queries:
         before = (command.place for command in commands if command.returned < query.called)
         after = (command.place - 1 for command in commands if command.called > query.returned)
         query.lowest, query.highest = max(before, default=0), min(after, default=end)
 
 
-def _place_queries(trial: Trial, waiting: Sequence[Asked], place: int) -> list[Asked]:
+def _place_queries(trial: ReplicaUnderTest, waiting: Sequence[Request], place: int) -> list[Request]:
     """Place the queries that fit here; returns the others, in the order of their calls."""
-    left: list[Asked] = []
+    left: list[Request] = []
     first_return = float("inf")
     for query in waiting:
         # A query that had returned before this one was called must have its place first.
@@ -123,11 +125,13 @@ def _place_queries(trial: Trial, waiting: Sequence[Asked], place: int) -> list[A
     return left
 
 
-def _ask(trial: Trial, query: Asked) -> Portrait:
+def _ask(trial: ReplicaUnderTest, query: Request) -> Portrait:
     return outcome(trial.ask(query.method, query.arguments))
 
 
-def _unexplained(trial: Trial, ledger: Ledger, query: Asked, done: Sequence[Done]) -> Finding:
+def _unexplained(
+    trial: ReplicaUnderTest, ledger: Ledger, query: Request, done: Sequence[ExecutedCommand]
+) -> Finding:
     def name(place: int) -> str:
         return f"command {ledger.place(done[place - 1].index)}" if place else "the beginning"
 

@@ -16,7 +16,7 @@ from oarlock.machine import Command
 from oarlock.machine.calls import Call
 from oarlock.machine.sessions import MANAGEMENT
 from oarlock.machine.versions import SWITCH
-from oarlock.sim.machine_tests.portrait import Portrait, differences, digest, show
+from oarlock.sim.machine_tests.canonical_form import Portrait, differences, digest, show
 
 _STATES_KEPT = 20_000
 """Largest number of states that are kept to show a difference in detail."""
@@ -49,7 +49,7 @@ class Finding(OarlockError):
         self.advice = advice
 
 
-class Done(msgspec.Struct):
+class ExecutedCommand(msgspec.Struct):
     """A command that a replica of a tested state machine has executed, with its result."""
 
     index: int
@@ -71,7 +71,7 @@ class Ledger:
 
     def __init__(self, machine: str) -> None:
         self.machine = machine
-        self._done: dict[int, Done] = {}
+        self._done: dict[int, ExecutedCommand] = {}
         self._restored: dict[str, int] = {}
         """Replica → the index of the snapshot from which its state was last restored."""
         self._first: dict[bytes, int] = {}
@@ -79,7 +79,7 @@ class Ledger:
         self._tags: dict[int, int] = {}
         """Tag of a client's call → the index that its answer comes from."""
 
-    def commands(self) -> list[Done]:
+    def commands(self) -> list[ExecutedCommand]:
         """Return the commands in the order of the log."""
         return [self._done[index] for index in sorted(self._done)]
 
@@ -102,7 +102,9 @@ class Ledger:
         if known is None:
             users = name_of(command.data) not in (*MANAGEMENT, SWITCH)
             kept = state if len(self._done) < _STATES_KEPT else None
-            self._done[index] = Done(index, users, command.time, command.data, result, kept, mark, [replica])
+            self._done[index] = ExecutedCommand(
+                index, users, command.time, command.data, result, kept, mark, [replica]
+            )
         elif known.digest == mark:
             if replica not in known.replicas:
                 known.replicas.append(replica)
@@ -116,7 +118,7 @@ class Ledger:
         return self._first[data] if _calls.decode(data).session else index
 
     def _differs(
-        self, known: Done, replica: str, result: Portrait, state: Portrait, used: Iterable[str]
+        self, known: ExecutedCommand, replica: str, result: Portrait, state: Portrait, used: Iterable[str]
     ) -> Finding:
         others = (
             ", ".join(name for name in known.replicas if name != replica)
@@ -148,7 +150,9 @@ class Ledger:
         return f"{number}, {what}, at log index {index}"
 
 
-def compare(known: Done, others: str, replica: str, result: Portrait, state: Portrait) -> list[str]:
+def compare(
+    known: ExecutedCommand, others: str, replica: str, result: Portrait, state: Portrait
+) -> list[str]:
     """Return lines that say what differs."""
     width = max(len(others), len(replica)) + 1
     lines = []

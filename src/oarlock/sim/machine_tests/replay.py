@@ -28,9 +28,9 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.machine import Command, StateMachine
 from oarlock.machine.bytes_adapter import adapter_for
-from oarlock.sim.machine_tests.ledger import CAUSES, Done, Finding, Ledger, compare, hints
-from oarlock.sim.machine_tests.portrait import Portrait, digest
-from oarlock.sim.machine_tests.trial import Trial, modules_of
+from oarlock.sim.machine_tests.canonical_form import Portrait, digest
+from oarlock.sim.machine_tests.ledger import CAUSES, ExecutedCommand, Finding, Ledger, compare, hints
+from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest, modules_of
 
 HASH_SEEDS = (1, 2, 3)
 """Hash seeds of the fresh processes. Two strings in a set have the same order in half of all processes."""
@@ -85,7 +85,7 @@ def origin_of(make: Any) -> Origin | None:
     return Origin(module.__name__, getattr(module, "__file__", None) or "", name)
 
 
-def step_of(done: Done) -> Step:
+def step_of(done: ExecutedCommand) -> Step:
     return Step(done.index, done.time, done.data, done.digest)
 
 
@@ -119,7 +119,7 @@ def restoring(
 def _execute_all(
     make: Callable[[], StateMachine], modules: tuple[str, ...], steps: Sequence[Step]
 ) -> Mismatch | None:
-    trial = Trial(make, replica="replay", number=_FIRST_NUMBER, modules=modules)
+    trial = ReplicaUnderTest(make, replica="replay", number=_FIRST_NUMBER, modules=modules)
     with closing(trial):
         return next(filter(None, (_execute(trial, step) for step in steps)), None)
 
@@ -133,7 +133,7 @@ def _restored(
 ) -> Mismatch | None:
     chance = random.Random(f"{seed}/restored")
     number = _FIRST_NUMBER + 1
-    trial = Trial(make, replica="restored", number=number, modules=modules, **options)
+    trial = ReplicaUnderTest(make, replica="restored", number=number, modules=modules, **options)
     if not trial.can_snapshot:
         trial.close()
         return None
@@ -141,7 +141,7 @@ def _restored(
     for step in steps:
         if chance.random() < 0.3 and trial.applied_index:
             number += 1
-            fresh = Trial(make, replica="restored", number=number, modules=modules, **options)
+            fresh = ReplicaUnderTest(make, replica="restored", number=number, modules=modules, **options)
             fresh.take_over(trial)
             trial.close()
             trial, stored = fresh, trial.applied_index
@@ -152,7 +152,7 @@ def _restored(
     return None
 
 
-def _execute(trial: Trial, step: Step) -> Mismatch | None:
+def _execute(trial: ReplicaUnderTest, step: Step) -> Mismatch | None:
     _, result, state = trial.execute(Command(step.index, 0, step.data, None, step.time))
     if digest((result, state)) == step.digest:
         return None

@@ -25,11 +25,11 @@ from oarlock.errors import OarlockError, UsageError
 from oarlock.machine import Machine, StateMachine
 from oarlock.machine.bytes_adapter import adapter_for
 from oarlock.sim.engine.event_log import EventLog
+from oarlock.sim.machine_tests.canonical_form import show
 from oarlock.sim.machine_tests.ledger import Finding, Ledger
 from oarlock.sim.machine_tests.operations import Asked, Draw, Operations
-from oarlock.sim.machine_tests.portrait import show
 from oarlock.sim.machine_tests.replay import elsewhere, origin_of
-from oarlock.sim.machine_tests.trial import Check
+from oarlock.sim.machine_tests.replica_under_test import Check
 from oarlock.sim.machine_tests.workload import MachineWorkload
 from oarlock.sim.plan import KINDS, Fault, Plan, draw
 from oarlock.sim.simulation import Report, Simulation

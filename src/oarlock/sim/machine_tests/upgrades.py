@@ -14,8 +14,8 @@ from oarlock.machine.parts import parts_of
 from oarlock.raft import Index, NodeId
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
+from oarlock.sim.machine_tests.canonical_form import Portrait, portrait
 from oarlock.sim.machine_tests.ledger import Finding
-from oarlock.sim.machine_tests.portrait import Portrait, portrait
 
 Make = Callable[[], StateMachine]
 

@@ -1,7 +1,7 @@
 """The simulated clients of a user's state machine, with or without client sessions.
 
-The clients call the machine's commands and queries. Every replica is a `Trial`, which is compared with the
-other replicas after every command. At the end of the simulation, all commands are executed again.
+The clients call the machine's commands and queries. Every replica is a `ReplicaUnderTest`, which is compared
+with the other replicas after every command. At the end of the simulation, all commands are executed again.
 Between them, the machine is sometimes replaced by a new one, which is restored from the old one's snapshot.
 The results must be the same.
 """
@@ -32,16 +32,16 @@ from oarlock.machine.declare import kind_of
 from oarlock.machine.versions import SWITCH, NewerVersion
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
-from oarlock.sim.checks.history import Judgement, Recorder
+from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.member import SimMember
-from oarlock.sim.machine_tests.call_order import Asked, Told, check_order
+from oarlock.sim.machine_tests.call_order import Request, Response, check_order
+from oarlock.sim.machine_tests.canonical_form import outcome, show
 from oarlock.sim.machine_tests.ledger import Finding, Ledger, describe, name_of
 from oarlock.sim.machine_tests.operations import Method, Operations, apply
-from oarlock.sim.machine_tests.portrait import outcome, show
 from oarlock.sim.machine_tests.replay import restoring
-from oarlock.sim.machine_tests.trial import Check, Trial, modules_of
+from oarlock.sim.machine_tests.replica_under_test import Check, ReplicaUnderTest, modules_of
 from oarlock.sim.machine_tests.upgrades import Upgrade
 from oarlock.sim.workloads.workload import Answer, Client, Unanswered, failed
 
@@ -58,7 +58,7 @@ class Submit(msgspec.Struct, frozen=True):
     """Identifies this call in the ledger."""
 
 
-class Ask(msgspec.Struct, frozen=True):
+class Query(msgspec.Struct, frozen=True):
     query: str
     arguments: tuple[Any, ...]
 
@@ -114,8 +114,8 @@ class MachineWorkload:
         self._replicas: dict[str, _Replica] = {}
         """The replicas of the members' latest processes."""
         self._tag = 0
-        self._commands: list[Asked] = []
-        self._queries: list[Asked] = []
+        self._commands: list[Request] = []
+        self._queries: list[Request] = []
 
     def make_machine(self, directory: Path) -> Machine:
         loop = asyncio.get_running_loop()
@@ -176,7 +176,7 @@ class MachineWorkload:
             runtime.read_barrier(partial(self._read, member, request, answer))
 
     def _read(
-        self, member: SimMember, request: Ask, answer: Callable[[Answer], None], error: BaseException | None
+        self, member: SimMember, request: Query, answer: Callable[[Answer], None], error: BaseException | None
     ) -> None:
         if error is not None:
             answer(Answer(error=str(error)))
@@ -200,7 +200,7 @@ class MachineWorkload:
             try:
                 method, arguments = self._operations.draw(client.random)
                 if kind_of(method) == "query":
-                    await self._call(client, method, arguments, Ask(method.__name__, arguments))
+                    await self._call(client, method, arguments, Query(method.__name__, arguments))
                     continue
                 serial += 1
                 if method is apply:
@@ -219,7 +219,7 @@ class MachineWorkload:
     async def _open(self, client: Client) -> int:
         while True:
             try:
-                told: Told = await client.ask(self._submit(encode_open(_SESSION_MS)))
+                told: Response = await client.ask(self._submit(encode_open(_SESSION_MS)))
                 return int(told.value)
             except Unanswered:
                 await asyncio.sleep(_PAUSE)
@@ -233,7 +233,7 @@ class MachineWorkload:
         client: Client,
         method: Method,
         arguments: tuple[Any, ...],
-        request: Submit | Ask,
+        request: Submit | Query,
         *,
         again: bool = False,
         target: str | None = None,
@@ -241,10 +241,10 @@ class MachineWorkload:
         """Send a request and record it; with `again`, which is safe in a session, until it is answered."""
         text = f"{method.__name__}({', '.join(show(argument) for argument in arguments)})"
         unknown = False
-        with client.calling(text, method.__name__, arguments, reads=isinstance(request, Ask)) as call:
+        with client.calling(text, method.__name__, arguments, reads=isinstance(request, Query)) as call:
             while True:
                 try:
-                    told: Told = await client.ask(request, target=target)
+                    told: Response = await client.ask(request, target=target)
                     break
                 except Unanswered as error:
                     unknown = unknown or error.unknown
@@ -259,7 +259,7 @@ class MachineWorkload:
                 return
             client.returned(call, told.value, f"{text}: {show(told.value)}")
             asked = self._commands if isinstance(request, Submit) else self._queries
-            asked.append(Asked(method, arguments, call.called, client.now, told))
+            asked.append(Request(method, arguments, call.called, client.now, told))
 
     async def final(self, client: Client) -> None:
         for member in client.cluster.taking_part():
@@ -269,26 +269,26 @@ class MachineWorkload:
         for member in client.cluster.taking_part():
             for query, draw in self._operations.queries:
                 arguments = self._operations.arguments((query, draw), client.random)
-                request = Ask(query.__name__, arguments)
+                request = Query(query.__name__, arguments)
                 await self._call(client, query, arguments, request, again=True, target=member.name)
 
     # ── the verdict ────────────────────────────────────────────────────────────────────────────────
 
-    def judge(self, recorder: Recorder, cluster: Cluster) -> Judgement:
+    def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
         try:
             restoring(self._make, self._modules, self.ledger, self._seed, overlap=self._overlap)
-            trial = Trial(
+            trial = ReplicaUnderTest(
                 self._make, replica="the machine", number=0, modules=self._modules, overlap=self._overlap
             )
             with closing(trial):
                 check_order(trial, self.ledger, self._commands, self._queries)
         except Finding as found:
             self.found = found
-            return Judgement(found.headline)
-        return Judgement()
+            return HistoryVerdict(found.headline)
+        return HistoryVerdict()
 
 
-class _Replica(Trial):
+class _Replica(ReplicaUnderTest):
     """A tested replica that also reports problems of the user's machine to the `MachineWorkload`.
 
     Without that, the member's runtime would treat such problems as failures of the member.
@@ -364,7 +364,7 @@ class _Replica(Trial):
 def _answered(member: SimMember, result: Any, error: BaseException | None, tag: int = 0) -> Answer:
     came = result if error is None else error
     if isinstance(came, UsageError):
-        return Answer(Told(None, member.name, tag, unfit=str(came)))
+        return Answer(Response(None, member.name, tag, unfit=str(came)))
     if isinstance(came, OarlockError) and not isinstance(came, CommandFailed):
         return failed(came)
-    return Answer(Told(outcome(came), member.name, tag))
+    return Answer(Response(outcome(came), member.name, tag))

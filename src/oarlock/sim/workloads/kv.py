@@ -1,4 +1,4 @@
-"""Simulates clients that put, get, delete and swap a few keys in the production store, `oarlock.kv`.
+"""Simulates clients that put, get, delete and swap a few keys in the production store, `oarlock.server.kv`.
 
 Values are unique, so a read shows which write it saw. A swap puts a key if the key is unchanged since the
 client last saw it. Otherwise, the swap gets the key. There are three kinds of gets:
@@ -24,13 +24,13 @@ from typing import Any, Literal
 
 import msgspec
 
-from oarlock.etcd_pb import kv_pb2, rpc_pb2
-from oarlock.kv import DeleteResult, PutResult, Store, TxnResult
-from oarlock.kv.commands import DELETE_RANGE, PUT, TXN
 from oarlock.linearizability import KV
 from oarlock.machine import Machine
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.runtime import Runtime
-from oarlock.sim.checks.history import Judgement, Recorder, judge_history
+from oarlock.server.kv import DeleteResult, PutResult, Store, TxnResult
+from oarlock.server.kv.commands import DELETE_RANGE, PUT, TXN
+from oarlock.sim.checks.history import HistoryVerdict, Recorder, judge_history
 from oarlock.sim.checks.machines import unequal
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
@@ -81,7 +81,7 @@ class Get(msgspec.Struct, frozen=True):
 Change = Put | Delete | Cas
 
 
-class Told(msgspec.Struct, frozen=True):
+class Response(msgspec.Struct, frozen=True):
     """A simulated member's answer to a put, get, deletion or swap."""
 
     revision: int
@@ -92,12 +92,12 @@ class Told(msgspec.Struct, frozen=True):
     """Number of changed keys, where the request does not determine it."""
 
 
-class Look(msgspec.Struct, frozen=True):
+class ServedRead(msgspec.Struct, frozen=True):
     """A get that a simulated member has answered, to be compared with the reference model."""
 
     member: str
     key: str
-    told: Told
+    told: Response
 
 
 class KvWorkload:
@@ -107,7 +107,7 @@ class KvWorkload:
     """
 
     def __init__(self) -> None:
-        self.looks: list[Look] = []
+        self.looks: list[ServedRead] = []
         self._serial = 0
         self._asked: dict[bytes, Change] = {}
         """The meaning of each command."""
@@ -144,11 +144,11 @@ class KvWorkload:
             look = partial(self._look, member, request.key)
             read(member, runtime, look, answer, max_staleness=staleness)
 
-    def _look(self, member: SimMember, key: str) -> Told:
+    def _look(self, member: SimMember, key: str) -> Response:
         watched: Any = member.machine
         store: Store = watched.machine
-        told = Told(store.revision, _pair(store.get(key.encode())))
-        self.looks.append(Look(member.name, key, told))
+        told = Response(store.revision, _pair(store.get(key.encode())))
+        self.looks.append(ServedRead(member.name, key, told))
         return told
 
     # ── the clients' side ──────────────────────────────────────────────────────────────────────────
@@ -191,7 +191,7 @@ class KvWorkload:
             arguments = (request.target, request.expected, request.value)
         text = " ".join(map(str, (name, request.key, *arguments)))
         with client.calling(text, name, arguments, key=request.key, reads=reads) as call:
-            told: Told = await client.ask(request, target=target)
+            told: Response = await client.ask(request, target=target)
             if isinstance(request, Get | Cas) and told.pair is not None:
                 self._seen[client.number, request.key] = told.pair
             pair = f"{told.pair.value} of revision {told.pair.mod_revision}" if told.pair else "nothing"
@@ -203,13 +203,13 @@ class KvWorkload:
 
     # ── the verdict ────────────────────────────────────────────────────────────────────────────────
 
-    def judge(self, recorder: Recorder, cluster: Cluster) -> Judgement:
+    def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
         calls = [call for call in recorder.calls if call.name in ("put", "cas", "delete", "get")]
         judgement = judge_history(calls, KV)
         if judgement.problem is not None:
             return judgement
         problem = self._went_back or self._replay(cluster) or unequal(cluster.running())
-        return judgement if problem is None else Judgement(problem)
+        return judgement if problem is None else HistoryVerdict(problem)
 
     def _replay(self, cluster: Cluster) -> str | None:
         """Compare all results and reads with the model."""
@@ -248,23 +248,23 @@ def command_of(request: Change) -> bytes:
     return TXN + swap.SerializeToString()
 
 
-def _execute(model: KvModel, request: Change) -> Told:
+def _execute(model: KvModel, request: Change) -> Response:
     """Execute a change on the model; returns the correct answer."""
     before = model.states[-1].get(request.key)
     match request:
         case Put(key, value, previous):
             model.write([(key, value)])
-            return Told(model.revision, before if previous else None)
+            return Response(model.revision, before if previous else None)
         case Delete(key, previous):
             model.write((), [key])
-            return Told(model.revision, before if previous else None, int(before is not None))
+            return Response(model.revision, before if previous else None, int(before is not None))
         case Cas(key, target, expected, value):
             # A missing key has no value, and zero for everything else.
             found = getattr(before, target) if before else None if target == "value" else 0
             if found != expected:
-                return Told(model.revision, before, 0)
+                return Response(model.revision, before, 0)
             model.write([(key, value)])
-            return Told(model.revision)
+            return Response(model.revision)
 
 
 def _answer(result: Any, error: BaseException | None) -> Answer:
@@ -276,11 +276,11 @@ def _told(result: Any) -> Any:
     match result:
         case TxnResult():
             found = [] if result.succeeded else result.results[0].kvs
-            return Told(result.revision, _pair(next(iter(found), None)), int(result.succeeded))
+            return Response(result.revision, _pair(next(iter(found), None)), int(result.succeeded))
         case DeleteResult():
-            return Told(result.revision, _pair(next(iter(result.prev_kvs), None)), result.deleted)
+            return Response(result.revision, _pair(next(iter(result.prev_kvs), None)), result.deleted)
         case PutResult():
-            return Told(result.revision, _pair(result.prev_kv))
+            return Response(result.revision, _pair(result.prev_kv))
     return result
 
 
@@ -291,7 +291,7 @@ def _pair(record: bytes | None) -> Pair | None:
     return Pair(pair.value.decode(), pair.create_revision, pair.mod_revision, pair.version)
 
 
-def _recorded(request: Get | Change, told: Told) -> dict[str, Any]:
+def _recorded(request: Get | Change, told: Response) -> dict[str, Any]:
     """Convert an answer for `oarlock.linearizability.KV`."""
     pair = msgspec.to_builtins(told.pair)
     match request:

@@ -1,8 +1,8 @@
 """A reference model of a key-value store with revisions, to check the answers in a simulation.
 
-The model follows etcd's documentation and shares no code with `oarlock.kv`: it simply stores all keys at each
-revision, as one dictionary. It executes the commands that a simulated cluster has committed, and so knows the
-one correct answer to every command and every read.
+The model follows etcd's documentation and shares no code with `oarlock.server.kv`: it simply stores all keys
+at each revision, as one dictionary. It executes the commands that a simulated cluster has committed, and so
+knows the one correct answer to every command and every read.
 """
 
 from __future__ import annotations

@@ -30,7 +30,14 @@ from oarlock.errors import CommandFailed, UsageError
 from oarlock.linearizability import REGISTER
 from oarlock.machine import Machine, MachineAdapter, run_query
 from oarlock.runtime import Runtime
-from oarlock.sim.checks.history import Call, Judgement, Placed, Recorder, find_reversed, judge_history
+from oarlock.sim.checks.history import (
+    Call,
+    HistoryVerdict,
+    LoggedOperation,
+    Recorder,
+    find_reversed,
+    judge_history,
+)
 from oarlock.sim.checks.machines import unequal
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
@@ -174,10 +181,10 @@ class SessionsWorkload:
 
     # ── the verdict ────────────────────────────────────────────────────────────────────────────────
 
-    def judge(self, recorder: Recorder, cluster: Cluster) -> Judgement:
+    def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
         problem = self._problem or self._judge_notes(recorder, cluster) or unequal(cluster.running())
         if problem is not None:
-            return Judgement(problem)
+            return HistoryVerdict(problem)
         return judge_history([call for call in recorder.calls if call.key is not None], REGISTER)
 
     def _judge_notes(self, recorder: Recorder, cluster: Cluster) -> str | None:
@@ -208,7 +215,7 @@ def judge_notes(calls: list[Call], notes: list[int]) -> str | None:
     if places:
         return f"notes that no client made: {list(places)[:10]}"
     placed = [
-        Placed(call.called, call.returned, call.result, True, f"{call.arguments[0]}")
+        LoggedOperation(call.called, call.returned, call.result, True, f"{call.arguments[0]}")
         for call in calls
         if call.returned is not None
     ]

@@ -24,7 +24,7 @@ import msgspec
 from oarlock.errors import OarlockError, OutcomeUnknown
 from oarlock.machine import Machine
 from oarlock.runtime import Runtime
-from oarlock.sim.checks.history import Call, Judgement, Recorder
+from oarlock.sim.checks.history import Call, HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.engine.network import Refused, Reply
@@ -76,7 +76,7 @@ class Workload(Protocol):
     async def final(self, client: Client) -> None:
         """Read everything after the cluster has recovered, so that lost data is noticed."""
 
-    def judge(self, recorder: Recorder, cluster: Cluster) -> Judgement:
+    def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
         """Judge the history, and the members' final data."""
 
 

@@ -4,7 +4,17 @@ from __future__ import annotations
 
 from oarlock.sim.workloads.etcd.model import EtcdModel, Lease
 from oarlock.sim.workloads.etcd.operators import SETUP
-from oarlock.sim.workloads.etcd.requests import Alarm, Compact, End, Grant, Read, Renew, Revoke, Told, Txn
+from oarlock.sim.workloads.etcd.requests import (
+    Alarm,
+    Compact,
+    ExpireLeases,
+    Grant,
+    Read,
+    Renew,
+    Response,
+    Revoke,
+    Txn,
+)
 from oarlock.sim.workloads.etcd.users import ROOT, Signature
 from oarlock.sim.workloads.model_kv import Pair
 
@@ -17,51 +27,51 @@ def put(*keys: str, expected: int = 0, deletes: tuple[str, ...] = (), lease: int
 
 def test_a_transaction_changes_all_of_its_keys_at_one_revision() -> None:
     model = EtcdModel()
-    assert model.change(put("a", "b"), 0) == Told(2)
-    assert model.change(put("a", expected=2, deletes=("b", "c")), 0) == Told(3)
-    assert model.read(ALL) == Told(3, pairs=(("a", Pair("a!", 2, 3, 2)),))
-    assert model.read(Read("a", revision=2)) == Told(3, pairs=(("a", Pair("a!", 2, 2, 1)),))
-    assert model.change(put("b"), 0) == Told(4)
-    assert model.read(Read("b")) == Told(4, pairs=(("b", Pair("b!", 4, 4, 1)),))
+    assert model.change(put("a", "b"), 0) == Response(2)
+    assert model.change(put("a", expected=2, deletes=("b", "c")), 0) == Response(3)
+    assert model.read(ALL) == Response(3, pairs=(("a", Pair("a!", 2, 3, 2)),))
+    assert model.read(Read("a", revision=2)) == Response(3, pairs=(("a", Pair("a!", 2, 2, 1)),))
+    assert model.change(put("b"), 0) == Response(4)
+    assert model.read(Read("b")) == Response(4, pairs=(("b", Pair("b!", 4, 4, 1)),))
 
 
 def test_a_transaction_whose_comparison_fails_reads() -> None:
     model = EtcdModel()
     model.change(put("a"), 0)
-    assert model.change(put("a"), 0) == Told(2, succeeded=False, pairs=(("a", Pair("a!", 2, 2, 1)),))
-    assert model.change(put("b", expected=2), 0) == Told(2, succeeded=False)
+    assert model.change(put("a"), 0) == Response(2, succeeded=False, pairs=(("a", Pair("a!", 2, 2, 1)),))
+    assert model.change(put("b", expected=2), 0) == Response(2, succeeded=False)
 
 
 def test_a_lease_expires_with_its_keys_and_not_early() -> None:
     model = EtcdModel()
-    assert model.change(put("a", lease=7), 0) == Told(error="LeaseNotFound")
-    assert model.change(Grant(7, 2), 1000) == Told(1, time=1000, ttl=2)
-    assert model.change(Grant(7, 2), 1000) == Told(error="LeaseExists")
+    assert model.change(put("a", lease=7), 0) == Response(error="LeaseNotFound")
+    assert model.change(Grant(7, 2), 1000) == Response(1, time=1000, ttl=2)
+    assert model.change(Grant(7, 2), 1000) == Response(error="LeaseExists")
     model.change(put("a", "b", lease=7), 1000)
     model.change(put("b", expected=2), 1000)  # it no longer has a lease
-    assert model.change(Renew(7), 2500) == Told(3, time=2500, ttl=2)
-    model.change(End((6, 7)), 4499)
+    assert model.change(Renew(7), 2500) == Response(3, time=2500, ttl=2)
+    model.change(ExpireLeases((6, 7)), 4499)
     assert model.leases == {7: Lease(7, 2, 4500)}
-    model.change(End((7,)), 4500)
+    model.change(ExpireLeases((7,)), 4500)
     assert (model.leases, model.revision) == ({}, 4)
     assert [key for key, _ in model.read(ALL).pairs] == ["b"]
-    assert model.change(Renew(7), 5000) == Told(4, time=5000)
+    assert model.change(Renew(7), 5000) == Response(4, time=5000)
 
 
 def test_the_expiry_of_a_lease_without_keys_makes_no_revision() -> None:
     model = EtcdModel()
     model.change(Grant(7, 2), 0)
-    assert model.change(Revoke(7), 0) == Told(1)
-    assert model.change(Revoke(7), 0) == Told(error="LeaseNotFound")
+    assert model.change(Revoke(7), 0) == Response(1)
+    assert model.change(Revoke(7), 0) == Response(error="LeaseNotFound")
 
 
 def test_compacted_revisions_cannot_be_read() -> None:
     model = EtcdModel()
     for _ in range(3):
         model.change(put("a", expected=model.revision if model.revision > 1 else 0), 0)
-    assert model.change(Compact(5), 0) == Told(error="FutureRevision")
-    assert model.change(Compact(3), 0) == Told(4)
-    assert model.change(Compact(3), 0) == Told(error="Compacted")
+    assert model.change(Compact(5), 0) == Response(error="FutureRevision")
+    assert model.change(Compact(3), 0) == Response(4)
+    assert model.change(Compact(3), 0) == Response(error="Compacted")
     assert [model.read(Read("a", revision=revision)).error for revision in (2, 3, 4, 5)] == [
         "Compacted",
         "",
@@ -90,13 +100,13 @@ def test_alarms_forbid_the_changes_that_they_concern() -> None:
         *("NoSpace", "NoSpace", "", "")
     ]
     model.change(Alarm("CORRUPT", 2, active=True), 0)
-    assert [model.change(change, 9000).error for change in (put("a"), End((7,)), Revoke(7), Renew(7))] == [
-        *("Corrupt", "Corrupt", "Corrupt", "")
-    ]
+    assert [
+        model.change(change, 9000).error for change in (put("a"), ExpireLeases((7,)), Revoke(7), Renew(7))
+    ] == [*("Corrupt", "Corrupt", "Corrupt", "")]
     assert model.alarms == {("NOSPACE", 1), ("CORRUPT", 2)}
     for alarm in (Alarm("NOSPACE", 1, active=False), Alarm("CORRUPT", 2, active=False)):
         model.change(alarm, 0)
-    assert model.change(put("a"), 0) == Told(2)
+    assert model.change(put("a"), 0) == Response(2)
 
 
 def test_only_users_who_may_write_all_keys_of_a_lease_may_change_it() -> None:
@@ -104,8 +114,8 @@ def test_only_users_who_may_write_all_keys_of_a_lease_may_change_it() -> None:
     for change in (Grant(7, 2), put("k0", "k5", lease=7), *SETUP):
         model.change(change, 0, Signature(ROOT, 1))
     who = Signature("u1", model.users.revision)  # up to k3
-    assert model.change(put("k1", lease=7), 0, who) == Told(error="DENIED")
-    assert model.change(Revoke(7), 0, who) == Told(error="DENIED")
-    assert model.change(put("k1"), 0, who) == Told(3)
-    assert model.change(Revoke(7), 0, Signature("u0", model.users.revision)) == Told(4)
-    assert model.read(ALL, "u1") == Told(error="DENIED")
+    assert model.change(put("k1", lease=7), 0, who) == Response(error="DENIED")
+    assert model.change(Revoke(7), 0, who) == Response(error="DENIED")
+    assert model.change(put("k1"), 0, who) == Response(3)
+    assert model.change(Revoke(7), 0, Signature("u0", model.users.revision)) == Response(4)
+    assert model.read(ALL, "u1") == Response(error="DENIED")

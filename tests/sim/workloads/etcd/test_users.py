@@ -11,12 +11,12 @@ from oarlock.sim.workloads.etcd.users import (
     AddUser,
     DeleteRole,
     DeleteUser,
-    Forbid,
-    Give,
-    Permit,
+    GrantPermission,
+    GrantRole,
+    RevokePermission,
+    RevokeRole,
+    SetAuthEnabled,
     Signature,
-    Switch,
-    Take,
     UserChange,
     UserModel,
 )
@@ -30,9 +30,20 @@ def as_root(model: UserModel, *changes: UserChange) -> list[str]:
 def model() -> UserModel:
     """Return a model with a user who may read k0 to k3 by one role, and write k2 by another."""
     model = UserModel()
-    changes = (AddUser(ROOT), Give(ROOT, ROOT), AddUser("u"), AddRole("r"), AddRole("w"), Give("u", "r"))
-    permits = (Give("u", "w"), Permit("r", "READ", "k0", "k4"), Permit("w", "READWRITE", "k2"))
-    assert set(as_root(model, *changes, *permits, Switch(True))) == {""}
+    changes = (
+        AddUser(ROOT),
+        GrantRole(ROOT, ROOT),
+        AddUser("u"),
+        AddRole("r"),
+        AddRole("w"),
+        GrantRole("u", "r"),
+    )
+    permits = (
+        GrantRole("u", "w"),
+        GrantPermission("r", "READ", "k0", "k4"),
+        GrantPermission("w", "READWRITE", "k2"),
+    )
+    assert set(as_root(model, *changes, *permits, SetAuthEnabled(True))) == {""}
     return model
 
 
@@ -41,26 +52,31 @@ def test_a_user_has_the_permissions_of_all_its_roles_together(model: UserModel) 
     assert model.refuses(who, read=[("k0", "k4")], write=[("k2", "")]) == ""
     assert model.refuses(who, read=[("k0", "k5")]) == "DENIED"
     assert model.refuses(who, write=[("k1", "")]) == "DENIED"
-    as_root(model, Permit("w", "READWRITE", "k4", "k6"))
+    as_root(model, GrantPermission("w", "READWRITE", "k4", "k6"))
     who = Signature("u", model.revision)
     assert model.refuses(who, read=[("k1", "k5")]) == ""  # adjacent ranges count as one
-    as_root(model, Permit("r", "READ", "k0", "k4"), Forbid("w", "k4", "k6"), Permit("w", "READ", "k5", "k9"))
+    as_root(
+        model,
+        GrantPermission("r", "READ", "k0", "k4"),
+        RevokePermission("w", "k4", "k6"),
+        GrantPermission("w", "READ", "k5", "k9"),
+    )
     who = Signature("u", model.revision)
     assert model.refuses(who, read=[("k1", "k6")]) == "DENIED"  # k4 is missing between them
 
 
 def test_a_request_authenticated_before_a_change_is_refused(model: UserModel) -> None:
     before = Signature("u", model.revision)
-    as_root(model, Give("u", "r"))  # the user has the role already
+    as_root(model, GrantRole("u", "r"))  # the user has the role already
     assert model.refuses(before, read=[("k0", "")]) == ""
-    as_root(model, Take("u", "r"))
+    as_root(model, RevokeRole("u", "r"))
     assert model.refuses(before, read=[("k0", "")]) == "OLD_REVISION"
     assert model.refuses(Signature("u", model.revision), read=[("k0", "")]) == "DENIED"
     assert model.refuses(NOBODY, read=[("k0", "")]) == "USER_EMPTY"
 
 
 def test_a_role_that_is_created_again_belongs_to_no_user(model: UserModel) -> None:
-    as_root(model, DeleteRole("r"), AddRole("r"), Permit("r", "READ", "k0", "k4"))
+    as_root(model, DeleteRole("r"), AddRole("r"), GrantPermission("r", "READ", "k0", "k4"))
     assert model.refuses(Signature("u", model.revision), read=[("k0", "")]) == "DENIED"
 
 
@@ -68,14 +84,24 @@ def test_only_root_may_change_users_and_root_cannot_be_deleted(model: UserModel)
     assert model.change(AddUser("v"), Signature("u", model.revision)) == "DENIED"
     assert model.change(AddUser("v"), Signature("x", model.revision)) == "USER_NOT_FOUND"
     assert model.change(AddUser("v"), NOBODY) == "USER_EMPTY"
-    assert as_root(model, DeleteUser(ROOT), Take(ROOT, ROOT)) == ["PROTECTED", "PROTECTED"]
-    assert as_root(model, Switch(False), DeleteUser(ROOT), Switch(True)) == ["", "", "NO_ROOT_USER"]
+    assert as_root(model, DeleteUser(ROOT), RevokeRole(ROOT, ROOT)) == ["PROTECTED", "PROTECTED"]
+    assert as_root(model, SetAuthEnabled(False), DeleteUser(ROOT), SetAuthEnabled(True)) == [
+        "",
+        "",
+        "NO_ROOT_USER",
+    ]
     assert model.change(AddUser("v"), NOBODY) == ""
 
 
 def test_creating_an_existing_user_or_changing_a_missing_one_is_refused(model: UserModel) -> None:
     refused = as_root(
-        model, AddUser("u"), AddRole("r"), Give("x", "r"), Give("u", "x"), Take("u", "x"), Forbid("r", "k0")
+        model,
+        AddUser("u"),
+        AddRole("r"),
+        GrantRole("x", "r"),
+        GrantRole("u", "x"),
+        RevokeRole("u", "x"),
+        RevokePermission("r", "k0"),
     )
     assert refused == [
         *("USER_EXISTS", "ROLE_EXISTS", "USER_NOT_FOUND", "ROLE_NOT_FOUND"),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from oarlock.etcd.watching.events import Batch, Change
-from oarlock.etcd_pb import kv_pb2
+from oarlock.rpc.etcd_pb import kv_pb2
+from oarlock.server.api.watching.events import Batch, Change
 from oarlock.sim.workloads.etcd.model import EtcdModel
 from oarlock.sim.workloads.etcd.requests import Compact, Txn
 from oarlock.sim.workloads.etcd.watches import Watch

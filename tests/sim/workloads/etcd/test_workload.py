@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from oarlock.sim.checks.history import Call, Judgement
+from oarlock.sim.checks.history import Call, HistoryVerdict
 from oarlock.sim.plan import Fault, Parameters, Plan
 from tests.sim.workloads.passed_run import PassedRun
 
@@ -43,7 +43,7 @@ def run(finished: PassedRun) -> Iterator[PassedRun]:
 
 
 def test_all_kinds_of_etcd_requests_are_made(run: PassedRun) -> None:
-    assert run.judge() == Judgement()
+    assert run.judge() == HistoryVerdict()
     names = {call.name for call in run.calls if call.returned is not None}
     assert {
         "Txn",

@@ -3,5 +3,5 @@
 - `workload` runs the clients, and `service` answers them in each member.
 - `requests` defines the requests and answers, and `users` those that change access control.
 - `operators` draws changes of users and roles.
-- `model` knows the right answers. `verdict` and `watches` compare them with those that clients received.
+- `model` knows the right answers. `checker` and `watches` compare them with those that clients received.
 """

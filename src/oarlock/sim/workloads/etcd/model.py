@@ -1,7 +1,7 @@
 """A reference model of etcd's store with transactions, leases and compaction, to check a simulation.
 
-It was written from etcd's documentation and not from `oarlock.kv`, so that the two do not share mistakes. The
-model of the keys and their versions is `KvModel`.
+It was written from etcd's documentation and not from `oarlock.server.kv`, so that the two do not share
+mistakes. The model of the keys and their versions is `KvModel`.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from oarlock.sim.workloads.etcd.requests import (
     Alarm,
     Change,
     Compact,
-    End,
+    ExpireLeases,
     Grant,
     Read,
     Renew,
     RenewAll,
+    Response,
     Revoke,
-    Told,
     Txn,
 )
 from oarlock.sim.workloads.etcd.users import NOBODY, Signature, UserModel
@@ -52,57 +52,59 @@ class EtcdModel(KvModel):
         self.alarms: set[tuple[str, int]] = set()
         self.users = UserModel()
 
-    def change(self, change: Change, time: int, who: Signature = NOBODY) -> Told:
+    def change(self, change: Change, time: int, who: Signature = NOBODY) -> Response:
         """Execute a command that was appended at `time` on the cluster's clock."""
         if problem := self._alarmed(change) or self._forbidden(change, who):
-            return Told(error=problem)
+            return Response(error=problem)
         match change:
             case Txn():
                 return self._transact(change)
             case Grant(lease, _) if lease in self.leases:
-                return Told(error="LeaseExists")
+                return Response(error="LeaseExists")
             case Grant(lease, ttl):
                 return self._renew(lease, ttl, time)
             case Renew(lease):
                 known = self.leases.get(lease)
                 return (
-                    Told(self.revision, time=time) if known is None else self._renew(lease, known.ttl, time)
+                    Response(self.revision, time=time)
+                    if known is None
+                    else self._renew(lease, known.ttl, time)
                 )
             case RenewAll(leases):
                 first, *_ = [self.change(Renew(lease), time, who) for lease in leases]
                 return first
             case Revoke(lease) if lease not in self.leases:
-                return Told(error="LeaseNotFound")
+                return Response(error="LeaseNotFound")
             case Revoke(lease):
                 self._end(lease)
-                return Told(self.revision)
-            case End(leases):
+                return Response(self.revision)
+            case ExpireLeases(leases):
                 for lease in leases:
                     if lease in self.leases and self.leases[lease].deadline <= time:
                         self._end(lease)
-                return Told()
+                return Response()
             case Compact(revision):
                 if not self.compacted < revision <= self.revision:
-                    return Told(error="Compacted" if revision <= self.compacted else "FutureRevision")
+                    return Response(error="Compacted" if revision <= self.compacted else "FutureRevision")
                 self.compacted = revision
-                return Told(self.revision)
+                return Response(self.revision)
             case Alarm(kind, member, active):
                 (self.alarms.add if active else self.alarms.discard)((kind, member))
-                return Told()
+                return Response()
         refused = self.users.change(change, who)
-        return Told(error=refused) if refused else Told(self.revision)
+        return Response(error=refused) if refused else Response(self.revision)
 
-    def read(self, read: Read, user: str = "") -> Told:
+    def read(self, read: Read, user: str = "") -> Response:
         """Return the correct answer at this place of the log."""
         if refused := self.users.refuses(Signature(user, self.users.revision), read=[(read.key, read.end)]):
-            return Told(error=refused)
+            return Response(error=refused)
         if read.revision > self.revision:
-            return Told(error="FutureRevision")
+            return Response(error="FutureRevision")
         if 0 < read.revision < self.compacted:
-            return Told(error="Compacted")
+            return Response(error="Compacted")
         state = self.states[read.revision or self.revision]
         found = [key for key in state if key == read.key or read.key <= key < read.end]
-        return Told(self.revision, pairs=tuple((key, state[key]) for key in sorted(found)))
+        return Response(self.revision, pairs=tuple((key, state[key]) for key in sorted(found)))
 
     def changes(self, revision: int) -> list[tuple[str, str]]:
         """Return the changes of a revision by key: the new value, or "" for a deletion."""
@@ -122,7 +124,7 @@ class EtcdModel(KvModel):
     def _alarmed(self, change: Change) -> str:
         """Return the alarm that forbids the change, or ""."""
         kinds = {kind for kind, _ in self.alarms}
-        if "CORRUPT" in kinds and isinstance(change, Txn | Grant | Revoke | End | Compact):
+        if "CORRUPT" in kinds and isinstance(change, Txn | Grant | Revoke | ExpireLeases | Compact):
             return "Corrupt"
         return "NoSpace" if "NOSPACE" in kinds and isinstance(change, Txn | Grant) else ""
 
@@ -140,19 +142,19 @@ class EtcdModel(KvModel):
     def _keys_of(self, lease: int) -> list[str]:
         return [key for key, pair in self.states[-1].items() if lease and pair.lease == lease]
 
-    def _transact(self, txn: Txn) -> Told:
+    def _transact(self, txn: Txn) -> Response:
         state = self.states[-1]
         here = {key: state[key] for key, _ in txn.expected if key in state}
         if any((here[key].mod_revision if key in here else 0) != revision for key, revision in txn.expected):
-            return Told(self.revision, succeeded=False, pairs=tuple(here.items()))
+            return Response(self.revision, succeeded=False, pairs=tuple(here.items()))
         if txn.lease and txn.lease not in self.leases:
-            return Told(error="LeaseNotFound")
+            return Response(error="LeaseNotFound")
         self.write(txn.puts, txn.deletes, txn.lease)
-        return Told(self.revision)
+        return Response(self.revision)
 
-    def _renew(self, lease: int, ttl: int, time: int) -> Told:
+    def _renew(self, lease: int, ttl: int, time: int) -> Response:
         self.leases[lease] = Lease(lease, ttl, time + 1000 * ttl)
-        return Told(self.revision, time=time, ttl=ttl)
+        return Response(self.revision, time=time, ttl=ttl)
 
     def _end(self, lease: int) -> None:
         del self.leases[lease]

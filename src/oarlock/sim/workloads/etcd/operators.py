@@ -15,11 +15,11 @@ from oarlock.sim.workloads.etcd.users import (
     AddUser,
     DeleteRole,
     DeleteUser,
-    Forbid,
-    Give,
-    Permit,
-    Switch,
-    Take,
+    GrantPermission,
+    GrantRole,
+    RevokePermission,
+    RevokeRole,
+    SetAuthEnabled,
     UserChange,
 )
 
@@ -34,13 +34,13 @@ bug.
 
 SETUP: tuple[UserChange, ...] = (
     AddUser(ROOT),
-    Give(ROOT, ROOT),
+    GrantRole(ROOT, ROOT),
     *(AddUser(user) for user in USERS),
     *(AddRole(role) for role in ROLES),
-    Permit("r0", "READWRITE", "k", "l"),
-    Permit("r1", "READWRITE", "k0", "k3"),
-    *(Give(user, role) for user, role in zip(USERS, ROLES, strict=True)),
-    Switch(True),
+    GrantPermission("r0", "READWRITE", "k", "l"),
+    GrantPermission("r1", "READWRITE", "k0", "k3"),
+    *(GrantRole(user, role) for user, role in zip(USERS, ROLES, strict=True)),
+    SetAuthEnabled(True),
 )
 """Changes that the first client makes at the beginning, in this order."""
 
@@ -55,15 +55,15 @@ def draw(chance: Random) -> UserChange | Alarm:
     user, role, keys = chance.choice(USERS), chance.choice(ROLES), chance.choice(RANGES)
     kind = chance.choice(("READ", "WRITE", "READWRITE", "READWRITE"))
     changes: dict[Callable[[], UserChange | Alarm], int] = {
-        lambda: Give(user, role): 20,
-        lambda: Take(user, role): 10,
-        lambda: Permit(role, kind, *keys): 25,
-        lambda: Forbid(role, *keys): 10,
+        lambda: GrantRole(user, role): 20,
+        lambda: RevokeRole(user, role): 10,
+        lambda: GrantPermission(role, kind, *keys): 25,
+        lambda: RevokePermission(role, *keys): 10,
         lambda: AddUser(user): 8,
         lambda: DeleteUser(user): 4,
         lambda: AddRole(role): 8,
         lambda: DeleteRole(role): 4,
-        lambda: Switch(chance.random() < 0.7): 6,
+        lambda: SetAuthEnabled(chance.random() < 0.7): 6,
         lambda: Alarm("CORRUPT", chance.choice(STRANGERS), active=True): 5,
     }
     return chance.choices([*changes], [*changes.values()])[0]()

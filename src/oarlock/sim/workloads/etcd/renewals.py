@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from oarlock.sim.workloads.etcd.requests import Told
+from oarlock.sim.workloads.etcd.requests import Response
 
 _NEVER = 1 << 63
 
@@ -20,10 +20,10 @@ class Renewal(msgspec.Struct, frozen=True):
     """Index that the leader had applied when the request arrived."""
     index: int
     """Index that it had applied when it answered."""
-    told: Told
+    told: Response
 
 
-class Lives:
+class LeaseLifetimes:
     """When each lease began and ended, according to the log."""
 
     def __init__(self) -> None:

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 from google.protobuf.message import Message
 
-from oarlock.etcd_pb import kv_pb2, rpc_pb2
-from oarlock.kv import KvError, LeaseResult, RangeResult, TxnResult, commands
-from oarlock.kv.auth.errors import AuthRefused
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.server.kv import KvError, LeaseResult, RangeResult, TxnResult, commands
+from oarlock.server.kv.auth.errors import AuthRefused
 from oarlock.sim.workloads.etcd.users import UserChange
 from oarlock.sim.workloads.etcd.users import request_of as user_request_of
 from oarlock.sim.workloads.model_kv import Pair
@@ -62,7 +62,7 @@ class Revoke(msgspec.Struct, frozen=True):
     lease: int
 
 
-class End(msgspec.Struct, frozen=True):
+class ExpireLeases(msgspec.Struct, frozen=True):
     """A command that ends the given leases if they have expired, and deletes their keys."""
 
     leases: tuple[int, ...]
@@ -84,7 +84,7 @@ class Alarm(msgspec.Struct, frozen=True):
     active: bool
 
 
-Change = Txn | Grant | Renew | RenewAll | Revoke | End | Compact | Alarm | UserChange
+Change = Txn | Grant | Renew | RenewAll | Revoke | ExpireLeases | Compact | Alarm | UserChange
 """Commands that go through the log."""
 
 
@@ -98,14 +98,14 @@ class Read(msgspec.Struct, frozen=True):
     linearizable: bool = True
 
 
-class EndDue(msgspec.Struct, frozen=True):
+class ExpireDueLeases(msgspec.Struct, frozen=True):
     """A client's request to a member to end expired leases."""
 
     early: bool = False
     """Whether the member names all leases, as if its clock were wrong."""
 
 
-class Listen(msgspec.Struct, frozen=True):
+class WatchAll(msgspec.Struct, frozen=True):
     """A client's request to watch all keys from a revision on."""
 
     revision: int
@@ -113,7 +113,7 @@ class Listen(msgspec.Struct, frozen=True):
     """Seconds that the client takes to handle each answer."""
 
 
-class Told(msgspec.Struct, frozen=True):
+class Response(msgspec.Struct, frozen=True):
     """A simulated member's answer to an etcd client."""
 
     revision: int = 0
@@ -137,7 +137,7 @@ def command_of(change: Change) -> bytes:
             return command_of(RenewAll((lease,)))
         case RenewAll(leases):
             return commands.LEASE_KEEP_ALIVE + msgspec.msgpack.encode(commands.KeepAlive(leases))
-        case End(leases):
+        case ExpireLeases(leases):
             return commands.LEASE_EXPIRE + msgspec.msgpack.encode(commands.Expire(leases))
     kind, request = _request_of(change)
     return kind + request.SerializeToString()
@@ -175,20 +175,20 @@ def _transaction(txn: Txn) -> rpc_pb2.TxnRequest:
     return request
 
 
-def told(result: Any) -> Told:
+def told(result: Any) -> Response:
     """Convert the store's result to an answer."""
     if isinstance(result, AuthRefused):
-        return Told(error=result.reason.name)
+        return Response(error=result.reason.name)
     if isinstance(result, KvError):
-        return Told(error=type(result).__name__)
+        return Response(error=type(result).__name__)
     if isinstance(result, TxnResult):
         kvs = [kv for each in result.results if isinstance(each, RangeResult) for kv in each.kvs]
-        return Told(result.revision, result.succeeded, _pairs(kvs))
+        return Response(result.revision, result.succeeded, _pairs(kvs))
     if isinstance(result, RangeResult):
-        return Told(result.revision, pairs=_pairs(result.kvs))
+        return Response(result.revision, pairs=_pairs(result.kvs))
     if isinstance(result, LeaseResult):
-        return Told(result.revision, time=result.time, ttl=result.ttls[0])
-    return Told(getattr(result, "revision", 0))
+        return Response(result.revision, time=result.time, ttl=result.ttls[0])
+    return Response(getattr(result, "revision", 0))
 
 
 def _pairs(kvs: Iterable[bytes]) -> tuple[tuple[str, Pair], ...]:

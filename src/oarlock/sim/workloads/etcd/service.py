@@ -1,10 +1,10 @@
 """Answers simulated etcd clients at one member, with the code that real members use.
 
-These parts of `oarlock.etcd` do most of the work:
+These parts of `oarlock.server.api` do most of the work:
 
-- `Hub` notifies the watchers.
-- `Room` raises NOSPACE when the store has reached its quota, and clears the alarm when there is space again.
-- `Comparison` lets the members compare their data. They must never find a difference.
+- `WatchHub` notifies the watchers.
+- `Quota` raises NOSPACE when the store has reached its quota, and clears the alarm when there is space again.
+- `CorruptionCheck` lets the members compare their data. They must never find a difference.
 - `UnloggedRenewals` renews and ends leases, in half of the runs. In the others, clients ask members to end
   them.
 
@@ -21,32 +21,32 @@ from typing import Any
 
 import msgspec
 
-from oarlock.etcd.unlogged_renewals import UnloggedRenewals
-from oarlock.etcd.upkeep.corruption_check import Comparison
-from oarlock.etcd.upkeep.quota import Room
-from oarlock.etcd.watching.hub import Hub
-from oarlock.etcd_pb import rpc_pb2
-from oarlock.kv import Expire, KeepAlive, KvError, Store
-from oarlock.kv.alarm_table import DISK_FULL
-from oarlock.kv.auth.rights import Caller
-from oarlock.kv.commands import decode, sign
-from oarlock.kv.file.defragmentation import Place
+from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.runtime import Runtime
+from oarlock.server.api.background.corruption_check import CorruptionCheck
+from oarlock.server.api.background.quota import Quota
+from oarlock.server.api.unlogged_renewals import UnloggedRenewals
+from oarlock.server.api.watching.hub import WatchHub
+from oarlock.server.kv import Expire, KeepAlive, KvError, Store
+from oarlock.server.kv.alarm_table import DISK_FULL
+from oarlock.server.kv.auth.rights import Caller
+from oarlock.server.kv.commands import decode, sign
+from oarlock.server.kv.file.defragmentation import ResumePoint
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.workloads.etcd.model import Lease
 from oarlock.sim.workloads.etcd.renewals import Renewal
 from oarlock.sim.workloads.etcd.requests import (
     Alarm,
     Change,
-    End,
-    EndDue,
+    ExpireDueLeases,
+    ExpireLeases,
     Grant,
-    Listen,
     Read,
     Renew,
     RenewAll,
-    Told,
+    Response,
     Txn,
+    WatchAll,
     command_of,
     told,
 )
@@ -61,10 +61,10 @@ QUOTA_BYTES = 140 << 10
 COMPARE_SECONDS = TIMEOUT_SECONDS = 1.0
 
 _KINDS: dict[int, str] = {number: kind for kind, number in rpc_pb2.AlarmType.items()}
-Request = Change | EndDue | Listen | Read
+Request = Change | ExpireDueLeases | WatchAll | Read
 
 
-class Asked(msgspec.Struct, frozen=True):
+class SignedRequest(msgspec.Struct, frozen=True):
     """A simulated client's request to a member, with the name of its user."""
 
     user: str
@@ -72,7 +72,7 @@ class Asked(msgspec.Struct, frozen=True):
     request: Request
 
 
-class Look(msgspec.Struct, frozen=True):
+class ServedRead(msgspec.Struct, frozen=True):
     """A read that a simulated member has answered, to be compared with the reference model."""
 
     member: str
@@ -80,7 +80,7 @@ class Look(msgspec.Struct, frozen=True):
     """Index that the member had applied."""
     user: str
     read: Read
-    told: Told
+    told: Response
     leases: tuple[Lease, ...]
     """All leases, ordered by expiry."""
     alarms: tuple[tuple[str, int], ...]
@@ -99,7 +99,7 @@ class Evidence:
 
     def __init__(self) -> None:
         self.asked: dict[bytes, tuple[Change, Signature]] = {}
-        self.looks: list[Look] = []
+        self.looks: list[ServedRead] = []
         self.watches: list[Watch] = []
         self.renewals: list[Renewal] = []
 
@@ -111,7 +111,7 @@ class Evidence:
         if isinstance(request, KeepAlive):
             return RenewAll(request.ids), NOBODY
         if isinstance(request, Expire):
-            return End(request.ids), NOBODY
+            return ExpireLeases(request.ids), NOBODY
         if not isinstance(request, rpc_pb2.AlarmRequest) or request.alarm == DISK_FULL:
             return None, NOBODY
         active = request.action == rpc_pb2.AlarmRequest.ACTIVATE
@@ -127,9 +127,9 @@ class Service:
         self._runtime = runtime
         self._evidence = evidence
         self._store = store = store_of(member)
-        self._hub = Hub(store)
-        self._room = Room(store, runtime, QUOTA_BYTES, TIMEOUT_SECONDS, member.storage or store)
-        comparison = Comparison(store, runtime, COMPARE_SECONDS, TIMEOUT_SECONDS)
+        self._hub = WatchHub(store)
+        self._room = Quota(store, runtime, QUOTA_BYTES, TIMEOUT_SECONDS, member.storage or store)
+        comparison = CorruptionCheck(store, runtime, COMPARE_SECONDS, TIMEOUT_SECONDS)
         for chore in (self._room.watch(), self._sweep(), comparison.look(), comparison.tell()):
             member.run_beside(chore)
         self._unlogged: UnloggedRenewals | None = None
@@ -138,7 +138,7 @@ class Service:
             self._unlogged = UnloggedRenewals(store, runtime, 3 * TIMEOUT_SECONDS)
             member.run_beside(self._unlogged.run())
 
-    def serve(self, asked: Asked, answer: Callable[[Answer], None]) -> None:
+    def serve(self, asked: SignedRequest, answer: Callable[[Answer], None]) -> None:
         request, store = asked.request, self._store
         if isinstance(request, Read):
             look = partial(self._look, asked.user, request)
@@ -147,19 +147,19 @@ class Service:
             else:
                 answer(Answer(look()))
             return
-        if isinstance(request, Listen):
+        if isinstance(request, WatchAll):
             answer(Answer(self._listen(request)))
             return
-        if self._unlogged is not None and isinstance(request, EndDue):
-            answer(Answer(Told()))  # the leader ends leases without being asked
+        if self._unlogged is not None and isinstance(request, ExpireDueLeases):
+            answer(Answer(Response()))  # the leader ends leases without being asked
             return
         if self._unlogged is not None and isinstance(request, Renew):
             self._renew(self._unlogged, asked.user, request, answer)
             return
-        if isinstance(request, EndDue):
+        if isinstance(request, ExpireDueLeases):
             leases, now = store.leases, self._runtime.raft.clock.read(self._runtime.raft.now)
             due = [lease.id for lease in leases.all()] if request.early else leases.due(now, at_most=10)
-            request = End(tuple(due))
+            request = ExpireLeases(tuple(due))
         self._propose(asked.user, request, answer)
 
     def _propose(self, user: str, request: Change, answer: Callable[[Answer], None]) -> None:
@@ -168,7 +168,7 @@ class Service:
             answer(Answer(error="there is no space left", kind="NoSpace"))
             return
         who = NOBODY
-        if store.auth is not None and not isinstance(request, End):
+        if store.auth is not None and not isinstance(request, ExpireLeases):
             who = Signature(user, store.auth.revision)
             data = sign(who.user, who.revision) + data
         self._evidence.asked[data] = request, who
@@ -177,14 +177,14 @@ class Service:
     def _renew(
         self, unlogged: UnloggedRenewals, user: str, request: Renew, answer: Callable[[Answer], None]
     ) -> None:
-        """Renew a lease without the log if possible, as `oarlock.etcd.lease` does."""
+        """Renew a lease without the log if possible, as `oarlock.server.api.lease` does."""
         store, began = self._store, self._store.applied_index
 
         def renewed(ttls: Sequence[int | None], error: BaseException | None) -> None:
             if error is not None:
                 return answer(failed(error))
             if ttls[0] is not None:
-                told = Told(store.revision, ttl=ttls[0])
+                told = Response(store.revision, ttl=ttls[0])
                 renewal = Renewal(request.lease, began, store.applied_index, told)
                 self._evidence.renewals.append(renewal)
                 return answer(Answer(renewal))
@@ -193,15 +193,15 @@ class Service:
         unlogged.renew((request.lease,), renewed, TIMEOUT_SECONDS)
 
     async def _sweep(self) -> None:
-        """Remove compacted data, as `oarlock.etcd.upkeep.reclaim` does; faster if space is short."""
-        place: Place | None = None
+        """Remove compacted data, as `SpaceReclaimer` does; faster if space is short."""
+        place: ResumePoint | None = None
         while True:
             await asyncio.sleep(STEP_SECONDS)
             step = 100 * STEP if self._store.alarms else STEP
             if not self._store.remove_compacted(step):
-                place = self._store.defragment(place or Place(), step)
+                place = self._store.defragment(place or ResumePoint(), step)
 
-    def _look(self, user: str, wanted: Read) -> Look:
+    def _look(self, user: str, wanted: Read) -> ServedRead:
         store = self._store
         request = rpc_pb2.RangeRequest(
             key=wanted.key.encode(), range_end=wanted.end.encode(), revision=wanted.revision
@@ -214,11 +214,11 @@ class Service:
             found = told(error)
         leases = tuple(Lease(lease.id, lease.ttl, lease.deadline) for lease in store.leases.all())
         alarms = tuple((_KINDS[kind], member) for kind, member in store.alarms)
-        look = Look(self._member.name, store.applied_index, user, wanted, found, leases, alarms)
+        look = ServedRead(self._member.name, store.applied_index, user, wanted, found, leases, alarms)
         self._evidence.looks.append(look)
         return look
 
-    def _listen(self, request: Listen) -> Watch:
+    def _listen(self, request: WatchAll) -> Watch:
         self._evidence.watches.append(watch := Watch(self.name, request.revision, request.pause))
         self._hub.add(watch)
         return watch

@@ -1,6 +1,6 @@
 """Access control in a simulation: changes of users and roles, and a reference model of their effect.
 
-The model was written from etcd's documentation and not from `oarlock.kv`, so that the two do not share
+The model was written from etcd's documentation and not from `oarlock.server.kv`, so that the two do not share
 mistakes. In the model, a user is a set of roles, and a role is a dictionary of permissions. The model caches
 nothing: it works out each permission from the current users and roles.
 """
@@ -12,11 +12,11 @@ from collections.abc import Iterable
 import msgspec
 from google.protobuf.message import Message
 
-from oarlock.etcd_pb import auth_pb2, rpc_pb2
-from oarlock.kv import commands
+from oarlock.rpc.etcd_pb import auth_pb2, rpc_pb2
+from oarlock.server.kv import commands
 
 
-class Switch(msgspec.Struct, frozen=True):
+class SetAuthEnabled(msgspec.Struct, frozen=True):
     """An operator's request to enable or disable access control."""
 
     on: bool
@@ -40,21 +40,21 @@ class DeleteRole(msgspec.Struct, frozen=True):
     role: str
 
 
-class Give(msgspec.Struct, frozen=True):
+class GrantRole(msgspec.Struct, frozen=True):
     """An operator's request to grant a role to a user."""
 
     user: str
     role: str
 
 
-class Take(msgspec.Struct, frozen=True):
+class RevokeRole(msgspec.Struct, frozen=True):
     """An operator's request to revoke a role from a user."""
 
     user: str
     role: str
 
 
-class Permit(msgspec.Struct, frozen=True):
+class GrantPermission(msgspec.Struct, frozen=True):
     """An operator's request to let a role read or write keys.
 
     The keys are those from `key` up to `end`, or only `key` if `end` is empty.
@@ -67,7 +67,7 @@ class Permit(msgspec.Struct, frozen=True):
     end: str = ""
 
 
-class Forbid(msgspec.Struct, frozen=True):
+class RevokePermission(msgspec.Struct, frozen=True):
     """An operator's request to revoke a role's permission to read or write keys.
 
     The request fails unless the permission was granted for exactly the same `key` and `end`.
@@ -78,15 +78,25 @@ class Forbid(msgspec.Struct, frozen=True):
     end: str = ""
 
 
-UserChange = Switch | AddUser | DeleteUser | AddRole | DeleteRole | Give | Take | Permit | Forbid
+UserChange = (
+    SetAuthEnabled
+    | AddUser
+    | DeleteUser
+    | AddRole
+    | DeleteRole
+    | GrantRole
+    | RevokeRole
+    | GrantPermission
+    | RevokePermission
+)
 
 
 def request_of(change: UserChange) -> tuple[bytes, Message]:
     """Convert a change to the kind and the request of the command that etcd's clients propose."""
     match change:
-        case Switch(on=True):
+        case SetAuthEnabled(on=True):
             return commands.AUTH_ENABLE, rpc_pb2.AuthEnableRequest()
-        case Switch():
+        case SetAuthEnabled():
             return commands.AUTH_DISABLE, rpc_pb2.AuthDisableRequest()
         case AddUser(user):
             options = auth_pb2.UserAddOptions(no_password=True)
@@ -97,17 +107,17 @@ def request_of(change: UserChange) -> tuple[bytes, Message]:
             return commands.ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name=role)
         case DeleteRole(role):
             return commands.ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest(role=role)
-        case Give(user, role):
+        case GrantRole(user, role):
             return commands.USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role)
-        case Take(user, role):
+        case RevokeRole(user, role):
             return commands.USER_REVOKE_ROLE, rpc_pb2.AuthUserRevokeRoleRequest(name=user, role=role)
-        case Permit(role, kind, key, end):
+        case GrantPermission(role, kind, key, end):
             permission = auth_pb2.Permission(
                 permType=auth_pb2.Permission.Type.Value(kind), key=key.encode(), range_end=end.encode()
             )
             granted = rpc_pb2.AuthRoleGrantPermissionRequest(name=role, perm=permission)
             return commands.ROLE_GRANT_PERMISSION, granted
-        case Forbid(role, key, end):
+        case RevokePermission(role, key, end):
             keys = {"key": key.encode(), "range_end": end.encode()}
             return commands.ROLE_REVOKE_PERMISSION, rpc_pb2.AuthRoleRevokePermissionRequest(role=role, **keys)
 
@@ -179,35 +189,35 @@ class UserModel:
         """Return why the change is impossible, or ""."""
         users, roles = self._users, self._roles
         match change:
-            case Switch(on=True) if not self.on and ROOT not in users:
+            case SetAuthEnabled(on=True) if not self.on and ROOT not in users:
                 return "NO_ROOT_USER"
-            case Switch(on=True) if not self.on and ROOT not in users[ROOT]:
+            case SetAuthEnabled(on=True) if not self.on and ROOT not in users[ROOT]:
                 return "NO_ROOT_ROLE"
             case AddUser(user) if user in users:
                 return "USER_EXISTS"
             case AddRole(role) if role in roles:
                 return "ROLE_EXISTS"
-            case DeleteUser("root") | Take("root", "root") if self.on:
+            case DeleteUser("root") | RevokeRole("root", "root") if self.on:
                 return "PROTECTED"
-            case DeleteUser(user) | Give(user, _) | Take(user, _) if user not in users:
+            case DeleteUser(user) | GrantRole(user, _) | RevokeRole(user, _) if user not in users:
                 return "USER_NOT_FOUND"
-            case Take(user, role) if role not in users[user]:
+            case RevokeRole(user, role) if role not in users[user]:
                 return "ROLE_NOT_GRANTED"
-            case DeleteRole(role) | Permit(role) | Forbid(role) if role not in roles:
+            case DeleteRole(role) | GrantPermission(role) | RevokePermission(role) if role not in roles:
                 return "ROLE_NOT_FOUND"
-            case Give(_, role) if role != ROOT and role not in roles:
+            case GrantRole(_, role) if role != ROOT and role not in roles:
                 return "ROLE_NOT_FOUND"
-            case Forbid(role, key, end) if (key, end) not in roles[role]:
+            case RevokePermission(role, key, end) if (key, end) not in roles[role]:
                 return "PERMISSION_NOT_GRANTED"
         return ""
 
     def _do(self, change: UserChange) -> str:
         """Make the change; always returns ""."""
         match change:
-            case Switch(on) if on or not self.on:
+            case SetAuthEnabled(on) if on or not self.on:
                 self.on = on
                 return ""  # earlier authentications remain valid
-            case Switch():
+            case SetAuthEnabled():
                 self.on = False
             case AddUser(user):
                 self._users[user] = set()
@@ -219,15 +229,15 @@ class UserModel:
                 del self._roles[role]
                 for held in self._users.values():
                     held.discard(role)
-            case Give(user, role) if role in self._users[user]:
+            case GrantRole(user, role) if role in self._users[user]:
                 return ""
-            case Give(user, role):
+            case GrantRole(user, role):
                 self._users[user].add(role)
-            case Take(user, role):
+            case RevokeRole(user, role):
                 self._users[user].remove(role)
-            case Permit(role, kind, key, end):
+            case GrantPermission(role, kind, key, end):
                 self._roles[role][key, end] = kind
-            case Forbid(role, key, end):
+            case RevokePermission(role, key, end):
                 del self._roles[role][key, end]
         self.revision += 1
         return ""

@@ -10,12 +10,12 @@ from __future__ import annotations
 import asyncio
 from itertools import pairwise
 
-from oarlock.etcd.watching.audience import Interest, Watcher
-from oarlock.etcd.watching.events import Batch
-from oarlock.etcd_pb import kv_pb2
+from oarlock.rpc.etcd_pb import kv_pb2
+from oarlock.server.api.watching.events import Batch
+from oarlock.server.api.watching.watcher_group import Watcher, WatchFilter
 from oarlock.sim.workloads.etcd.model import EtcdModel
 
-ALL_KEYS = Interest(b"k", b"l")
+ALL_KEYS = WatchFilter(b"k", b"l")
 
 
 class Watch(Watcher):

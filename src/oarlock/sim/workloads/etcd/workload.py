@@ -32,32 +32,40 @@ from typing import Any
 
 import msgspec
 
-from oarlock.kv import Store
 from oarlock.machine import Machine
 from oarlock.raft import Role
 from oarlock.runtime import Runtime
-from oarlock.sim.checks.history import Judgement, Recorder
+from oarlock.server.kv import Store
+from oarlock.sim.checks.history import HistoryVerdict, Recorder
 from oarlock.sim.checks.machines import unequal
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.workloads.etcd import operators
+from oarlock.sim.workloads.etcd.checker import problem_of
 from oarlock.sim.workloads.etcd.renewals import Renewal
 from oarlock.sim.workloads.etcd.requests import (
     Alarm,
     Change,
     Compact,
-    EndDue,
+    ExpireDueLeases,
     Grant,
-    Listen,
     Read,
     Renew,
+    Response,
     Revoke,
-    Told,
     Txn,
+    WatchAll,
 )
-from oarlock.sim.workloads.etcd.service import Asked, Evidence, Look, Request, Service, name_of, store_of
+from oarlock.sim.workloads.etcd.service import (
+    Evidence,
+    Request,
+    ServedRead,
+    Service,
+    SignedRequest,
+    name_of,
+    store_of,
+)
 from oarlock.sim.workloads.etcd.users import ROOT
-from oarlock.sim.workloads.etcd.verdict import problem_of
 from oarlock.sim.workloads.etcd.watches import Watch
 from oarlock.sim.workloads.kv import MAP_BYTES
 from oarlock.sim.workloads.workload import Answer, Client, Unanswered
@@ -110,7 +118,7 @@ class EtcdWorkload:
         return store
 
     def serve(
-        self, member: SimMember, runtime: Runtime, request: Asked, answer: Callable[[Answer], None]
+        self, member: SimMember, runtime: Runtime, request: SignedRequest, answer: Callable[[Answer], None]
     ) -> None:
         process = name_of(member)
         if process not in self._services:
@@ -148,7 +156,7 @@ class EtcdWorkload:
             case "lease":
                 return self._use_lease(client)
             case "end":
-                return EndDue(early=chance.random() < 0.5)
+                return ExpireDueLeases(early=chance.random() < 0.5)
             case "compact":
                 return Compact(max(self._revision - chance.choice((0, 20, 40, 80)), 1))
             case "watch":
@@ -189,14 +197,14 @@ class EtcdWorkload:
         asked = client.parameters.unlogged_renewals and leaders
         return client.random.choice(leaders) if asked else None
 
-    def _watch(self, client: Client) -> Listen:
+    def _watch(self, client: Client) -> WatchAll:
         """Continue after the previous watch, or begin in the past."""
         before = self._watching.get(client.number)
         if before is None or before.history_begins is not None:
             revision = max(self._revision - client.random.randrange(60), 1)
         else:
             revision = before.told + 1
-        return Listen(revision, client.random.choice((0.0, 0.0, 0.3)))
+        return WatchAll(revision, client.random.choice((0.0, 0.0, 0.3)))
 
     def _value(self) -> str:
         self._serial += 1
@@ -219,7 +227,7 @@ class EtcdWorkload:
                     await self._ask(client, room if kind == "NOSPACE" and works else clear, member.name)
                 # Use only current members: removed ones may still be running, but cannot reach a leader. A
                 # leader's services begin with its first request, and may have to end the leases.
-                await self._ask(client, EndDue(), self._leader(client) or member.name)
+                await self._ask(client, ExpireDueLeases(), self._leader(client) or member.name)
                 await client.think()
         for member in client.cluster.running():
             for watch in self._evidence.watches:
@@ -235,10 +243,10 @@ class EtcdWorkload:
         self, client: Client, request: Request, target: str | None = None, user: str = ROOT
     ) -> Any:
         """Send a request; returns the answer, or None if there was none."""
-        text, reads = f"{user}: {request}", isinstance(request, Read | EndDue | Listen)
+        text, reads = f"{user}: {request}", isinstance(request, Read | ExpireDueLeases | WatchAll)
         with client.calling(text, type(request).__name__, (request,), reads=reads) as call:
             try:
-                result = await client.ask(Asked(user, request), target=target)
+                result = await client.ask(SignedRequest(user, request), target=target)
             except Unanswered as error:
                 self._crowded |= error.kind == "NoSpace"
                 raise
@@ -246,13 +254,13 @@ class EtcdWorkload:
                 self._watching[client.number] = result
                 client.returned(call, result, "watches", alone=True)
                 return result
-            answer = result.told if isinstance(result, Look | Renewal) else result
+            answer = result.told if isinstance(result, ServedRead | Renewal) else result
             alone = isinstance(request, Read) and not request.linearizable
             client.returned(call, result, f"{answer}", alone=alone)
             self._learn(client, request, answer)
         return call.result
 
-    def _learn(self, client: Client, request: Request, answer: Told) -> None:
+    def _learn(self, client: Client, request: Request, answer: Response) -> None:
         """Record what the client knows after an answer."""
         self._revision = max(self._revision, answer.revision)
         renewed = isinstance(request, Renew) and request.lease == self._held.get(client.number)
@@ -268,5 +276,5 @@ class EtcdWorkload:
             client.seen.update(dict.fromkeys(asked, 0))
             client.seen.update((key, pair.mod_revision) for key, pair in answer.pairs)
 
-    def judge(self, recorder: Recorder, cluster: Cluster) -> Judgement:
-        return Judgement(problem_of(self._evidence, recorder, cluster) or unequal(cluster.running()))
+    def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
+        return HistoryVerdict(problem_of(self._evidence, recorder, cluster) or unequal(cluster.running()))

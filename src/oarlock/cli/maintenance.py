@@ -1,0 +1,218 @@
+"""`oarlock alarm …`, `defrag`, `hashkv` and `snapshot …`: maintenance of the members' stores."""
+
+from __future__ import annotations
+
+import os
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from oarlock.cli.connection import ask, call, run_client
+from oarlock.cli.endpoint import ask_all, cluster_option
+from oarlock.cli.failure import BAD_ARGUMENTS, INTERRUPTED, Failure, exit_code
+from oarlock.cli.flags import command, group
+from oarlock.cli.options import client_options
+from oarlock.cli.output import comma_rows, header_fields, human_bytes, json_line, lines, show, show_as, table
+from oarlock.cli.streams import OutputLost
+from oarlock.rpc.etcd_pb import rpc_pb2
+
+if TYPE_CHECKING:
+    from oarlock.client import Client
+    from oarlock.server.kv import Store
+
+REVISIONS_MAX = 1 << 60
+"""Largest --bump-revision: revisions have 63 bits."""
+
+
+@group("alarm")
+def alarm_command() -> None:
+    """List and clear alarms: NOSPACE (a member's store is full), CORRUPT (its data differs)."""
+
+
+@alarm_command.command("list")
+@client_options()
+def list_command(**options: Any) -> None:
+    """List all alarms."""
+    _print_alarms(ask(options, "Maintenance/Alarm"), options)
+
+
+@alarm_command.command("disarm")
+@client_options()
+def disarm_command(**options: Any) -> None:
+    """Clear all alarms, and print them."""
+
+    async def disarm(client: Client) -> rpc_pb2.AlarmResponse:
+        cleared = rpc_pb2.AlarmResponse()
+        for alarm in (await call(client, "Maintenance/Alarm")).alarms:
+            which = {"memberID": alarm.memberID, "alarm": alarm.alarm}
+            clear = rpc_pb2.AlarmRequest.DEACTIVATE
+            answer = await call(client, "Maintenance/Alarm", write=True, action=clear, **which)
+            cleared.alarms.extend(answer.alarms)
+        return cleared
+
+    _print_alarms(run_client(disarm, options), options)
+
+
+def _print_alarms(response: rpc_pb2.AlarmResponse, options: dict[str, Any]) -> None:
+    alarms = [(alarm.memberID, rpc_pb2.AlarmType.Name(alarm.alarm)) for alarm in response.alarms]
+
+    def fields() -> str:
+        each = (f'"MemberID" : {member}\n"AlarmType" : {kind}\n' for member, kind in alarms)
+        return lines([*header_fields(response.header), *each])
+
+    simple = lines(f"memberID:{member} alarm:{kind} " for member, kind in alarms)
+    show(options, response, simple, fields=fields)
+
+
+@command("defrag")
+@cluster_option
+@client_options()
+def defrag_command(cluster: bool, **options: Any) -> int:
+    """Release unused disk space of the --endpoints, one after the other."""
+    failed = False
+    for endpoint, answer in ask_all(lambda client: client.defragment(), cluster, options, at_once=False):
+        failed = failed or answer is not None
+        if answer is None:
+            click.echo(f"Finished defragmenting etcd member[{endpoint}]")
+        else:
+            click.echo(f"Failed to defragment etcd member[{endpoint}] ({answer})", err=True)
+    return 1 if failed else 0
+
+
+@command("hashkv")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.option("--rev", type=click.IntRange(min=0), default=0, help="Last revision to include; 0: the latest.")
+@client_options()
+def hashkv_command(file: Path, rev: int, **options: Any) -> None:
+    """Show the hash of the keys and history in a snapshot file, as `endpoint hashkv` does for a member.
+
+    Also prints the revision up to which it counts, and the revision of the latest compaction.
+    """
+    from oarlock.server.kv import KvError
+
+    with _opened(file) as store:
+        try:
+            found = store.hash_history(rev)
+        except KvError as error:
+            raise Failure(f"{file}: {error}") from None
+    numbers = found.hash, rev or found.revision, found.compact_revision
+    row = [str(number) for number in numbers]
+    names = ("hash", "hash revision", "compact revision")
+    show_as(
+        options,
+        simple=comma_rows([row]),
+        table=table(names, [row]),
+        json=json_line(dict(zip(("hash", "hashRevision", "compactRevision"), numbers, strict=True))),
+        fields=lines(f'"{name.capitalize()}" : {value}' for name, value in zip(names, row, strict=True)),
+    )
+
+
+@contextmanager
+def _opened(file: Path) -> Iterator[Store]:
+    """Turn a snapshot file into a temporary store."""
+    from oarlock.server.kv.file.from_backup import create_store
+
+    with tempfile.TemporaryDirectory(prefix="oarlock-snapshot-") as name:
+        store = create_store(file, Path(name))
+        try:
+            yield store
+        finally:
+            store.close()
+
+
+@group("snapshot")
+def snapshot_command() -> None:
+    """Save a cluster's data to a file, inspect the file, and start a new cluster from it."""
+
+
+@snapshot_command.command("save")
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
+@client_options()
+def save_command(file: str, **options: Any) -> None:
+    """Save a cluster's data to FILE.
+
+    The data comes from the first of the --endpoints that answers. With - for FILE, write to standard output.
+    """
+    path = "/dev/stdout" if file == "-" else file
+    to_output = os.path.exists(path) and os.path.samestat(os.stat(path), os.fstat(sys.stdout.fileno()))
+    try:
+        with exit_code(INTERRUPTED):
+            run_client(lambda client: client.snapshot(path), options)
+    except OSError as error:
+        raise OutputLost(error) if to_output else Failure(f"{file}: {error.strerror}") from None
+    click.echo(f"Snapshot saved at {file}", err=to_output)
+
+
+@snapshot_command.command("restore")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.option("--name", help="Name of the new member.  [default: default]")
+@click.option("--data-dir", help="Data directory to create.  [default: NAME.oarlock]")
+@click.option("--initial-cluster", help="All members of the new cluster: NAME=PEER-URL,…")
+@click.option("--initial-cluster-token", help="Unique name of the new cluster.")
+@click.option("--initial-advertise-peer-urls", help="Peer addresses of the new member.")
+@click.option(
+    "--bump-revision",
+    type=click.IntRange(0, REVISIONS_MAX),
+    default=0,
+    help="Continue this many revisions later, so that clients that saw later revisions notice the restore.",
+)
+@click.option(
+    "--mark-compacted", is_flag=True, help="Compact all earlier revisions. Required with --bump-revision."
+)
+@click.option("--wal-dir", expose_value=False, help="Ignored: the log is in --data-dir.")
+@click.option(
+    "--skip-hash-check",
+    is_flag=True,
+    help="Accept a snapshot of etcd with a wrong checksum. A file without one needs no flag.",
+)
+@click.option("--initial-memory-map-size", expose_value=False, help="Ignored: the size adapts itself.")
+def restore_command(
+    file: Path, bump_revision: int, mark_compacted: bool, skip_hash_check: bool, **flags: str | None
+) -> None:
+    """Create a member's data directory from FILE.
+
+    The member belongs to a new cluster that starts with the data in FILE. Run this for each member, with the
+    same FILE and --initial-cluster. Then start all members with `oarlock serve` and the same flags. FILE is a
+    snapshot of Oarlock or etcd, or the file member/snap/db of a stopped etcd member.
+    """
+    from oarlock.server.restore import restore
+    from oarlock.server.settings import load_settings
+
+    if mark_compacted != (bump_revision > 0):
+        raise Failure("--bump-revision and --mark-compacted need each other", BAD_ARGUMENTS)
+    given = [f"--{name.replace('_', '-')}={value}" for name, value in flags.items() if value is not None]
+    settings = load_settings(given, os.environ)
+    restored = restore(file, settings, bump_revision, verify=not skip_hash_check)
+    click.echo(
+        f"Restored revision {restored.revision} to {settings.data_dir}: member {restored.member_id:x} of the "
+        f"new cluster {restored.cluster_id:x}"
+    )
+
+
+@snapshot_command.command("status")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@client_options()
+def status_command(file: Path, **options: Any) -> None:
+    """Check a snapshot file, and describe its contents.
+
+    Prints the hash, revision, number of keys and size. FILE may also be a snapshot of etcd. The hash is that
+    of `endpoint hashkv` and `etcdutl hashkv`, not that of `etcdutl snapshot status`.
+    """
+    everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
+    with _opened(file) as store:
+        digest, revision, keys = store.hash(), store.revision, store.range(everything).count
+    size = file.stat().st_size
+    row = [f"{digest:x}", str(revision), str(keys), human_bytes(size)]
+    known = {"hash": digest, "revision": revision, "totalKey": keys, "totalSize": size}
+    show_as(
+        options,
+        simple=comma_rows([row]),
+        table=table(("hash", "revision", "total keys", "total size"), [row]),
+        json=json_line(known),
+        fields=f'"Hash" : {digest}\n"Revision" : {revision}\n"Keys" : {keys}\n"Size" : {size}\n',
+    )

@@ -1,8 +1,0 @@
-"""The store's LMDB file: opens it, manages its disk space, and copies it.
-
-`environment` opens the file, and `mapped_file` manages it while it is in use. `free_pages`, `defragmentation`
-and `shrinking` deal with its unused space. `snapshot` copies the file.
-
-`to_etcd` writes a backup in etcd's format, and `saved` creates a store from one. For that, `from_etcd` copies
-the data with the help of `sorting`, and `etcd_log` finds out whether something is missing.
-"""

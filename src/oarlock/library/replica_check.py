@@ -1,0 +1,384 @@
+"""Finds replicas that differ: compares the results and the state of a user's state machine.
+
+Twice a second, each member sends the others the checksums of its latest results. Every few seconds, and soon
+after a different result, the leader names an index, and all members exchange checksums of their state there:
+a command may change the state differently, and still return the same.
+
+Each member judges itself (`oarlock.runtime.hash_vote`). If a majority contradicts its state, it gets the
+majority's (`oarlock.library.repair`). If a majority contradicts one of its results, its queries wait until
+its state is confirmed. Without a majority for one side, all members report the difference and continue.
+
+It does not matter which code a member runs. But checksums only count if they are of the same annotated type,
+so a part with a new field is compared again when a majority has that field.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from array import array
+from collections import deque
+from collections.abc import Mapping
+from contextlib import suppress
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS
+from oarlock.host.clock import monotonic
+from oarlock.library.checked_machine import NAMES_MAX, CheckedMachine
+from oarlock.library.in_thread import in_thread
+from oarlock.library.repair import Repair
+from oarlock.machine import CaptureFailed
+from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, conflict, first_conflict
+from oarlock.machine.snapshot import StateCapture, StateSums
+from oarlock.raft import NodeId
+from oarlock.runtime import Runtime
+from oarlock.runtime.elections import member_name
+from oarlock.runtime.hash_vote import Verdict, agreed_value, judge
+from oarlock.runtime.pacing import unhurried
+from oarlock.runtime.status import Difference
+
+_log = logging.getLogger("oarlock.library")
+
+INTERVAL = 0.5
+"""Seconds between two comparisons of results."""
+STATE_INTERVAL = 2.0
+"""Minimum number of seconds between two comparisons of the state."""
+_STATE_SHARE = 100
+"""Checksums of the state take at most 1/_STATE_SHARE of a member's time, unless results differ."""
+_URGENT_SHARE = 5
+_PATIENCE = 4
+"""Intervals for which a member waits for the checksums of a result that would decide a dispute."""
+_KEPT = 8
+"""Number of notes with results that are kept of each member, and of indexes with states."""
+_REPORTS_MAX = 20
+"""Number of commands whose differences are logged."""
+
+
+class ResultChecksums(msgspec.Struct, frozen=True, tag="results"):
+    """A note with the checksums of the results from an index on."""
+
+    first: int
+    sums: bytes
+
+    def between(self, first: int, last: int) -> bytes:
+        return self.sums[SUM_BYTES * (first - self.first) : SUM_BYTES * (last + 1 - self.first)]
+
+    @property
+    def last(self) -> int:
+        return self.first + len(self.sums) // SUM_BYTES - 1
+
+
+class ChecksumRequest(msgspec.Struct, frozen=True, tag="compare"):
+    """A note of the leader that asks for the checksums of the state at an index."""
+
+    index: int
+
+
+class StateChecksums(msgspec.Struct, frozen=True, tag="state"):
+    """The answer to the note `ChecksumRequest`, which goes to all members."""
+
+    index: int
+    sums: StateSums
+
+
+_decode = msgspec.msgpack.Decoder(ResultChecksums | ChecksumRequest | StateChecksums).decode
+
+
+class ReplicaCheck:
+    """Compares one replica of a state machine with the others.
+
+    Attributes:
+        trusted: Set unless a majority has contradicted a result, and the state is not confirmed yet.
+    """
+
+    def __init__(self, runtime: Runtime, machine: CheckedMachine, repair: Repair) -> None:
+        self._runtime = runtime
+        self._checked = machine
+        self._machine = machine.adapter
+        self._repair = repair
+        self._clock = asyncio.get_running_loop().time
+        self.trusted = asyncio.Event()
+        self.trusted.set()
+        self._sent = self._compared = 0
+        """The indexes up to which results were sent, and up to which their differences were judged."""
+        self._results: dict[NodeId, deque[ResultChecksums]] = {}
+        self._waited = 0
+        self._states: dict[int, dict[NodeId, StateSums]] = {}
+        self._equal_at = 0
+        """The latest index at which all members that ran had the same state."""
+        self._wanted = 0
+        """The index at which the state is to be captured, or 0."""
+        self._captured: asyncio.Queue[tuple[int, int, StateCapture]] = asyncio.Queue()
+        self._summing = False
+        self._sums: tuple[int, StateSums] | None = None
+        """The latest checksums of the state, with its `changed_at`."""
+        self._cost = 0.0
+        """Seconds that they took."""
+        self._asked_at = self._clock()
+        self._urgent = False
+        self._doubt: tuple[int, float, list[NodeId]] | None = None
+        """A contradicted result: its index, until when the state may be confirmed, and the majority."""
+        self._wrong: list[NodeId] = []
+        """The majority that has contradicted this member's state."""
+        self._awake = asyncio.Event()
+        self._latest = ""
+        self._known: set[str] = set()
+        """Commands that were reported."""
+        runtime.notes.listeners.append(self._hear)
+
+    async def run(self) -> None:
+        """Compare, and repair this member if necessary. Runs until cancelled."""
+        async with asyncio.TaskGroup() as chores:
+            chores.create_task(self._sum_states())
+            while True:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(INTERVAL):
+                        await self._awake.wait()
+                self._awake.clear()
+                if self._runtime.halted is not None:
+                    continue
+                self._send_results()
+                self._compare_results()
+                if self._doubt is not None and self._clock() > self._doubt[1]:
+                    self._wrong = self._doubt[2]
+                if self._wrong:
+                    await self._get_repaired()
+                else:
+                    self._ask_if_due()
+
+    async def _get_repaired(self) -> None:
+        self._mark(wrong=True)
+        await self._repair.replace_state(self._latest, self._wrong)
+        self._wrong = []
+        self._states.clear()
+        self._trust()
+        if self._runtime.halted is None:
+            self._mark(wrong=False)
+
+    def _send(self, note: ResultChecksums | ChecksumRequest | StateChecksums) -> None:
+        self._runtime.notes.send(msgspec.msgpack.encode(note), self._runtime.others)
+
+    def _hear(self, sender: NodeId, note: bytes) -> None:
+        try:
+            said = _decode(note)
+        except DECODE_ERRORS:
+            return  # another kind of note
+        if sender not in self._runtime.configuration.ids:
+            return
+        if isinstance(said, ChecksumRequest):
+            self._capture_at(said.index)
+        elif isinstance(said, StateChecksums):
+            self._add_state(sender, said)
+        elif len(said.sums) <= SUM_BYTES * REMEMBERED:
+            self._results.setdefault(sender, deque(maxlen=_KEPT)).append(said)
+
+    # ---- Results
+
+    def _send_results(self) -> None:
+        own = self._machine.fingerprints
+        first = max(self._sent + 1, own.first)
+        if sums := own.between(first, own.last):
+            self._send(ResultChecksums(first, sums))
+        self._sent = own.last
+
+    def _compare_results(self, *, waiting: bool = True) -> None:
+        """Judge this member by the first result that another member contradicts.
+
+        Args:
+            waiting: Whether an interval has passed since the last call.
+        """
+        runtime, own = self._runtime, self._machine.fingerprints
+        configuration = runtime.configuration
+        self._results = {each: notes for each, notes in self._results.items() if each in configuration.ids}
+        conflicts = []
+        for note in [note for notes in self._results.values() for note in notes]:
+            first, last = max(note.first, own.first, self._compared + 1), min(note.last, own.last)
+            place = first_conflict(own.between(first, last) or b"", note.between(first, last))
+            if place is not None:
+                conflicts.append(first + place)
+        if not conflicts:
+            return
+        index = min(conflicts)
+        [ours] = array("I", own.between(index, index) or b"")
+        values = {runtime.node_id: ours}
+        for member, notes in self._results.items():
+            for note in [note for note in notes if note.first <= index <= note.last]:
+                [theirs] = array("I", note.between(index, index))
+                values[member] = theirs if conflict(ours, theirs) else ours
+        verdict = judge(configuration, runtime.node_id, values)
+        self._urgent, self._waited = True, self._waited + waiting
+        if verdict is Verdict.DISPUTED and self._waited < _PATIENCE and self._awaits_others(values):
+            return
+        self._waited, self._compared = 0, own.last
+        self._report("".join(own.names(index, index)), index, values)
+        if verdict is Verdict.WRONG and self._doubt is None:
+            seconds = (
+                _PATIENCE * (STATE_INTERVAL + _URGENT_SHARE * self._cost) if self._machine.has_sums else -1
+            )
+            self._doubt = index, self._clock() + seconds, self._majority(values)
+            self._mark(wrong=True)
+            self.trusted.clear()
+
+    # ---- State
+
+    def _ask_if_due(self) -> None:
+        runtime = self._runtime
+        pause = _URGENT_SHARE * self._cost if self._urgent else max(STATE_INTERVAL, _STATE_SHARE * self._cost)
+        if self._summing or not self._machine.has_sums:
+            return
+        if runtime.leader_id == runtime.node_id and self._clock() >= self._asked_at + pause:
+            # No member has applied more than the leader has, when this note arrives.
+            self._send(ChecksumRequest(runtime.raft.log.last_index))
+            self._capture_at(runtime.raft.log.last_index)
+        elif not self._urgent and self._clock() >= self._asked_at + 2 * pause:
+            self._capture_at(self._machine.applied_index)  # for a replay, even if no leader asks
+
+    def _capture_at(self, index: int) -> None:
+        self._asked_at, self._urgent = self._clock(), False
+        if index <= self._machine.applied_index:
+            self._capture(index)
+        elif not self._machine.applied_index < self._wanted <= index and self._runtime.halted is None:
+            self._wanted = index
+            self._checked.at(index, lambda: self._capture(index))
+
+    def _capture(self, index: int) -> None:
+        changed_at = self._machine.changed_at
+        if changed_at > index or self._summing or self._runtime.halted is not None:
+            return
+        if self._sums is not None and self._sums[0] == changed_at:
+            self._tell(StateChecksums(index, self._sums[1]))
+            return
+        began = time.thread_time()
+        with suppress(CaptureFailed):  # the next snapshot reports it
+            if (capture := self._machine.capture_state()) is not None:
+                self._summing = True
+                self._captured.put_nowait((index, changed_at, capture))
+        self._cost = time.thread_time() - began
+
+    async def _sum_states(self) -> None:
+        while True:
+            index, changed_at, capture = await self._captured.get()
+            try:
+                sums = await in_thread(self._sum, capture)
+            except CaptureFailed:
+                continue
+            finally:
+                self._summing = False
+                capture.close()
+            self._sums = changed_at, sums
+            if self._checked.files is not None and self._runtime.halted is None:
+                self._checked.files.add_state(index, sums)
+            self._tell(StateChecksums(index, sums))
+
+    def _sum(self, capture: StateCapture) -> StateSums:
+        """Return the checksums of a captured state, in a worker thread."""
+        sums: StateSums = {}
+        began, steps = time.thread_time(), capture.add_checksums(sums)
+        try:
+            while self._summing:  # until the member stops
+                with unhurried(monotonic):
+                    if next(steps, StopIteration) is StopIteration:
+                        break
+        finally:
+            self._cost += time.thread_time() - began
+        return sums
+
+    def _tell(self, state: StateChecksums) -> None:
+        self._send_results()  # first, so that the others can name the command if the states differ
+        self._send(state)
+        self._add_state(self._runtime.node_id, state)
+
+    def _add_state(self, member: NodeId, state: StateChecksums) -> None:
+        """Judge this member by all checksums of the state at one index."""
+        runtime, index = self._runtime, state.index
+        again = member in self._states.get(index, ())
+        stated = self._states[index] = {**self._states.get(index, {}), member: state.sums}
+        self._states = dict(sorted(self._states.items())[-_KEPT:])
+        own = stated.get(runtime.node_id)
+        if own is None or index < self._machine.replaced_at or runtime.halted is not None:
+            return
+        verdicts, alike = set(), all(sums == own for sums in stated.values())
+        if not alike:
+            self._compare_results(waiting=False)
+        parts = [{each: sums[key] for each, sums in stated.items() if key in sums} for key in own]
+        outvoted = {
+            each
+            for values in parts
+            for each in values
+            if judge(runtime.configuration, each, values) is Verdict.WRONG
+        }
+        for values in parts:
+            verdict = judge(runtime.configuration, runtime.node_id, values)
+            sources = [each for each in self._majority(values) if each not in outvoted]
+            if verdict is Verdict.WRONG and not sources:
+                verdict = Verdict.DISPUTED  # each is wrong in another part: all would wait for each other
+            verdicts.add(verdict)
+            undecided = verdict is Verdict.DISPUTED and self._awaits_others(stated) and not again
+            if len(set(values.values())) > 1 and not undecided:
+                self._report(self._suspects(index), index, values, state=True)
+            if verdict is Verdict.WRONG:
+                self._wrong = sources
+                self._mark(wrong=True)
+                self.trusted.clear()
+                self._awake.set()
+        if verdicts == {Verdict.RIGHT} and not self._wrong:
+            if alike and not self._awaits_others(stated):
+                self._equal_at = max(self._equal_at, index)
+            if self._doubt is not None and self._doubt[0] <= index:
+                self._trust()
+                self._mark(wrong=False)
+            found = runtime.difference
+            if found is not None and found.index <= index and alike and {*runtime.others} <= stated.keys():
+                self._mark(settled=True)
+
+    def _suspects(self, index: int) -> str:
+        """Return the commands since the states were last equal, or "" if they are not all known."""
+        results = self._machine.fingerprints
+        known = results.first <= self._equal_at + 1
+        return ", ".join(results.names(self._equal_at + 1, index)[:NAMES_MAX]) if known else ""
+
+    # ---- Verdicts
+
+    def _awaits_others(self, values: Mapping[NodeId, object]) -> bool:
+        """Whether a voter that runs has not stated its value."""
+        voters = self._runtime.configuration.voters
+        return any(each not in values and self._runtime.is_connected(each) for each in voters)
+
+    def _majority(self, values: Mapping[NodeId, int]) -> list[NodeId]:
+        agreed = agreed_value(self._runtime.configuration, values)
+        return [member for member, value in values.items() if value == agreed]
+
+    def _trust(self) -> None:
+        self._doubt = None
+        self.trusted.set()
+
+    def _mark(self, **fields: bool) -> None:
+        if self._runtime.difference is not None:
+            self._runtime.difference = msgspec.structs.replace(self._runtime.difference, **fields)
+
+    def _report(self, command: str, index: int, values: Mapping[NodeId, int], *, state: bool = False) -> None:
+        """Log a difference, and make it a part of the status, unless it follows from an earlier one."""
+        groups: dict[int, list[str]] = {}
+        for member, value in values.items():
+            groups.setdefault(value, []).append(member_name(self._runtime.raft, member))
+        members = sorted(
+            (tuple(sorted(each)) for each in groups.values()), key=lambda each: (-len(each), each)
+        )
+        found = Difference(command=command, index=index, state=state, members=tuple(members), wrong=False)
+        earlier = self._runtime.difference
+        if earlier is None or earlier.settled or (earlier.state and not state and index <= earlier.index):
+            self._runtime.difference = msgspec.structs.replace(found, wrong=not self.trusted.is_set())
+        elif state:
+            return
+        self._latest = found.text
+        if command in self._known or len(self._known) == _REPORTS_MAX:
+            return
+        self._known.add(command)
+        _log.error(
+            "the replicas of %s differ: %s. A command must do the same on each of them: it must not depend "
+            "on the time, on random numbers, on the order of sets or on its machine, and its code may only "
+            "change with oarlock.machine_version()",
+            *(self._machine.commands.label, found.text),
+        )

@@ -1,0 +1,60 @@
+"""`restore`: creates a member of a new cluster from the backup of a `Replica`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from hashlib import blake2b
+from pathlib import Path
+from typing import cast
+
+from oarlock.library.backups import read_backup
+from oarlock.library.identity import BootstrapArguments, cluster_id
+from oarlock.node.ports import Bootstrap
+from oarlock.node.restore import TERM, begin_with, create_directory
+from oarlock.raft.types import Snapshot
+from oarlock.storage import DataDir
+
+
+def restore(
+    backup: Path | str,
+    data_dir: Path | str,
+    *,
+    name: str,
+    initial_cluster: Mapping[str, str] | str,
+    token: str = "oarlock",
+) -> int:
+    """Create the data directory of one member of a new cluster, which has the state in a backup.
+
+    Do this for each member with the same file, `initial_cluster` and `token`. Then start each `Replica` with
+    these arguments. Members of the old cluster cannot take part. This function blocks.
+
+    Args:
+        backup: A file from `Replica.backup`.
+        data_dir: A new or empty directory.
+
+    Returns:
+        The index of the last entry that the backup includes.
+
+    Raises:
+        UsageError: An argument is invalid, or the directory is not empty.
+        StorageError: The backup is damaged, or the disk is full.
+    """
+    backup, origin = Path(backup), BootstrapArguments.of(name, token, initial_cluster or {}, None, None)
+    begins = cast(Bootstrap, origin.bootstrap)  # because it does not join
+    saved, chunks = read_backup(backup)
+    digest = blake2b()
+    for chunk in chunks:
+        digest.update(chunk)
+    # The same on all members, but only if they restore the same backup.
+    ids = cluster_id(f"{begins.cluster_id} {saved.index}", [digest.hexdigest()]), begins.member_id
+    snapshot = Snapshot(saved.index, TERM, begins.configuration, saved.index, saved.time)
+
+    def build(path: Path) -> None:
+        directory = DataDir.open(path, cluster_id=ids[0], member_id=ids[1])
+        try:
+            begin_with(directory, snapshot, read_backup(backup)[1], *ids)
+        finally:
+            directory.close(clean=True)
+
+    create_directory(Path(data_dir), build, label="data_dir")
+    return saved.index

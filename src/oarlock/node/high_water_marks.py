@@ -1,0 +1,91 @@
+"""Remembers each peer's *high-water mark*: how far its data is known to reach.
+
+A member that starts with a stale data directory has forgotten votes and acknowledgements, but cannot know
+that. Its peers do: each vote and each acknowledgement names a term, an acknowledgement also an index, and all
+of that was durable before it was sent. A leader says how much of its own log is durable. Each member tells a
+peer that connects its mark, and `oarlock.node.rules.is_stale` compares the mark with the peer's data.
+
+Marks are not stored, so a stale directory goes undetected if every peer has restarted since.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from oarlock.raft.messages import (
+    AppendEntries,
+    AppendEntriesReply,
+    InstallSnapshotReply,
+    Message,
+    PreVote,
+    PreVoteReply,
+    RequestVoteReply,
+)
+from oarlock.raft.types import Index, NodeId, Term
+
+MEMBERS_MAX = 256
+"""Number of peers that are remembered: far more than a cluster has."""
+
+
+class HighWaterMark(NamedTuple):
+    """The latest term in which a member was heard, and what it has promised in that term."""
+
+    term: Term = 0
+    index: Index = 0  # type: ignore[assignment]  # hides `tuple.index`
+    """The last index that it has acknowledged."""
+    entry_term: Term = 0
+    """The term of the entry at that index; 0 if it is not known."""
+    voted: bool = False
+
+
+_NONE = HighWaterMark()
+
+
+class HighWaterMarks:
+    """The high-water marks of one member's peers."""
+
+    def __init__(self) -> None:
+        self._known: dict[NodeId, HighWaterMark] = {}
+
+    def of(self, member: NodeId) -> HighWaterMark:
+        """Return what is known of a member."""
+        return self._known.get(member, _NONE)
+
+    def heard(self, messages: list[Message], term: Term, term_at: Callable[[Index], Term | None]) -> None:
+        """Remember what these messages promise.
+
+        Args:
+            term: this member's current term. Acknowledgements in it refer to this member's log.
+            term_at: returns the term of an entry in this log; None if it was compacted.
+        """
+        for message in messages:
+            kind = message.__class__
+            index, voted = 0, False
+            if kind is AppendEntriesReply:
+                index = message.match_index if message.success else 0  # type: ignore[union-attr]
+            elif kind is AppendEntries:
+                index = message.stored_index  # type: ignore[union-attr]
+            elif kind is InstallSnapshotReply:
+                index = message.match_index  # type: ignore[union-attr]
+            elif kind is PreVote or (kind is PreVoteReply and message.granted):  # type: ignore[union-attr]
+                continue  # its term is that of a future election
+            else:
+                # A candidate stores its own vote together with its term.
+                voted = kind is RequestVoteReply and message.granted  # type: ignore[union-attr]
+            known = self._known.get(message.sender, _NONE)
+            if message.term > known.term:
+                if known is _NONE and len(self._known) == MEMBERS_MAX:
+                    del self._known[next(iter(self._known))]
+                known = self._known[message.sender] = HighWaterMark(message.term)
+            elif message.term < known.term:
+                continue
+            if voted:
+                self._known[message.sender] = known._replace(voted=True)
+            elif index > known.index:
+                # A leader's own log only grows during its term, so there the index is enough.
+                entry_term = term_at(index) if kind is not AppendEntries and message.term == term else 0
+                if entry_term or not known.entry_term:  # otherwise, the earlier mark says more
+                    self._known[message.sender] = HighWaterMark(
+                        known.term, index, entry_term or 0, known.voted
+                    )

@@ -1,0 +1,316 @@
+"""Opens a member's parts from the bottom up, so that they are closed from the top down.
+
+::
+
+    data directory (lock) → history → transport → state machine → snapshots, log → runtime → background work
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import AsyncExitStack, suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from oarlock.errors import RequestError, StorageError
+from oarlock.machine import Machine
+from oarlock.node import quarantine, rules
+from oarlock.node.admission import Admission
+from oarlock.node.background_files import BackgroundFiles
+from oarlock.node.force_new_cluster import remember_flag
+from oarlock.node.history import (
+    HISTORY,
+    LANDMARKS,
+    HistoryTracker,
+    check_log_belongs,
+    id_of_log,
+    logged_id,
+    read_history,
+    write_history,
+)
+from oarlock.node.ports import GROUP, Application, Environment, NodeSettings, NodeTransport
+from oarlock.node.replacement import JoinHandler
+from oarlock.node.suspicion import PEERS, PeersFileContent, remembered_peers
+from oarlock.raft import Configuration, Member, NodeId, Role
+from oarlock.raft.succession import is_vacant
+from oarlock.raft.types import Change
+from oarlock.runtime import LogStorage, Runtime, SnapshotStorage
+from oarlock.storage import (
+    DataDir,
+    DiskSnapshots,
+    DiskSpace,
+    DiskStorage,
+    Incarnations,
+    MemorySnapshots,
+    MemoryStorage,
+    RealFiles,
+)
+from oarlock.storage.datadir import unusable
+from oarlock.storage.files import DirectoryReplaced
+from oarlock.wire.handshake import History, JoinResponse, Origin
+
+_log = logging.getLogger("oarlock.node")
+
+SWEEP_SECONDS = 2.0
+"""How often a member with quarantines checks whether they are still there, and still needed."""
+MOUNT_SECONDS = 1.0
+"""How often a member checks that its data directory is still the one at its path."""
+
+
+class MemberIds(NamedTuple):
+    """A member's ID and its cluster's ID; both 0 while they are not known."""
+
+    cluster_id: int = 0
+    member_id: NodeId = 0
+
+
+class MemberInstance:
+    """A member with one identity, from the time that it is opened until it is closed.
+
+    Args:
+        quarantines: those in the data directory. The opening keeps this dictionary up to date.
+
+    Attributes:
+        parts: closes whatever was opened, also if `open` has failed.
+        machine: the state machine; None until it is open.
+        history, transport, admission, storage, runtime: set by `open`.
+    """
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        environment: Environment,
+        identity: MemberIds,
+        quarantines: dict[Path, quarantine.Record],
+    ) -> None:
+        self.parts = AsyncExitStack()
+        self.machine: Machine | None = None
+        self.history: HistoryTracker
+        self.transport: NodeTransport
+        self.admission: Admission
+        self.storage: LogStorage
+        self.runtime: Runtime
+        self._settings = settings
+        self._environment = environment
+        self._files = environment.files
+        self._identity = identity
+        self._quarantines = quarantines
+        self._background: BackgroundFiles
+
+    async def open(self, application: Application, invitation: JoinResponse | None) -> None:
+        """Open everything except the application's services. Raises as `Runtime.start` does.
+
+        Args:
+            invitation: what the cluster has told a member that has just got its ID.
+        """
+        settings, environment, parts = self._settings, self._environment, self.parts
+        cluster_id, member_id = self._identity
+        directory = self._open_directory()
+        stored = self._stored_history(directory)
+        initial = self._initial_configuration(stored)
+        others = () if initial is None else [voter for voter in initial.voters if voter != member_id]
+        incarnations = Incarnations(directory, others, environment.random)
+        is_new = initial is not None and (directory is None or not directory.has_log())
+        history = stored or self._new_history(invitation, incarnations, is_new)
+        known = incarnations.known(member_id) | dict(history.incarnations)
+        self.history = self._keep(directory, rules.with_incarnations(history, member_id, known), stored)
+
+        self.transport = transport = await environment.make_transport(
+            cluster_id, member_id, lambda peer, seconds: self.runtime.observations.round_trip(peer, seconds)
+        )
+        self.admission = Admission(
+            incarnations,
+            transport,
+            patience=settings.config.election_timeout,
+            skip=settings.skip_bootstrap_check,
+            history=self.history,
+        )
+        # Peers that call are dialed before the log is loaded. They need this address if the log drops it.
+        itself = Member(member_id, "", settings.peer_urls)
+        transport.set_members(GROUP, [itself])
+        parts.push_async_callback(transport.close)
+        await transport.start()
+        self.machine = application.open(directory, parts)
+        self.storage, snapshots = self._open_storage(directory, self.machine)
+        self.runtime = runtime = Runtime(
+            self.machine,
+            config=replace(settings.config, id=member_id),
+            initial=initial,
+            storage=self.storage,
+            snapshots=snapshots,
+            transport=transport,
+            peers=(itself, *settings.peers) if invitation is None else invitation.members,
+            own=settings.own,
+            policy=settings.policy,
+            group=GROUP,
+            host=environment.host(),
+            limits=settings.limits,
+            founding=self.admission,
+            refuse_when_full=settings.refuse_when_full,
+        )
+        runtime.cluster_id = cluster_id
+        parts.push_async_callback(runtime.close)
+        await runtime.start()
+
+        parts.callback(self.history.update)
+        successions = JoinHandler(cluster_id, runtime, application.has_started, self.history.current)
+        parts.push_async_callback(successions.close)
+        transport.answer_joins(successions.answer)
+        parts.callback(runtime.run_beside(self._name_history()).cancel)
+        if directory is not None:
+            parts.callback(runtime.run_beside(self._sweep(directory.path)).cancel)
+            if isinstance(self._files, RealFiles):
+                parts.callback(runtime.run_beside(self._watch_mount(self._files, directory.path)).cancel)
+            self._store_peers(directory.path)
+
+    def _open_directory(self) -> DataDir | None:
+        settings = self._settings
+        if settings.data_dir is None:
+            return None
+        directory = DataDir.open(
+            settings.data_dir,
+            cluster_id=self._identity.cluster_id,
+            member_id=self._identity.member_id,
+            token=settings.token,
+            boot_id=self._environment.boot_id,
+            files=self._files,
+        )
+        self.parts.push(lambda kind, error, traceback: directory.close(clean=error is None))
+        remember_flag(self._files, directory, settings.force_new_cluster)
+        self._background = BackgroundFiles(self._files, directory.path, self._environment.host().in_thread)
+        self.parts.push_async_callback(self._background.close)
+        return directory
+
+    def _open_storage(
+        self, directory: DataDir | None, machine: Machine
+    ) -> tuple[LogStorage, SnapshotStorage]:
+        if directory is None:
+            return MemoryStorage(), MemorySnapshots()
+        space = DiskSpace(self._files, directory.snapshots_dir, self._environment.segment_bytes)
+        snapshots = DiskSnapshots(directory.snapshots_dir, files=self._files, space=space)
+        self.parts.callback(snapshots.close)
+        log = DiskStorage(
+            directory.wal_dir,
+            durable_index=machine.applied_index,
+            snapshot_index=snapshots.newest_index(),
+            space=space,
+            files=self._files,
+            **self._environment.log_options(),
+        )
+        return log, snapshots
+
+    def _initial_configuration(self, history: History | None) -> Configuration | None:
+        """Return the configuration with which an empty log begins; None if a leader has to send one."""
+        bootstrap, (cluster_id, member_id) = self._settings.bootstrap, self._identity
+        if bootstrap is None:
+            return None
+        initial = bootstrap.configuration
+        if cluster_id == bootstrap.cluster_id and member_id in initial.voters:
+            return initial
+        if history is None or history.origin != Origin.BOOTSTRAP or history.id or len(initial.members) > 1:
+            return None
+        if bootstrap.sole_cluster_id is None or bootstrap.sole_cluster_id(member_id) != cluster_id:
+            return None
+        # It began alone, and its address has changed since, as a container's may.
+        return Configuration(voters=(member_id,), members=(replace(initial.members[0], id=member_id),))
+
+    # ── the history ────────────────────────────────────────────────────────────────────────────────
+
+    def _stored_history(self, directory: DataDir | None) -> History | None:
+        if directory is None:
+            return None
+        cluster_id, member_id = self._identity
+        try:
+            stored = read_history(self._files, directory.path, member_id, cluster_id)
+            if stored is not None:
+                check_log_belongs(stored, id_of_log(self._files, directory.path))
+        except OSError as error:
+            raise unusable(directory.path, error) from None
+        return stored
+
+    def _new_history(
+        self, invitation: JoinResponse | None, incarnations: Incarnations, is_new: bool
+    ) -> History:
+        cluster_id, member_id = self._identity
+        if invitation is not None and invitation.history is not None:
+            return replace(invitation.history, cluster_id=cluster_id, landmarks=())
+        if not is_new:
+            return History(cluster_id)  # compat: 0.1
+        incarnation = incarnations.unconfirmed or self._environment.random.getrandbits(64) or 1
+        began = int(self._environment.date())
+        return History(cluster_id, 0, Origin.BOOTSTRAP, began, ((member_id, incarnation),))
+
+    def _keep(self, directory: DataDir | None, history: History, stored: History | None) -> HistoryTracker:
+        member_id = self._identity.member_id
+        if directory is None:
+            return HistoryTracker(member_id, history)
+        store = partial(write_history, self._files, directory.path, member_id)
+        if history != stored:
+            try:
+                store(history)
+            except OSError as error:
+                raise unusable(directory.path, error, f"cannot write {HISTORY}") from error
+        return HistoryTracker(member_id, history, store, partial(self._background.write, LANDMARKS))
+
+    async def _name_history(self) -> None:
+        """As the leader, commit a history ID once all members are connected and understand it."""
+        runtime, history = self.runtime, self.history
+        while not logged_id(runtime.raft):
+            if runtime.role is Role.LEADER and all(
+                runtime.is_connected(member.id) and history.of(member.id) is not None
+                for member in runtime.configuration.members
+                if member.id != runtime.node_id and not is_vacant(member)
+            ):
+                history_id = history.id or self._environment.random.getrandbits(64) or 1
+                with suppress(RequestError):
+                    await runtime.change_membership(Change(history=history_id))
+            await asyncio.sleep(self._settings.config.heartbeat_interval)
+
+    # ── for the time after a loss ──────────────────────────────────────────────────────────────────
+
+    def _store_peers(self, path: Path) -> None:
+        """Store the addresses of the other members, now and whenever they change."""
+        stored = remembered_peers(path, self._files)
+
+        def store(configuration: Configuration) -> None:
+            nonlocal stored
+            others = [member for member in configuration.members if member.id != self.runtime.node_id]
+            urls = tuple(sorted(url for member in others for url in member.peer_urls))
+            if urls and urls != stored:
+                stored = urls
+                self._background.write(PEERS, PeersFileContent(urls))
+
+        self.runtime.configuration_observers.append(store)
+        store(self.runtime.configuration)
+
+    async def _watch_mount(self, files: RealFiles, path: Path) -> None:
+        """Stop if a late volume hides the data, instead of acknowledging writes that no start will find."""
+        while True:
+            await asyncio.sleep(MOUNT_SECONDS)
+            try:
+                await self._environment.host().in_thread(files.check_in_place, path)
+            except DirectoryReplaced as error:
+                return self.runtime.leave(unusable(path, error))
+            except OSError:
+                pass  # the next write reports a disk that has failed
+
+    async def _sweep(self, path: Path) -> None:
+        """Delete quarantines that are proven to be redundant, and notice those that an operator deletes."""
+        runtime, in_thread = self.runtime, self._environment.host().in_thread
+        while self._quarantines:
+            await asyncio.sleep(SWEEP_SECONDS)
+            found = await in_thread(quarantine.quarantines, self._files, path)
+            self.history.update()
+            for target, record in list(found.items()):
+                is_back = runtime.leader_id and runtime.applied_index >= runtime.commit_index
+                if is_back and rules.is_redundant(record.cause, record.extent, self.history.current()):
+                    with suppress(StorageError, OSError):  # it stays in the status, and is tried again
+                        await in_thread(quarantine.delete, self._files, target)
+                        del found[target]
+                        _log.info("deleted %s: the cluster has committed everything that was in it", target)
+            self._quarantines.clear()
+            self._quarantines.update(found)

@@ -1,0 +1,116 @@
+"""Creates the data directory of a member whose cluster begins with a backup.
+
+Each new member gets a directory, made from the same file and the same list of members. The members then start
+as if they had all installed the same snapshot: their logs begin after it. The cluster has a new ID, so that
+members of the old cluster that may still be running cannot talk to it.
+
+The files are first written to a subdirectory of the data directory, and moved to their places when they are
+complete. IDENTITY, the file with the member's ID, is moved last, so that no member starts with only some of
+the files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from collections.abc import Callable, Collection, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from random import SystemRandom
+from typing import TypeVar
+
+from oarlock.errors import DataDirError, UsageError
+from oarlock.node.force_new_cluster import FORCED, mark_as_restored
+from oarlock.node.history import HISTORY
+from oarlock.raft.types import CompactedPrefix, HardState, Snapshot
+from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, RealFiles
+
+T = TypeVar("T")
+
+UNFINISHED = ".oarlock-restoring"
+"""The directory in which the data is built. If it exists without an identity, all `_PARTS` are unfinished."""
+_PARTS = ("wal", "snapshots", "kv", "LAST_USE", HISTORY, FORCED, "IDENTITY")
+"""The parts of a data directory, in the order in which they are moved. The lock file is not moved."""
+TERM = 1
+"""Term of the restored state. A new cluster also starts with it: see `oarlock.raft.bootstrap`."""
+
+
+def create_directory(target: Path, build: Callable[[Path], T], label: str, beside: Collection[str] = ()) -> T:
+    """Let a function build a data directory, and move that into a new or empty one. Blocks.
+
+    Args:
+        label: what messages call the directory.
+        beside: names that it may already contain.
+
+    Raises:
+        UsageError: the directory is not empty.
+        StorageError: it cannot be written.
+    """
+    files = RealFiles()
+    made = not target.exists()
+    try:
+        if target.is_symlink() and made:
+            raise UsageError(f"{label} {target}: is a link to {target.readlink()}, which does not exist")
+        files.make_dir(target)
+        _clear_unfinished(target)
+        found = [path.name for path in target.iterdir() if path.name not in ("lost+found", *beside)]
+        if found:
+            raise UsageError(
+                f"{label} {target}: is not empty, but contains {min(found)}: "
+                "choose a new or an empty directory"
+            )
+        try:
+            # Not next to `target`: that may be a volume or a link to one, and its parent may not be writable.
+            restored = build(target / UNFINISHED)
+            for name in _PARTS:
+                (target / UNFINISHED / name).rename(target / name)
+            files.sync_dir(target)
+        finally:
+            _clear_unfinished(target)
+    except OSError as error:
+        raise DataDirError(f"{target}: cannot restore the snapshot: {error}") from error
+    finally:
+        if made:
+            with suppress(OSError):  # it is not empty, which is the normal case
+                target.rmdir()
+    return restored
+
+
+def _clear_unfinished(target: Path) -> None:
+    """Remove the remains of an earlier attempt that failed or was killed."""
+    unfinished = target / UNFINISHED
+    if not unfinished.exists():
+        return
+    if not DataDir.in_use_before(target):
+        for name in _PARTS:
+            shutil.rmtree(target / name, ignore_errors=True)
+            with suppress(FileNotFoundError, IsADirectoryError):
+                (target / name).unlink()
+    shutil.rmtree(unfinished)
+
+
+def begin_with(
+    directory: DataDir, snapshot: Snapshot, chunks: Iterable[bytes], cluster_id: int, member_id: int
+) -> None:
+    """Store a snapshot, an empty log after it, and a new history. Raises `StorageError` or `OSError`."""
+    snapshots = DiskSnapshots(directory.snapshots_dir)
+    snapshots.load()
+    snapshots.write(snapshot, chunks)
+    with ThreadPoolExecutor(1) as thread:  # the caller's may run an event loop
+        thread.submit(asyncio.run, _begin_log(directory.wal_dir, snapshot)).result()
+    mark_as_restored(RealFiles(), directory.path, cluster_id, member_id, SystemRandom(), time.time())
+
+
+async def _begin_log(directory: Path, snapshot: Snapshot) -> None:
+    """Create a log that begins after the snapshot and has no entries."""
+    log = DiskStorage(directory)
+    log.load()
+    durable: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
+    state = HardState(TERM, commit_index=snapshot.index)
+    log.append(state, (), durable.set_result, CompactedPrefix(snapshot.index, snapshot.term))
+    error = await durable
+    await log.close()
+    if error is not None:
+        raise error

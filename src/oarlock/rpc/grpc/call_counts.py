@@ -1,0 +1,90 @@
+"""Counts the gRPC calls of each method and their results, and times some of them, for metrics.
+
+Each call is counted when it starts, and again only if it fails. This keeps successful calls cheap.
+Messages are only counted for streams, because a unary call has one in each direction.
+
+At most one call per method is timed in each period of `PAUSE_SECONDS`. It is chosen at random, so that the
+timed calls of a busy method are representative.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter
+from collections.abc import Callable
+from math import inf
+
+from oarlock.rpc.grpc.status import StatusCode
+
+PAUSE_SECONDS = 0.05
+"""At most one call is timed in this period: 6,000 in the five minutes that alerts usually cover."""
+
+
+class CallCount:
+    """The number of calls of one gRPC method from clients that report the same API version."""
+
+    __slots__ = ("count",)
+
+    def __init__(self) -> None:
+        self.count = 0
+
+
+class CallCounter:
+    """Counts the calls of one gRPC method since the server was created.
+
+    Attributes:
+        by_version: number of calls that have started, by the API version that the client reports.
+        failed: number of failed calls, by status code.
+        under_way: number of open calls, as of the last `Server.count`.
+        elsewhere: number of open calls that arrived through the JSON gateway.
+        received, sent: number of messages on streams.
+        observe: called with the duration of each timed call, in seconds.
+        to_skip: number of calls until the next one that may be timed. The server reduces it with each call.
+    """
+
+    def __init__(self) -> None:
+        self.by_version: dict[str, CallCount] = {}
+        self.failed: Counter[StatusCode] = Counter()
+        self.under_way = 0
+        self.elsewhere = 0
+        self.received = self.sent = 0
+        self.observe: Callable[[float], None] = lambda seconds: None
+        self.to_skip = inf
+        self._new_period = False
+        self._before = 0
+        """Number of calls at the beginning of this period."""
+
+    def calls(self, version: str) -> CallCount:
+        """Return the counter for calls of clients that report this version."""
+        return self.by_version.setdefault(version, CallCount())
+
+    @property
+    def started(self) -> int:
+        """Number of all calls."""
+        return sum([calls.count for calls in self.by_version.values()])
+
+    @property
+    def handled(self) -> dict[StatusCode, int]:
+        """Number of ended calls by status code. OK is always included."""
+        succeeded = self.started - self.under_way - self.failed.total()
+        return {StatusCode.OK: succeeded, **self.failed}
+
+    def begin_period(self) -> None:
+        """Choose another call to time. The period begins with the next call."""
+        self._new_period = True
+        self.to_skip = 0
+
+    def is_timed(self) -> bool:
+        """Whether to time the current call, after `to_skip` others."""
+        if self._new_period:
+            self._new_period = False
+            asyncio.get_running_loop().call_later(PAUSE_SECONDS, self.begin_period)
+            # Assume that as many calls arrive as in the previous period.
+            started, before = self.started, self._before
+            self._before = started
+            if chosen := random.randrange(max(started - before, 1)):
+                self.to_skip = chosen - 1
+                return False
+        self.to_skip = inf
+        return True

@@ -1,0 +1,287 @@
+"""The gRPC client: one connection to one server.
+
+A `Channel` is one HTTP/2 connection and never reconnects automatically. When the connection is gone, calls
+fail at once with UNAVAILABLE, and `RpcError.not_processed` says whether a retry is safe. The caller decides
+whether to wait, to call `connect` again, or to use another endpoint.
+
+`Channel.call` is the fastest way to make a call: it takes a callback and needs no task or future.
+`Channel.unary` and `Channel.stream` are more convenient."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import math
+import os
+import ssl as tls
+from collections import deque
+from typing import Final
+
+from oarlock.host import server_name
+from oarlock.rpc.grpc.client_calls import ClientCall, ClientStream, OnDone, OutgoingCall
+from oarlock.rpc.grpc.deadlines import TimerWheel
+from oarlock.rpc.grpc.metadata import Metadata, encode_metadata
+from oarlock.rpc.grpc.request_headers import RequestHeaders
+from oarlock.rpc.grpc.status import RpcError, StatusCode
+from oarlock.rpc.http2.aio import ClientProtocol
+from oarlock.rpc.http2.client_connection import ClientConnection
+from oarlock.rpc.http2.limits import Limits
+from oarlock.tls import reason
+
+MAX_QUEUED: Final = 100_000
+"""Calls that may wait until the server permits another stream. Further calls fail with RESOURCE_EXHAUSTED."""
+MAX_RESPONSE: Final = (1 << 31) - 1
+"""Largest response accepted by default: the most that etcd and Oarlock send."""
+
+
+CLIENT_LIMITS: Final = Limits(keepalive_interval=math.inf)
+"""The default limits of a channel. They disable keepalive PINGs, because gRPC servers close connections that
+send PINGs too often ("too many pings"; by default, more than one in five minutes). For a server that allows
+more, pass other limits."""
+
+
+class Channel:
+    """One connection to a gRPC server.
+
+    Args:
+        host, port: the server to connect to. An absolute path as the host means a Unix socket.
+        ssl: a client-side context for TLS.
+        authority: the value of ``:authority``; by default, host and port.
+        limits: limits of the connection.
+        max_message_bytes: size of the largest response accepted.
+    """
+
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        *,
+        ssl: tls.SSLContext | None = None,
+        authority: str | None = None,
+        limits: Limits | None = None,
+        max_message_bytes: int = MAX_RESPONSE,
+    ) -> None:
+        self._host = host
+        self._port = port
+        self._ssl = ssl
+        self._path = host if host.startswith("/") else ""
+        shown = f"[{host}]" if ":" in host else host
+        self._target = f"unix:{host}" if self._path else f"{shown}:{port}"
+        self._authority = (authority or ("localhost" if self._path else self._target)).encode("latin-1")
+        self._limits = limits or CLIENT_LIMITS
+        self._max_message_bytes = max_message_bytes
+        self._wheel = TimerWheel()
+        self._connection: ClientConnection | None = None
+        self._shell: ClientProtocol | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._gone: asyncio.Event = asyncio.Event()
+        self._reason = "not connected"
+        # The reason in the server's GOAWAY explains more than the end of the connection that follows.
+        self._farewell = ""
+        self._waiting: deque[OutgoingCall] = deque()
+
+    # Connecting
+
+    @property
+    def connected(self) -> bool:
+        """Whether there is a connection that accepts new calls."""
+        return self._connection is not None and not self._connection.draining and not self._connection.closed
+
+    async def connect(self, timeout: float = 5.0) -> None:
+        """Connect, and wait until the server has shown that it speaks HTTP/2. Do nothing if connected.
+
+        Raises:
+            RpcError: UNAVAILABLE, with the reason.
+        """
+        if self.connected:
+            return
+        await self._drop()
+        self._loop = loop = asyncio.get_running_loop()
+        connection = ClientConnection(self._limits)
+        settled: asyncio.Future[str | None] = loop.create_future()
+        shell = ClientProtocol(connection, loop, lambda reason: self._lost(connection, reason, settled))
+        connection.on_settled = functools.partial(_settle, settled)
+        connection.room = self._start_waiting
+        connection.going_away = self._going_away
+        self._gone = asyncio.Event()
+        self._farewell = ""
+        try:
+            async with asyncio.timeout(timeout):
+                await self._open_socket(shell)
+                problem = await settled
+        except TimeoutError:
+            problem = f"no HTTP/2 answer within {timeout:g} s"
+        except OSError as error:
+            problem = _plainly(error)
+        except asyncio.CancelledError:
+            shell.abort()
+            raise
+        if problem is not None:
+            shell.abort()
+            raise RpcError(
+                StatusCode.UNAVAILABLE, f"cannot connect to {self._target}: {problem}", not_processed=True
+            )
+        self._connection, self._shell = connection, shell
+        scheme = b"https" if self._ssl else b"http"
+        self._headers = RequestHeaders(connection.encoder, scheme, self._authority)
+
+    async def _open_socket(self, shell: ClientProtocol) -> None:
+        loop = asyncio.get_running_loop()
+        if self._path:
+            name = server_name(self._path) if self._ssl else None
+            await loop.create_unix_connection(lambda: shell, self._path, ssl=self._ssl, server_hostname=name)
+        else:
+            name = self._host if self._ssl else None
+            await loop.create_connection(
+                lambda: shell, self._host, self._port, ssl=self._ssl, server_hostname=name
+            )
+
+    def _lost(self, connection: ClientConnection, reason: str, settled: asyncio.Future[str | None]) -> None:
+        if not settled.done():
+            settled.set_result(reason)
+        if connection is self._connection or self._connection is None:
+            self._connection = self._shell = None
+            self._reason = self._farewell or reason
+            self._gone.set()
+            self._fail_waiting(self._reason)
+
+    def _going_away(self, reason: str) -> None:
+        self._reason = self._farewell = reason
+        self._fail_waiting(reason)
+
+    def _fail_waiting(self, reason: str) -> None:
+        waiting, self._waiting = self._waiting, deque()
+        for call in waiting:
+            call.end(RpcError(StatusCode.UNAVAILABLE, f"{self._target}: {reason}", not_processed=True))
+
+    async def wait_closed(self) -> str:
+        """Wait until the connection is gone. Return the reason."""
+        if self._connection is not None:
+            await self._gone.wait()
+        return self._reason
+
+    async def close(self) -> None:
+        """Close the connection at once. Calls in progress fail with UNAVAILABLE."""
+        self._fail_waiting("the channel was closed")
+        await self._drop()
+        self._reason = "the channel was closed"
+        self._wheel.close()
+
+    async def _drop(self) -> None:
+        if self._connection is not None and self._shell is not None:
+            gone = self._gone
+            self._connection.connection_lost("the channel was closed")
+            self._shell.flush()
+            await gone.wait()
+
+    # Calls
+
+    def call(
+        self,
+        method: str,
+        message: bytes,
+        on_done: OnDone,
+        *,
+        timeout: float | None = None,
+        metadata: Metadata = (),
+    ) -> ClientCall:
+        """Start a unary call.
+
+        ``on_done(response, error)`` is called exactly once, and never from within this method.
+
+        Returns:
+            A handle whose `cancel()` ends the call at once.
+
+        Raises:
+            UsageError: the metadata is invalid.
+        """
+        call = ClientCall(
+            method, tuple(metadata) if metadata else (), self._max_message_bytes, message, on_done
+        )
+        connection = self._connection
+        if (
+            timeout is None
+            and connection is not None
+            and not self._waiting
+            and len(connection.streams) < connection.open_limit
+        ):
+            connection.open(call)
+            call.start(self._headers)
+        else:
+            self._submit(call, timeout)
+        return call
+
+    async def unary(
+        self, method: str, message: bytes, *, timeout: float | None = None, metadata: Metadata = ()
+    ) -> bytes:
+        """Make a unary call and wait for the response.
+
+        Raises:
+            RpcError: the call failed.
+        """
+        future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+
+        def on_done(response: bytes | None, error: RpcError | None) -> None:
+            if future.done():
+                return
+            if response is not None:
+                future.set_result(response)
+            else:
+                future.set_exception(error or RpcError(StatusCode.INTERNAL))
+
+        call = self.call(method, message, on_done, timeout=timeout, metadata=metadata)
+        try:
+            return await future
+        except asyncio.CancelledError:
+            call.cancel()
+            raise
+
+    def stream(self, method: str, *, timeout: float | None = None, metadata: Metadata = ()) -> ClientStream:
+        """Start a streaming call. If it fails, sending and receiving raise the error."""
+        call = ClientStream(method, tuple(metadata), self._max_message_bytes)
+        self._submit(call, timeout)
+        return call
+
+    def _submit(self, call: OutgoingCall, timeout: float | None) -> None:
+        """Start a call in the general case: with a deadline, with a queue, or without a connection."""
+        loop = self._loop = self._loop or asyncio.get_running_loop()
+        encode_metadata(call.metadata)  # raises in the caller if the metadata is invalid
+        connection = self._connection
+        if timeout is not None:
+            call.arm(loop.time() + timeout, self._wheel, loop)
+        if connection is None or connection.draining or connection.closed:
+            text = f"{self._target}: {self._reason}"
+            loop.call_soon(call.end, RpcError(StatusCode.UNAVAILABLE, text, not_processed=True))
+        elif len(self._waiting) >= MAX_QUEUED:
+            text = f"more than {MAX_QUEUED} calls wait for {self._target}"
+            loop.call_soon(call.end, RpcError(StatusCode.RESOURCE_EXHAUSTED, text, not_processed=True))
+        else:
+            self._waiting.append(call)
+            self._start_waiting()
+
+    def _start_waiting(self) -> None:
+        """Start as many waiting calls as the server permits."""
+        connection = self._connection
+        if connection is None:
+            return
+        while self._waiting and len(connection.streams) < connection.open_limit:
+            call = self._waiting.popleft()
+            if not call.done:  # it was not cancelled and did not expire while it waited
+                connection.open(call)
+                call.start(self._headers)
+        connection.notify_closed = bool(self._waiting)
+
+
+def _plainly(error: OSError) -> str:
+    """Return the reason of an error without asyncio's additions, such as "Connection refused"."""
+    if isinstance(error, tls.SSLError):
+        return reason(error)
+    if error.errno is None or error.errno <= 0:
+        return error.strerror or str(error)
+    return os.strerror(error.errno)
+
+
+def _settle(settled: asyncio.Future[str | None]) -> None:
+    """Report that the server has sent its SETTINGS, so it speaks HTTP/2."""
+    if not settled.done():
+        settled.set_result(None)

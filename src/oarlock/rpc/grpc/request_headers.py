@@ -1,0 +1,62 @@
+"""Encodes the headers of a client's gRPC requests, and caches them by method and metadata."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from oarlock.rpc.grpc.metadata import encode_metadata, format_timeout
+from oarlock.rpc.http2.frames import DEFAULT_FRAME_SIZE, FrameTemplate
+from oarlock.rpc.http2.hpack import Encoder, encode_stateless
+
+USER_AGENT: Final = b"grpc-python-oarlock/0.1"
+MAX_TEMPLATES: Final = 1024
+"""Header blocks cached per connection. The limit matters if every call has different metadata."""
+
+CallMetadata = tuple[tuple[str, str | bytes], ...]
+
+
+class RequestHeaders:
+    """Encodes request headers for one gRPC connection.
+
+    They must be sent in the order of encoding, because HPACK refers to headers that were sent before.
+    """
+
+    def __init__(self, encoder: Encoder, scheme: bytes, authority: bytes) -> None:
+        self._encoder = encoder
+        self._scheme = scheme
+        self._authority = authority
+        self._templates: dict[str | tuple[str, CallMetadata], FrameTemplate] = {}
+        self._version = -1
+
+    def template(self, method: str, metadata: CallMetadata) -> FrameTemplate:
+        """Return the prepared headers of a request. Raises `UsageError` if the metadata is invalid."""
+        if self._encoder.table.version != self._version:  # encoded blocks have another meaning now
+            self._templates.clear()
+            self._version = self._encoder.table.version
+        key = (method, metadata) if metadata else method
+        template = self._templates.get(key)
+        if template is None:
+            fields = [
+                (b":method", b"POST"),
+                (b":scheme", self._scheme),
+                (b":path", method.encode("latin-1")),
+                (b":authority", self._authority),
+                (b"te", b"trailers"),
+                (b"content-type", b"application/grpc"),
+                (b"user-agent", USER_AGENT),
+                *encode_metadata(metadata),
+            ]
+            block, stable = self._encoder.encode(fields)
+            template = FrameTemplate(block)
+            if stable and len(block) <= DEFAULT_FRAME_SIZE and len(self._templates) < MAX_TEMPLATES:
+                self._templates[key] = template
+        return template
+
+    def block(self, method: str, metadata: CallMetadata, deadline: float | None) -> bytes:
+        """Encode the headers of a request with a deadline, in the event loop's time."""
+        block = self.template(method, metadata).block
+        if deadline is None:
+            return block
+        left = max(deadline - asyncio.get_running_loop().time(), 1e-6)
+        return block + encode_stateless([(b"grpc-timeout", format_timeout(left))])

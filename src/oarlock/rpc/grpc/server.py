@@ -1,0 +1,249 @@
+"""The gRPC server: its methods, listening sockets and graceful shutdown.
+
+Requests with equal headers share one `HeaderBlock` (`oarlock.rpc.http2.hpack`). For the first of these
+requests, `Server._resolve` finds the method and stores it in the `HeaderBlock`. The others reuse it. Requests
+that are not gRPC get the same answer over HTTP/2 as over HTTP/1.1."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+import ssl as tls
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from oarlock.errors import invariant
+from oarlock.rpc.grpc.call_context import AnyHandler, CallContext, Route
+from oarlock.rpc.grpc.call_counts import CallCounter
+from oarlock.rpc.grpc.calls import Call, EarlyHandler, StreamHandler, UnaryHandler
+from oarlock.rpc.grpc.framing import DEFAULT_MAX_MESSAGE
+from oarlock.rpc.grpc.http_requests import PlainStream
+from oarlock.rpc.grpc.metadata import parse_timeout
+from oarlock.rpc.grpc.server_calls import GrpcCall, RejectedCall, StreamingCall, UnaryCall
+from oarlock.rpc.grpc.status import RpcError, StatusCode
+from oarlock.rpc.http2.aio import Listener
+from oarlock.rpc.http2.exchange import Exchange, Handler, not_found
+from oarlock.rpc.http2.hpack import HeaderBlock
+from oarlock.rpc.http2.limits import Limits
+from oarlock.rpc.http2.server_connection import ServerConnection
+from oarlock.rpc.http2.stream import Stream
+
+_log = logging.getLogger("oarlock.grpc")
+
+VERSION_HEADER: Final = b"client-api-version"
+"""The header in which etcd's Go client sends its version."""
+UNKNOWN_VERSION: Final = "unknown"
+_VERSION: Final = re.compile(r"[0-9A-Za-z.+-]{1,32}")
+_VERSIONS_MAX: Final = 20
+"""Number of client versions that are counted separately, because each one is a time series in the metrics."""
+
+
+class Server(CallContext):
+    """A gRPC server. Register methods, then call `listen`, and finally `close`.
+
+    Args:
+        limits: limits of each connection.
+        max_message_bytes: size of the largest request accepted. Larger ones fail with RESOURCE_EXHAUSTED.
+
+    Attributes:
+        http: handles requests that are not gRPC, over HTTP/1.1 and HTTP/2. It may be replaced at any time.
+        admit: called before a large JSON body is decoded, with the call and a function that decodes the body.
+            `admit` either calls this function or fails the call.
+        unavailable: if it is not empty, all gRPC calls fail with UNAVAILABLE and this text.
+        tallies: the counts of each method's calls. Read them with `count`, which brings them up to date.
+    """
+
+    def __init__(self, *, limits: Limits | None = None, max_message_bytes: int = DEFAULT_MAX_MESSAGE) -> None:
+        super().__init__(max_message_bytes)
+        self.tallies: dict[str, CallCounter] = {}
+        self.admit: Callable[[Call, Callable[[], None]], None] = lambda call, proceed: proceed()
+        self._versions: set[str] = set()
+        self._some: tuple[bytes, bytes, Callable[..., Any], Callable[..., Any]] | None = None
+        self._methods: dict[str, tuple[type[GrpcCall], AnyHandler]] = {}
+        self._early: dict[str, EarlyHandler] = {}
+        self.http: Handler = not_found
+        self.unavailable = ""
+        limits = replace(limits or Limits(), max_http_body=2 * max_message_bytes)
+        self._listener = Listener(limits, self._accept)
+        self._listener.http = self._plain
+
+    def add_unary(self, method: str, handler: UnaryHandler) -> None:
+        """Register a unary method. ``handler(call, message)`` is called for each request.
+
+        The handler answers with `Call.reply` or `Call.fail`, at once or later. ``method`` is the full name,
+        like ``/etcdserverpb.KV/Put``.
+        """
+        self._add(method, UnaryCall, handler)
+
+    def add_stream(self, method: str, handler: StreamHandler, early: EarlyHandler | None = None) -> None:
+        """Register a streaming method. ``await handler(stream)`` serves one call: see `ServerStream`.
+
+        Args:
+            early: may answer messages before the handler begins, which needs a task. The handler begins when
+                this function refuses a message, or when the client does not wait for its answer.
+        """
+        self._add(method, StreamingCall, handler)
+        if early is not None:
+            self._early[method] = early
+
+    def _add(self, method: str, kind: type[GrpcCall], handler: AnyHandler) -> None:
+        invariant(
+            method.startswith("/") and method not in self._methods, f"method {method!r} cannot be added"
+        )
+        invariant(self._loop is None, "methods must be added before listening")
+        self._methods[method] = (kind, handler)
+        self.tallies[method] = CallCounter()
+
+    def put_in_front(
+        self,
+        unary: Callable[[str, UnaryHandler], UnaryHandler],
+        stream: Callable[[str, StreamHandler], StreamHandler],
+    ) -> None:
+        """Replace the handler of every method added so far by the result of `unary` or `stream`."""
+        for method, (kind, handler) in self._methods.items():
+            self._methods[method] = kind, (unary if kind is UnaryCall else stream)(method, handler)
+
+    def put_in_front_of_some(
+        self,
+        name: str,
+        value: str,
+        unary: Callable[[str, UnaryHandler], UnaryHandler],
+        stream: Callable[[str, StreamHandler], StreamHandler],
+    ) -> None:
+        """Replace handlers like `put_in_front`, but only for calls with this metadata."""
+        self._some = name.encode(), value.encode(), unary, stream
+
+    def handler(
+        self, method: str, said: Callable[[bytes], bytes | None]
+    ) -> tuple[type[GrpcCall], AnyHandler]:
+        """Return the kind and handler of an existing method, for a call whose metadata `said` looks up."""
+        kind, handler = self._methods[method]
+        if self._some is not None:
+            name, value, unary, stream = self._some
+            if said(name) == value:
+                handler = (unary if kind is UnaryCall else stream)(method, handler)
+        return kind, handler
+
+    @property
+    def connections(self) -> int:
+        """Number of open connections, of any protocol."""
+        return self._listener.connections
+
+    @property
+    def traffic(self) -> tuple[int, int]:
+        """Number of bytes received from clients, and sent to them."""
+        return self._listener.traffic
+
+    def count(self) -> dict[str, CallCounter]:
+        """Return the current counts of all methods, by method name."""
+        for tally in self.tallies.values():
+            tally.under_way = tally.elsewhere
+        for connection in self._listener.http2_connections():
+            for stream in connection.streams.values():
+                if isinstance(stream, GrpcCall) and not stream.local_closed:
+                    stream.route.tally.under_way += 1
+        return self.tallies
+
+    def time_calls(self, observer: Callable[[str, float], None]) -> None:
+        """Time some calls of each unary method added so far, evenly spread over time.
+
+        `observer` gets the method and the seconds."""
+        for method, (kind, _) in self._methods.items():
+            if kind is UnaryCall:
+                self.tallies[method].observe = partial(observer, method)
+                self.tallies[method].begin_period()
+
+    async def listen(
+        self, host: str, port: int, *, ssl: tls.SSLContext | None = None, identify: bool = False
+    ) -> tuple[str, int]:
+        """Serve on an address, in addition to any previous ones. Port 0 selects a free port.
+
+        Args:
+            host: an absolute path means a Unix socket, for which the port is ignored.
+            ssl: a server-side context for TLS.
+            identify: whether certificates identify clients: see `ServerCall.certificate_name`.
+
+        Returns:
+            The host and port in use.
+
+        Raises:
+            OSError: the address is in use or does not belong to this machine.
+        """
+        self._loop = asyncio.get_running_loop()
+        return await self._listener.listen(host, port, ssl=ssl, identify=identify)
+
+    async def close(self, grace: float = 5.0) -> None:
+        """Shut down: refuse new calls, give open calls ``grace`` seconds to finish, then cut connections.
+
+        Clients are told to use another server. Streams that only wait for their client end at once."""
+        self.closing = True
+        for stream in list(self.early):
+            stream.start()
+        for stream in self.tasks.values():
+            stream.look_up()
+        await self._listener.close(grace)
+        tasks = list(self.tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self.wheel.close()
+
+    # Requests
+
+    def _accept(self, connection: ServerConnection, stream_id: int, block: HeaderBlock) -> Stream:
+        route: Route | None = block.memo
+        if route is None:
+            route = block.memo = self._resolve(block)
+        route.calls.count += 1
+        stream = route.opens(connection, stream_id, block)
+        tally = route.tally
+        tally.to_skip -= 1
+        if tally.to_skip < 0 and tally.is_timed() and isinstance(stream, UnaryCall):
+            stream.began = time.monotonic()
+        if route.timeout is not None and isinstance(stream, GrpcCall):
+            deadline = self.loop.time() + route.timeout
+            stream.arm(deadline, self.wheel.add(stream, deadline, self.loop))
+        return stream
+
+    def _resolve(self, block: HeaderBlock) -> Route:
+        path = (block.get(b":path") or b"").decode("latin-1")
+        if not (block.get(b"content-type") or b"").startswith(b"application/grpc"):
+            return Route(self, path, PlainStream, self._plain)
+        try:
+            if block.get(b":method") != b"POST":
+                raise RpcError(StatusCode.INTERNAL, "gRPC calls are POST requests")
+            if self.unavailable:
+                raise RpcError(StatusCode.UNAVAILABLE, self.unavailable)
+            if path not in self._methods:
+                raise RpcError(StatusCode.UNIMPLEMENTED, f"unknown method {path[:200]}")
+            given = block.get(b"grpc-timeout")
+            timeout = None if given is None else parse_timeout(given)
+        except RpcError as error:
+            return Route(self, path, RejectedCall, self._plain, refusal=error)
+        version = self.version((block.get(VERSION_HEADER) or b"").decode("latin-1"))
+        encoding = block.get(b"grpc-encoding") or b""
+        kind, handler = self.handler(path, block.get)
+        tally = self.tallies[path]
+        # A handler that `put_in_front_of_some` has wrapped for these calls has to see all of them.
+        early = self._early.get(path) if handler is self._methods[path][1] else None
+        return Route(self, path, kind, handler, tally, tally.calls(version), timeout, encoding, early=early)
+
+    def version(self, said: str) -> str:
+        """Return the version under which to count a client's calls: what it says, or `UNKNOWN_VERSION`."""
+        if said in self._versions:
+            return said
+        if not _VERSION.fullmatch(said) or len(self._versions) >= _VERSIONS_MAX:
+            return UNKNOWN_VERSION
+        self._versions.add(said)
+        return said
+
+    def _plain(self, exchange: Exchange) -> None:
+        try:
+            self.http(exchange)
+        except Exception:
+            _log.exception("HTTP handler failed on %s %s", exchange.method, exchange.target)
+            exchange.crashed()

@@ -1,0 +1,434 @@
+"""Calls that a gRPC server receives: unary ones with callbacks, streaming ones with a task each.
+
+`oarlock.rpc.grpc.calls` describes the interface for their handlers.
+
+Unary calls are frequent, and cheap because they need no task or future. The handler of a streaming call runs
+in a task, so that it can wait for messages or for room to send. An `EarlyHandler` may spare it that task."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from oarlock.errors import invariant
+from oarlock.rpc.grpc.call_context import CallContext, Route, status_of_failure
+from oarlock.rpc.grpc.framing import ACCEPTED_ENCODINGS, PREFIX, PREFIX_SIZE, MessageReader
+from oarlock.rpc.grpc.metadata import decode_metadata, encode_message
+from oarlock.rpc.grpc.status import RpcError, StatusCode
+from oarlock.rpc.grpc.stream_io import StreamBase
+from oarlock.rpc.http2.connection import Connection
+from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault
+from oarlock.rpc.http2.frames import FrameTemplate
+from oarlock.rpc.http2.hpack import HeaderBlock, encode_stateless
+from oarlock.rpc.http2.stream import Stream
+
+_HEADERS: Final = encode_stateless(
+    [
+        (b":status", b"200"),
+        (b"content-type", b"application/grpc"),
+        (b"grpc-accept-encoding", ACCEPTED_ENCODINGS),
+    ]
+)
+_OK_TRAILERS: Final = encode_stateless([(b"grpc-status", b"0")])
+_OK: Final = FrameTemplate(_HEADERS, _OK_TRAILERS)
+_MAX_STATUS_MESSAGE: Final = 4096  # characters of grpc-message; clients limit their header lists to 8 KiB
+WORTH_SHARING: Final = 16 * 1024  # bytes: the size of a frame. Less is copied and sent in one piece
+_INFLATED_PER_STRIKE: Final = 64 * 1024  # bytes whose decompression costs as much as one useless frame
+_IN_A_ROW: Final = 64  # messages that a stream may handle in one iteration of the event loop
+_MESSAGE_OVERHEAD: Final = 100  # memory of one queued message without its bytes, for the receive budget
+
+
+class GrpcCall(Stream):
+    """The common part of unary and streaming calls that a gRPC server receives.
+
+    Attributes:
+        deadline: when the client stops waiting, in `loop.time()`; None if it never does.
+        cancelled: whether the client no longer waits: it cancelled, its deadline passed, or it disconnected.
+        route: how to handle the call. It is resolved once per header block.
+        began: when the call arrived, in `time.monotonic()`; 0 if the server does not time this call.
+    """
+
+    deadline: float | None = None
+    cancelled: bool = False
+    _held: int = 0
+    _headers_sent: bool = False
+
+    def __init__(self, connection: Connection, stream_id: int, block: HeaderBlock) -> None:
+        Stream.__init__(self, connection, stream_id)
+        self.block = block
+        self.route: Route = block.memo
+        self.began = 0.0
+        self._bucket = self._kept = 0
+
+    @property
+    def method(self) -> str:
+        """Full name, like ``/etcdserverpb.KV/Put``."""
+        return self.route.method
+
+    @property
+    def metadata(self) -> Sequence[tuple[str, str | bytes]]:
+        """Metadata that the client sent. Names that end in ``-bin`` have bytes as their value."""
+        return decode_metadata(self.block.fields)
+
+    def header(self, name: str) -> str | None:
+        """Return the first value that the client sent for a name in lower case, or None."""
+        value = self.block.get(name.encode())
+        return None if value is None else value.decode("latin-1")
+
+    @property
+    def peer(self) -> str:
+        """Address of the client, like ``ipv4:127.0.0.1:50000``."""
+        return self.connection.peer
+
+    @property
+    def certificate_name(self) -> str:
+        """The common name in the client's certificate.
+
+        It is "" if the client has no certificate, or if its certificate does not identify it on this
+        listener: see `Server.listen`."""
+        return self.connection.certificate_name
+
+    def fail(self, code: StatusCode, message: str) -> None:
+        """End the call with an error."""
+        if self.closed or self.local_closed:
+            return
+        self.release()
+        self.route.tally.failed[code] += 1
+        trailers = [
+            (b"grpc-status", b"%d" % code),
+            (b"grpc-message", encode_message(message[:_MAX_STATUS_MESSAGE])),
+        ]
+        if code == StatusCode.UNIMPLEMENTED:
+            trailers.append((b"grpc-accept-encoding", ACCEPTED_ENCODINGS))
+        if not self._headers_sent:  # gRPC's "Trailers-Only"
+            trailers[:0] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
+        self.send_headers(encode_stateless(trailers), end=True)
+
+    def crashed(self, error: Exception) -> None:
+        """End the call after its handler raised an error."""
+        self.fail(*status_of_failure(error, self.method))
+
+    def arm(self, deadline: float, bucket: int) -> None:
+        """Store the deadline and its bucket on the wheel."""
+        self.deadline = deadline
+        self._bucket = bucket
+
+    def expire(self) -> None:
+        """End the call because its deadline has passed."""
+        self.fail(StatusCode.DEADLINE_EXCEEDED, "context deadline exceeded")
+        self.cancelled = True
+
+    def hold(self, change: int) -> None:
+        """Change the number of received bytes that this call holds: see `Connection.buffered`."""
+        self._held += change
+        code = ErrorCode.ENHANCE_YOUR_CALM if self.long_lived else ErrorCode.REFUSED_STREAM  # safe to retry
+        self.connection.buffered(change, code)
+
+    def read(self, reader: MessageReader, data: bytes) -> list[bytes]:
+        """Return the messages that ``data`` completes. Raises `RpcError`.
+
+        Decompression costs the client little and the server much, so it counts as strikes, like a flood."""
+        messages = reader.feed(data)
+        if reader.inflated:
+            self.connection.strike(reader.inflated // _INFLATED_PER_STRIKE)
+            reader.inflated = 0
+        return messages
+
+    def release(self) -> None:
+        """Release what the call holds, because it has ended."""
+        if self._bucket:
+            self.route.host.wheel.discard(self, self._bucket)
+            self._bucket = 0
+        if self._held:
+            self.connection.buffered(-self._held)
+            self._held = 0
+        self.connection.kept -= self._kept
+        self._kept = 0
+
+    def on_closed(self, code: int, reason: str, *, processed: bool) -> None:
+        self.cancelled = True
+        self.release()
+        if not self.local_closed:
+            self.route.tally.failed[StatusCode.CANCELLED] += 1
+
+
+class UnaryCall(GrpcCall):
+    """One unary RPC on the server. `oarlock.rpc.grpc.Call` describes it for handlers."""
+
+    _reader: MessageReader | None = None
+    _message: bytes | None = None  # a complete message whose END_STREAM has not arrived yet
+    _large: bool = False  # see `oarlock.rpc.http2.receive_budget`
+    _room: asyncio.Event | None = None  # for `reply_in_parts`
+
+    @property
+    def writable(self) -> bool:
+        return not self.connection.output.crowded
+
+    def reply(self, message: bytes) -> None:
+        """Answer the call. The answer is sent together with all others of this event loop iteration."""
+        if self.closed or self.local_closed:
+            return
+        if self._bucket or self._kept or self.began:
+            self.release()
+        output = self.connection.output
+        output.message(self, _OK, PREFIX.pack(0, len(message)), message)
+        if output.queued and output.overflowing:  # check now: one iteration may answer thousands of calls
+            self.connection.fail(ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "answers are not being read"))
+
+    async def reply_in_parts(self, size: int, parts: Iterable[bytes], held: int) -> None:
+        """Answer with one message of `size` bytes. Each part is taken when the client has room for it.
+
+        Args:
+            held: the memory that `parts` takes meanwhile, which counts towards the connection's limits.
+        """
+        if self.closed or self.local_closed:
+            return
+        self._kept += held
+        self.connection.kept += held
+        self._room = room = asyncio.Event()
+        self._headers_sent = True
+        self.send_headers(_HEADERS)
+        self.send_data(PREFIX.pack(0, size))
+        for part in parts:
+            self.send_data(part)
+            size -= len(part)
+            await asyncio.sleep(0)  # a fast reader must not keep the event loop to itself
+            while self.full and not (self.closed or self.local_closed):
+                room.clear()
+                await room.wait()
+            if self.closed or self.local_closed:
+                return
+        invariant(not size, "the parts of a response do not have the announced size")
+        self.release()
+        self.send_headers(_OK_TRAILERS, end=True)
+
+    def on_writable(self) -> None:
+        if self._room is not None:
+            self._room.set()
+
+    def on_data(self, data: bytes, end: bool) -> None:
+        route = self.route
+        if end and self._reader is None and len(data) >= PREFIX_SIZE:
+            flags, size = PREFIX.unpack_from(data)
+            if not flags and size == len(data) - PREFIX_SIZE and size <= route.host.max_message_bytes:
+                try:
+                    route.handler(self, data[PREFIX_SIZE:])
+                except Exception as error:
+                    self.crashed(error)
+                return
+        self._gather(route, data, end)
+
+    def _gather(self, route: Route, data: bytes, end: bool) -> None:
+        """Handle a request that is compressed or arrives in several pieces."""
+        if self.local_closed:
+            return  # already answered, so the rest of the request is not needed
+        if self._reader is None:
+            self._reader = MessageReader(route.host.max_message_bytes, route.encoding)
+        try:
+            messages = self.read(self._reader, data)
+            if self._message is not None:
+                messages.insert(0, self._message)
+            if len(messages) > 1 or (messages and self._reader.held) or (end and not messages):
+                raise RpcError(StatusCode.INTERNAL, "a unary call takes exactly one message")
+        except RpcError as error:
+            self.fail(error.code, error.message)
+            return
+        if end:
+            self._dispatch(route, messages[0])
+        else:
+            self._message = messages[0] if messages else None
+            # More than was received if it was compressed.
+            kept = self._reader.held + len(self._message or b"")
+            self.hold(kept - self._held)
+            expected = self._reader.expected
+            # The other half of the window is reserved for padding, which counts too.
+            if 2 * expected > self.connection.stream_window and not self._large:
+                self._large = True
+                self.connection.intake.enter(self, expected)
+
+    def _dispatch(self, route: Route, message: bytes) -> None:
+        if self._held:
+            self.connection.buffered(-self._held)
+            self._held = 0
+        self._kept = len(message)
+        self.connection.kept += self._kept
+        if self.connection.kept > self.connection.limits.max_receive_buffer:
+            raise StreamFault(ErrorCode.REFUSED_STREAM, "too many large requests on one connection")
+        try:
+            route.handler(self, message)
+        except Exception as error:
+            self.crashed(error)
+
+    def release(self) -> None:
+        super().release()
+        if self._room is not None:
+            self._room.set()
+        if self.began:
+            self.route.tally.observe(time.monotonic() - self.began)
+            self.began = 0.0
+        if self._large:
+            self._large = False
+            self.connection.intake.leave(self)
+
+
+class StreamingCall(StreamBase, GrpcCall):
+    """One streaming RPC on the server. `oarlock.rpc.grpc.ServerStream` describes it for handlers."""
+
+    long_lived = True
+
+    def __init__(self, connection: Connection, stream_id: int, block: HeaderBlock) -> None:
+        super().__init__(connection, stream_id, block)
+        self._reader = MessageReader(self.host.max_message_bytes, self.route.encoding)
+        self._inbox: deque[tuple[bytes, int]] = deque()
+        """Each message with the bytes of flow-control window to return when it is read."""
+        self._task: asyncio.Task[None] | None = None
+        """The task of the handler; None: the handler has not begun."""
+        self._awaits_answer = False
+        """Whether the `EarlyHandler` has taken a message, and not answered it yet."""
+        if self.route.early is None or self.host.closing:
+            self.start()
+        else:
+            self.host.early[self] = None
+
+    @property
+    def host(self) -> CallContext:
+        return self.route.host
+
+    @property
+    def over(self) -> bool:
+        return self.closed or self.local_closed
+
+    @property
+    def writable(self) -> bool:
+        output = self.connection.output
+        return not self.full and (not output.busy or output.takes_more(self))
+
+    def ask_for_room(self) -> None:
+        self.connection.output.waiting[self] = None
+
+    def start(self) -> None:
+        if self._task is None and not self.over:
+            self.host.early.pop(self, None)
+            self._task = self.host.serve(self, self.route.handler)
+
+    def release(self) -> None:
+        super().release()
+        self.host.early.pop(self, None)
+        self.begun = None  # it refers back to this call
+        if self in self.connection.output.waiting:
+            del self.connection.output.waiting[self]
+            self.on_writable()  # wakes the senders, which then see that the call has ended
+
+    def finish(self) -> None:
+        if not self._headers_sent:
+            self._send_initial_headers()
+        self.release()
+        self.send_headers(_OK_TRAILERS, end=True)
+
+    # Receiving
+
+    async def receive(self) -> bytes | None:
+        while not self._inbox:
+            if self.remote_closed or self.closed:
+                return None
+            await self.wait_for_client()
+        if not len(self._inbox) % _IN_A_ROW:
+            await asyncio.sleep(0)  # a client may send thousands of messages at once; let others run
+        message, window = self._inbox.popleft()
+        if not self.closed:
+            self.hold(-len(message) - _MESSAGE_OVERHEAD)
+            self.consume(window)
+        return message
+
+    def on_data(self, data: bytes, end: bool) -> None:
+        route = self.route
+        # Without a task, no message is unfinished: `_gather` would have started one.
+        idle = self._task is None and not self._awaits_answer and not self.local_closed
+        if idle and route.early is not None and not end and len(data) >= PREFIX_SIZE and self.writable:
+            flags, size = PREFIX.unpack_from(data)
+            if not flags and size == len(data) - PREFIX_SIZE and size <= route.host.max_message_bytes:
+                self._awaits_answer = True  # the answer may be sent within this call
+                if route.early(self, data[PREFIX_SIZE:]):
+                    route.tally.received += 1
+                    self.consume(len(data))
+                    return
+                self._awaits_answer = False
+        self._gather(data, end)
+
+    def _gather(self, data: bytes, end: bool) -> None:
+        """Queue messages for the handler, and start it unless the call ends without needing it."""
+        if self.local_closed:
+            self.consume(len(data))
+            return
+        before = self._reader.held
+        try:
+            messages = self.read(self._reader, data)
+            if end and self._reader.held:
+                raise RpcError(StatusCode.INTERNAL, "the last message is not complete")
+        except RpcError as error:
+            self.fail(error.code, error.message)
+            self._cancel()
+            return
+        self.route.tally.received += len(messages)
+        if self._task is None:
+            if end and self._headers_sent and not messages and not self._awaits_answer:
+                self.finish()
+                return
+            self.start()
+        kept = self._reader.held - before + sum(map(len, messages)) + _MESSAGE_OVERHEAD * len(messages)
+        unfinished = self._reader.held if messages else len(data)
+        for message in messages:
+            self._inbox.append((message, 0))
+        if messages:
+            # The window of unread messages is returned only when the handler reads them.
+            self._inbox[-1] = (messages[-1], len(data) - unfinished)
+        self.consume(unfinished)
+        self.look_up()
+        self.hold(kept)
+
+    # Sending
+
+    def write(self, message: bytes, shared: bytes = b"") -> None:
+        if self.closed or self.local_closed:
+            return
+        if not self._headers_sent:
+            self._send_initial_headers()
+        self._awaits_answer = False
+        self.route.tally.sent += 1
+        head = PREFIX.pack(0, len(message) + len(shared)) + message
+        if len(shared) < WORTH_SHARING:
+            self.connection.output.part(self, head + shared)
+        else:
+            self.send_data(head)
+            self.send_data(shared)
+
+    def _send_initial_headers(self) -> None:
+        self._headers_sent = True
+        self.send_headers(_HEADERS)
+
+    # Ends
+
+    def on_closed(self, code: int, reason: str, *, processed: bool) -> None:
+        super().on_closed(code, reason, processed=processed)
+        self._cancel()
+        self.on_writable()  # wakes the senders, which need not wait any more
+
+    def expire(self) -> None:
+        super().expire()
+        self._cancel()
+
+    def _cancel(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+
+class RejectedCall(GrpcCall):
+    """A gRPC call that the server refuses because of its headers, before it reads the body."""
+
+    def __init__(self, connection: Connection, stream_id: int, block: HeaderBlock) -> None:
+        super().__init__(connection, stream_id, block)
+        error = self.route.refusal
+        self.fail(error.code, error.message)

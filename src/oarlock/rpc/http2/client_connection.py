@@ -1,0 +1,152 @@
+"""The client's end of an HTTP/2 connection: it opens as many streams as the server permits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from oarlock.rpc.http2 import frames
+from oarlock.rpc.http2.connection import Connection
+from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault, code_name
+from oarlock.rpc.http2.headers import RESPONSE, TRAILERS, validate
+from oarlock.rpc.http2.hpack import Encoder, HeaderBlock
+from oarlock.rpc.http2.limits import Limits
+from oarlock.rpc.http2.stream import Stream
+
+
+class ClientConnection(Connection):
+    """The client's end of an HTTP/2 connection, without I/O.
+
+    Attributes:
+        encoder: encodes request headers. They must be sent in the order of encoding (HPACK).
+        open_limit: how many streams may be open at the same time; 0 if no new ones are possible.
+        room: called when the server's new limit permits another stream. While `notify_closed` is set, it is
+            also called when the end of a stream permits another one.
+        on_settled: called once, when the server has sent its first SETTINGS.
+        going_away: called when the server has sent GOAWAY, with the reason that the server gave.
+    """
+
+    def __init__(self, limits: Limits) -> None:
+        super().__init__(limits)
+        self.encoder = Encoder()
+        self.room: Callable[[], None] | None = None
+        self.on_settled: Callable[[], None] | None = None
+        self.going_away: Callable[[str], None] | None = None
+        self.settled = False
+        """Whether the server's first SETTINGS have been processed."""
+        self._next_id = 1
+        # RFC 9113 6.5.2 recommends a limit of at least 100, which we assume until the server sends its own.
+        self.open_limit = 100
+        self.output.write(
+            frames.PREFACE
+            + frames.settings(
+                {
+                    frames.SETTINGS_ENABLE_PUSH: 0,
+                    frames.SETTINGS_INITIAL_WINDOW_SIZE: self.stream_window,
+                    frames.SETTINGS_HEADER_TABLE_SIZE: limits.header_table,
+                    frames.SETTINGS_MAX_HEADER_LIST_SIZE: limits.max_header_list,
+                }
+            )
+        )
+        if limits.connection_window > frames.DEFAULT_WINDOW:
+            self.output.write(frames.window_update(0, limits.connection_window - frames.DEFAULT_WINDOW))
+
+    def open(self, stream: Stream) -> None:
+        """Give ``stream`` its ID. Its HEADERS must be sent before those of any later stream.
+
+        The caller must ensure that fewer than `open_limit` streams are open.
+        """
+        stream.connection = self
+        stream.id = stream_id = self._next_id
+        self._next_id = stream_id + 2
+        self.streams[stream_id] = stream
+        if stream_id >= frames.MAX_STREAM_ID - 2:
+            self._drain()  # IDs are used up (5.1.1): after a billion calls, a new connection is needed
+
+    def _drain(self) -> None:
+        self.draining = True
+        self.open_limit = 0
+        self.notify_closed = True
+
+    def headers_received(self, stream_id: int, block: HeaderBlock, end: bool) -> None:
+        """Handle a response, an interim response or trailers."""
+        stream = self.streams.get(stream_id)
+        if stream is None:
+            if self.is_idle(stream_id):
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"HEADERS on idle stream {stream_id}")
+            self.strike()
+            return
+        if stream.remote_closed:
+            raise StreamFault(ErrorCode.STREAM_CLOSED, "HEADERS after END_STREAM")
+        if stream.responded:
+            if block.role != TRAILERS:
+                validate(block, TRAILERS)
+            if not end:
+                raise StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
+            if stream.length_left:
+                stream.count_length(0, True)
+        else:
+            if block.role != RESPONSE:
+                validate(block, RESPONSE)
+            if not self._response(stream, block, end):
+                return
+        if end:
+            stream.fast_data = False
+            stream.remote_closed = True
+            if stream.local_closed and not stream.queued:
+                self._local_end(stream)
+        stream.on_headers(block, end)
+
+    def _response(self, stream: Stream, block: HeaderBlock, end: bool) -> bool:
+        """Handle response headers. Return False for interim ones (1xx), which gRPC does not need."""
+        if block.fields[0][1][:1] == b"1":
+            if end:
+                raise StreamFault(ErrorCode.PROTOCOL_ERROR, "interim response with END_STREAM")
+            self.strike()
+            return False
+        stream.responded = True
+        if block.content_length is not None and not end:
+            stream.length_left = block.content_length
+            stream.fast_data = False
+        return True
+
+    def is_idle(self, stream_id: int) -> bool:
+        return stream_id >= self._next_id or not stream_id & 1
+
+    def header_table_setting(self, size: int) -> None:
+        self.encoder.resize(size)
+
+    def max_streams_setting(self, limit: int) -> None:
+        if not self.draining:
+            self.open_limit = limit
+            self.stream_closed()
+
+    def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
+        first = not self.settled and not flags & frames.ACK
+        if first:
+            self.settled = True
+            self.open_limit = frames.MAX_STREAM_ID  # no limit, unless these SETTINGS have one
+        super()._on_settings(flags, stream_id, payload)
+        if first and self.on_settled is not None:
+            self.on_settled()
+
+    def stream_closed(self) -> None:
+        if self.draining:
+            if not self.streams:
+                self.closed = True  # the connection is of no more use
+        elif self.room is not None and len(self.streams) < self.open_limit:
+            self.room()
+
+    def connection_lost(self, reason: str) -> None:
+        self.open_limit = 0
+        super().connection_lost(reason)
+
+    def goaway_received(self, last_stream: int, code: int, debug: str) -> None:
+        """Stop opening streams. Those above ``last_stream`` were not processed, so they can be retried."""
+        self._drain()
+        reason = f"the server is going away ({code_name(code)}: {debug})"
+        for stream in [s for s in self.streams.values() if s.id > last_stream]:
+            self._forget(stream)
+            stream.on_closed(ErrorCode.REFUSED_STREAM, reason, processed=False)
+        if self.going_away is not None:
+            self.going_away(reason)
+        self.stream_closed()

@@ -1,0 +1,500 @@
+"""One HTTP/2 connection without I/O: bytes in, bytes out, and callbacks to streams (RFC 9113).
+
+Its user (`oarlock.rpc.http2.aio`, or a test) has four duties: it passes received bytes to `receive_data`,
+writes what `output.take()` returns, calls `tick` with the time about once a second, and reports the end with
+`connection_lost`.
+
+**Performance.** Nearly all traffic consists of two kinds of frames: HEADERS frames with a complete block, and
+DATA frames without padding. `receive_data` handles both inline, without an object per frame. Each type of
+frame also has its own method, for all other cases.
+
+**Errors.** If the peer violates the protocol, this module raises `ConnectionFault` or `StreamFault`
+internally. `receive_data` catches both, so its caller sees no exception."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from oarlock.rpc.http2 import flood_budget, frames
+from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault, code_name
+from oarlock.rpc.http2.flow_control import Output
+from oarlock.rpc.http2.frames import HEAD_SIZE, MAX_STREAM_ID, MAX_WINDOW
+from oarlock.rpc.http2.header_blocks import IncomingBlock, check_dependency, unpad
+from oarlock.rpc.http2.hpack import SHRINK_TO_NOTHING, Decoder, HeaderBlock
+from oarlock.rpc.http2.keepalive import Keepalive
+from oarlock.rpc.http2.limits import Limits
+from oarlock.rpc.http2.receive_budget import ReceiveBudget
+from oarlock.rpc.http2.stream import CONNECTION_LOST, Stream
+
+_STREAMS_PER_STRIKE: Final = 16  # streams that can be visited at the cost of one useless frame
+_STREAM_BYTES: Final = 4096  # memory of an open stream, including the task that serves it
+_SIMPLE_HEADERS: Final = frames.END_HEADERS | frames.PADDED | frames.HAS_PRIORITY
+
+
+class Connection:
+    """One end of an HTTP/2 connection, without I/O: the common part of client and server.
+
+    Attributes:
+        streams: open streams by ID.
+        output: the sending half of the connection.
+        closed: whether the connection is finished. The transport still has to write the rest of `output`
+            before it closes.
+        fault: the peer's error that ended the connection, if there was one.
+        draining: whether GOAWAY was sent or received, so that no new streams are possible.
+        peer, encrypted: the peer's address, and whether TLS is used. `oarlock.rpc.http2.aio` sets both.
+        certificate_name: the common name in the client's certificate, if certificates identify clients.
+            `oarlock.rpc.http2.aio` sets it.
+    """
+
+    is_server: bool = False
+
+    def __init__(self, limits: Limits) -> None:
+        self.limits = limits
+        self.streams: dict[int, Stream] = {}
+        self.output = Output(limits, self._local_end, end_matters=self.is_server)
+        self.decoder = Decoder(limits)
+        self.closed = self.draining = self.notify_closed = self.encrypted = False
+        self.fault: ConnectionFault | None = None
+        self.peer = self.certificate_name = ""
+        self.stream_window = max(limits.stream_window, 0 if self.is_server else limits.response_window)
+        self.window_batch = self.stream_window // 2
+        self.intake = ReceiveBudget(limits.large_requests, self.output)
+        self.receive_buffered = 0
+        self.kept = 0
+        """Bytes of large requests that have not been answered yet."""
+        self.last_peer_stream = 0
+        self.ready = False
+        """Whether the peer's preface and the start of its first SETTINGS have arrived."""
+        self.watch = Keepalive(limits)
+        self._strikes = flood_budget.strikes(limits)
+        self._resets = flood_budget.resets(limits)
+        self._settled = self._newest = 0  # the newest stream at the last tick but one, and at the last
+        self._tail = b""
+        self._block = IncomingBlock(limits)
+        self._received = 0  # flow-controlled bytes not yet returned to the peer's window
+        self._our_resets: dict[int, None] = {}
+        self._slow: dict[int, Callable[[int, int, bytes], None]] = {
+            frames.DATA: self._on_data,
+            frames.HEADERS: self._on_headers,
+            frames.PRIORITY: self._on_priority,
+            frames.RST_STREAM: self._on_rst_stream,
+            frames.SETTINGS: self._on_settings,
+            frames.PUSH_PROMISE: self._on_unexpected,
+            frames.PING: self._on_ping,
+            frames.GOAWAY: self._on_goaway,
+            frames.WINDOW_UPDATE: self._on_window_update,
+            frames.CONTINUATION: self._on_unexpected,
+        }
+
+    # Input
+
+    def receive_data(self, data: bytes) -> None:
+        """Process received bytes. Then write ``output.take()`` and check `closed`. Never raises."""
+        if self.closed:
+            return
+        self.watch.heard = True
+        if self._tail:
+            data = self._tail + data
+        pos = 0
+        try:
+            if not self.ready:
+                pos = self._begin(data)
+            if self.ready:
+                pos = self._frames(data, pos)
+            if self._received:
+                self._replenish_connection()
+            if self.is_server and self.output.overflowing:  # a client's requests are its own memory
+                raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "answers are not being read")
+        except ConnectionFault as fault:
+            self.fail(fault)
+            pos = len(data)
+        self._tail = data[pos:]
+        if pos:
+            self.watch.completed = True
+
+    def _frames(self, data: bytes, pos: int) -> int:
+        """Process all complete frames from ``pos`` on. Return the position of the first incomplete one."""
+        size = len(data)
+        unpack = frames.HEAD.unpack_from
+        streams = self.streams
+        remembered = self.decoder.remembered
+        window = self.stream_window
+        incoming = self._block
+        while size - pos >= HEAD_SIZE:
+            high, low, kind, flags, stream_id = unpack(data, pos)
+            length = high << 8 | low
+            if length > frames.DEFAULT_FRAME_SIZE:  # we never announce another SETTINGS_MAX_FRAME_SIZE
+                raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"frame of {length} bytes")
+            pos += HEAD_SIZE
+            end = pos + length
+            if end > size:
+                return pos - HEAD_SIZE
+            stream_id &= MAX_STREAM_ID  # the reserved bit is ignored
+            try:
+                if incoming.stream_id:
+                    self._block_received(stream_id, incoming.go_on(kind, flags, stream_id, data[pos:end]))
+                elif kind == frames.DATA and flags <= frames.END_STREAM:
+                    stream = streams.get(stream_id)
+                    if stream is None or not stream.fast_data or not (length or flags):
+                        self._on_data(flags, stream_id, data[pos:end])
+                    else:
+                        used = stream.recv_used + length
+                        if used > window:
+                            raise StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the stream window")
+                        self._received += length
+                        if flags:
+                            stream.fast_data = False
+                            stream.remote_closed = True
+                            stream.on_data(data[pos:end], True)
+                            if stream.local_closed and not stream.closed and not stream.queued:
+                                self._forget(stream)
+                        else:
+                            stream.recv_used = used
+                            stream.on_data(data[pos:end], False)
+                elif kind == frames.HEADERS and flags & _SIMPLE_HEADERS == frames.END_HEADERS:
+                    raw = data[pos:end]
+                    block = remembered.get(raw)
+                    if block is None:
+                        if not stream_id:
+                            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "HEADERS on stream 0")
+                        block = self.decoder.decode(raw)
+                    self.headers_received(stream_id, block, bool(flags & frames.END_STREAM))
+                else:
+                    handler = self._slow.get(kind)
+                    if handler is None:
+                        self.strike()  # unknown types are ignored (5.5)
+                    else:
+                        handler(flags, stream_id, data[pos:end])
+            except StreamFault as fault:
+                self._stream_fault(stream_id, fault)
+            if self.closed:
+                return size
+            pos = end
+        return pos
+
+    def headers_received(self, stream_id: int, block: HeaderBlock, end: bool) -> None:
+        """Handle a complete header block. Client and server do this differently."""
+        raise NotImplementedError
+
+    def _begin(self, data: bytes) -> int:
+        """Check the peer's preface, and set `ready` when its SETTINGS frame starts. Return that position."""
+        start = len(frames.PREFACE) if self.is_server else 0
+        if data[:start] != frames.PREFACE[: min(start, len(data))]:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "not an HTTP/2 connection preface")
+        if len(data) < start + HEAD_SIZE:
+            return 0
+        kind, flags = data[start + 3], data[start + 4]
+        if not self.is_server and data.startswith(b"HTTP/1."):
+            text = "it answers in HTTP/1: it may want https://, or serve something else"
+            raise ConnectionFault(ErrorCode.HTTP_1_1_REQUIRED, text)
+        if kind != frames.SETTINGS or flags & frames.ACK:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
+        self.ready = True
+        return start
+
+    # DATA
+
+    def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
+        if not stream_id:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "DATA on stream 0")
+        size = len(payload)
+        self._received += size
+        data = unpad(payload) if flags & frames.PADDED else payload
+        stream = self.streams.get(stream_id)
+        if stream is None:
+            self._on_closed_stream(stream_id)
+            return
+        if stream.remote_closed:
+            raise StreamFault(ErrorCode.STREAM_CLOSED, "DATA after END_STREAM")
+        end = bool(flags & frames.END_STREAM)
+        if not data and not end:
+            self.strike()
+        if stream.recv_used + size > self.stream_window:
+            raise StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the stream window")
+        stream.recv_used += size
+        stream.count_length(len(data), end)
+        if end:
+            self.end_received(stream, data)
+        else:
+            if size > len(data):
+                stream.consume(size - len(data))
+            if data:
+                stream.on_data(data, False)
+
+    def end_received(self, stream: Stream, data: bytes = b"") -> None:
+        """Handle the end of the peer's side of ``stream``, with the last piece of the body."""
+        stream.fast_data = False
+        stream.remote_closed = True
+        stream.on_data(data, True)
+        if stream.local_closed and not stream.queued:
+            self._forget(stream)
+
+    def _on_closed_stream(self, stream_id: int) -> None:
+        """Handle DATA on a closed stream, which is ignored after our reset, and on an idle one (5.1)."""
+        if self.is_idle(stream_id):
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"frame on idle stream {stream_id}")
+        self.strike()
+        if stream_id not in self._our_resets:
+            self._send_reset(stream_id, ErrorCode.STREAM_CLOSED)
+
+    def is_idle(self, stream_id: int) -> bool:
+        """Return whether a stream with this ID was never opened."""
+        raise NotImplementedError
+
+    # HEADERS, CONTINUATION, PRIORITY: see `oarlock.rpc.http2.header_blocks`
+
+    def _on_headers(self, flags: int, stream_id: int, payload: bytes) -> None:
+        if not stream_id:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "HEADERS on stream 0")
+        self._block_received(stream_id, self._block.begin(flags, stream_id, payload))
+
+    def _block_received(self, stream_id: int, raw: bytes | None) -> None:
+        if raw is not None:  # None: the block is not complete yet
+            block = self.decoder.remembered.get(raw) or self.decoder.decode(raw)
+            self.headers_received(stream_id, block, self._block.ends_stream)
+
+    def _on_priority(self, flags: int, stream_id: int, payload: bytes) -> None:
+        """Check the frame and ignore it, because priorities are deprecated (5.3)."""
+        if not stream_id:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
+        self.strike()
+        if len(payload) != 5:
+            raise StreamFault(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY is not five bytes")
+        check_dependency(stream_id, payload)
+
+    def _on_unexpected(self, flags: int, stream_id: int, payload: bytes) -> None:
+        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS, or PUSH_PROMISE")
+
+    # Control frames
+
+    def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes) -> None:
+        if len(payload) != 4:
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM is not four bytes")
+        if not stream_id or self.is_idle(stream_id):
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"RST_STREAM on idle stream {stream_id}")
+        stream = self.streams.get(stream_id)
+        if stream is None:
+            self.strike()
+            return
+        code = int.from_bytes(payload, "big")
+        self._forget(stream)
+        reason = f"stream reset by the peer: {code_name(code)}"
+        stream.on_closed(code, reason, processed=code != ErrorCode.REFUSED_STREAM)
+        if self.is_server and stream_id > self._settled:
+            self._resets.strike(self.output.whole_messages)
+
+    def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
+        if stream_id:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "SETTINGS on a stream")
+        if len(payload) % 6 or (flags & frames.ACK and payload):
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS of a wrong size")
+        self.strike()
+        if flags & frames.ACK:
+            return
+        for key, value in frames.parse_settings(payload):
+            self._setting(key, value)
+        self.output.write(frames.SETTINGS_ACK)
+        self.output.drain()
+
+    def _setting(self, key: int, value: int) -> None:
+        if key == frames.SETTINGS_INITIAL_WINDOW_SIZE:
+            # This is the only setting that makes us visit every stream, for a frame of six bytes.
+            self.strike(len(self.streams) // _STREAMS_PER_STRIKE)
+            self.output.set_initial_window(value, self.streams)
+        elif key == frames.SETTINGS_MAX_FRAME_SIZE:
+            if not frames.DEFAULT_FRAME_SIZE <= value <= frames.MAX_FRAME_SIZE:
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"SETTINGS_MAX_FRAME_SIZE {value}")
+            # We keep the default size: larger frames would save little.
+        elif key == frames.SETTINGS_HEADER_TABLE_SIZE:
+            self.header_table_setting(value)
+        elif key == frames.SETTINGS_MAX_CONCURRENT_STREAMS:
+            self.max_streams_setting(value)
+        elif key == frames.SETTINGS_ENABLE_PUSH and (value > 1 or (value and not self.is_server)):
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"SETTINGS_ENABLE_PUSH {value}")
+
+    def header_table_setting(self, size: int) -> None:
+        """Handle the limit for our encoder's table. We use no table, and say so once (RFC 7541, 4.2)."""
+        if size < self.limits.header_table:
+            self.output.block_prefix = SHRINK_TO_NOTHING
+
+    def max_streams_setting(self, limit: int) -> None:
+        """Handle the peer's limit for the streams that we open. A server opens none."""
+
+    def _on_ping(self, flags: int, stream_id: int, payload: bytes) -> None:
+        if stream_id:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "PING on a stream")
+        if len(payload) != 8:
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "PING is not eight bytes")
+        self.strike()
+        if flags & frames.ACK:
+            self.ping_answered(payload)
+        else:
+            self.output.write(frames.ping(payload, ack=True))
+
+    def ping_answered(self, payload: bytes) -> None:
+        """Handle the answer to our PING."""
+
+    def _on_goaway(self, flags: int, stream_id: int, payload: bytes) -> None:
+        if stream_id:
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "GOAWAY on a stream")
+        if len(payload) < 8:
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "GOAWAY too short")
+        self.strike()
+        self.goaway_received(*frames.parse_goaway(payload))
+
+    def goaway_received(self, last_stream: int, code: int, debug: str) -> None:
+        """Handle GOAWAY. It does not concern a server, which opens no streams."""
+
+    def _on_window_update(self, flags: int, stream_id: int, payload: bytes) -> None:
+        if len(payload) != 4:
+            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE is not four bytes")
+        self.strike()
+        increment = int.from_bytes(payload, "big") & MAX_WINDOW
+        if not stream_id:
+            if not increment:
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0")
+            self.output.grant_connection(increment)
+            return
+        stream = self.streams.get(stream_id)
+        if stream is None:
+            if self.is_idle(stream_id):
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"WINDOW_UPDATE on idle stream {stream_id}")
+            return
+        if not increment:
+            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0")
+        self.output.grant_stream(stream, increment)
+
+    # Receive windows
+
+    def _replenish_connection(self) -> None:
+        """Return used window to the peer in batches of half its size: see `Limits.connection_window`."""
+        if self._received > self.limits.connection_window:
+            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the connection window")
+        if self._received * 2 >= self.limits.connection_window:
+            self.output.write(frames.window_update(0, self._received))
+            self._received = 0
+
+    def replenish(self, stream: Stream) -> None:
+        """Return the consumed bytes of ``stream`` to the peer's window."""
+        self.output.write(frames.window_update(stream.id, stream.recv_unreported))
+        stream.recv_used -= stream.recv_unreported
+        stream.recv_unreported = 0
+
+    def buffered(self, change: int, code: ErrorCode = ErrorCode.ENHANCE_YOUR_CALM) -> None:
+        """Change the number of received bytes that the application holds: unfinished or unread messages.
+
+        Raises:
+            StreamFault: the connection holds more than `Limits.max_receive_buffer`. Its code is ``code``.
+        """
+        self.receive_buffered += change
+        if change > 0 and self.receive_buffered > self.limits.max_receive_buffer:
+            raise StreamFault(code, "too many unfinished messages on one connection")
+
+    @property
+    def held(self) -> int:
+        """Memory held for the peer: unread output, input that is not consumed or answered, open streams."""
+        return self.output.queued + self.receive_buffered + self.kept + _STREAM_BYTES * len(self.streams)
+
+    # Ends of streams
+
+    def _local_end(self, stream: Stream) -> None:
+        """Handle the end of our side of ``stream``: everything is sent."""
+        if stream.remote_closed:
+            if not stream.closed:
+                stream.closed = True
+                self.streams.pop(stream.id, None)
+                if self.notify_closed:
+                    self.stream_closed()
+        elif self.is_server and not stream.closed:
+            # The answer is complete, so the rest of the request is not needed (8.1).
+            self.reset_stream(stream, ErrorCode.NO_ERROR)
+
+    def _forget(self, stream: Stream) -> None:
+        if not stream.closed:
+            stream.closed = True
+            self.streams.pop(stream.id, None)
+            if stream.queued:
+                self.output.forget(stream)
+            if self.notify_closed:
+                self.stream_closed()
+
+    def stream_closed(self) -> None:
+        """Handle the end of a stream. Only called while `notify_closed` is set."""
+
+    def reset_stream(self, stream: Stream, code: ErrorCode) -> None:
+        """End ``stream`` with RST_STREAM."""
+        self._send_reset(stream.id, code)
+        self._forget(stream)
+
+    def _send_reset(self, stream_id: int, code: int) -> None:
+        self.output.write(frames.reset(stream_id, code))
+        self._remember_reset(stream_id)
+
+    def _remember_reset(self, stream_id: int) -> None:
+        self._our_resets[stream_id] = None
+        if len(self._our_resets) > self.limits.remembered_resets:
+            del self._our_resets[next(iter(self._our_resets))]
+
+    def _stream_fault(self, stream_id: int, fault: StreamFault) -> None:
+        """End a stream on which the peer made an error, or for which there is no room.
+
+        A client can also use errors to cancel requests, so they count as resets ("MadeYouReset",
+        CVE-2025-8671). A lack of room does not, which can affect thousands of honest requests at once."""
+        stream = self.streams.get(stream_id)
+        self._send_reset(stream_id, fault.code)
+        if stream is not None:
+            self._forget(stream)
+            stream.on_closed(fault.code, fault.reason, processed=True)
+        try:
+            self.strike()
+            if stream is not None and self.is_server and fault.code != ErrorCode.REFUSED_STREAM:
+                self._resets.strike(self.output.whole_messages)
+        except ConnectionFault as end:
+            self.fail(end)
+
+    def strike(self, weight: int = 1) -> None:
+        """Count a frame that carried nothing useful.
+
+        Raises:
+            ConnectionFault: ENHANCE_YOUR_CALM, because there were too many of them.
+        """
+        self._strikes.strike(self.output.whole_messages + self.output.full_frames, weight)
+
+    # Ends of connections
+
+    def fail(self, fault: ConnectionFault) -> None:
+        """Send GOAWAY and stop (5.4.1). The shell writes what is left and closes the transport."""
+        if self.closed:
+            return
+        self.fault = fault
+        self.output.write(frames.goaway(self.last_peer_stream, fault.code, fault.reason))
+        self.connection_lost(f"connection closed: {fault}")
+
+    def connection_lost(self, reason: str) -> None:
+        """End all open streams, because the connection is gone. May be called again."""
+        self.closed = True
+        self._tail = b""
+        self._block.forget()
+        for stream in list(self.streams.values()):
+            self._forget(stream)
+            stream.on_closed(CONNECTION_LOST, reason, processed=True)
+
+    def tick(self, now: float) -> None:
+        """Check whether the peer is alive and makes progress. Call this about once a second, then flush.
+
+        Args:
+            now: seconds of any monotonic clock.
+        """
+        if self.closed:
+            return
+        elapsed = self.watch.advance(now)
+        self._settled, self._newest = self._newest, self.last_peer_stream
+        self._strikes.forgive(elapsed)
+        self._resets.forgive(elapsed)
+        try:
+            if self.is_server and self.output.overflowing:  # a client's requests are its own memory
+                raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "answers are not being read")
+            self.watch.check(self, now, partial=bool(self._tail or self._block.stream_id))
+        except ConnectionFault as fault:
+            self.fail(fault)

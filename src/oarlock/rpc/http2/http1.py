@@ -1,0 +1,390 @@
+"""A small, strict HTTP/1.1 server for curl, browsers and health checks, on the port of HTTP/2 (RFC 9112).
+
+A connection answers one request at a time, in order. The handler is called when a request is complete.
+Further requests that arrive meanwhile wait, and their size is limited. `http1_request` determines where a
+request ends.
+
+Like the HTTP/2 connection, this module does no I/O. Both have the same interface for `oarlock.rpc.http2.aio`,
+which passes bytes to `receive_data`, writes the result of ``output.take()``, and calls `tick` with the time.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import Final
+
+from oarlock.rpc.http2.exchange import Exchange, Handler, Headers
+from oarlock.rpc.http2.http1_request import Chunks, Head, Refused, looks_like_a_request
+from oarlock.rpc.http2.limits import Limits
+
+_MAX_PIPELINED: Final = 64
+"""Requests that are answered without a pause. A client that sends more in one batch is refused."""
+_WORTH_SHARING: Final = 16 * 1024
+"""In bytes. Larger pieces may wait in the queues of many connections, and are not copied for each of them."""
+_CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+_LAST_CHUNK: Final = b"0\r\n\r\n"
+
+
+class Http1Connection:
+    """One HTTP/1.1 connection of a server, without I/O.
+
+    Args:
+        date: returns the value of the Date header, or "" for answers without this header.
+
+    Attributes:
+        output: the bytes that still have to be sent.
+        closed: whether the connection is finished and all is sent, so that the transport can be closed.
+        peer: address of the client. `oarlock.rpc.http2.aio` sets it, and whether the connection is
+            `encrypted`.
+        kept: memory in bytes that the handler uses to build the answer.
+    """
+
+    is_server = True
+    fault = None
+    encrypted = False
+
+    def __init__(self, limits: Limits, handler: Handler, date: Callable[[], str] = str) -> None:
+        self.output = Output(limits, self._on_room)
+        self.peer = ""
+        self.kept = 0
+        self._limits = limits
+        self._handler = handler
+        self.date = date
+        self._buffer = bytearray()
+        self._head: Head | None = None
+        """Head of the request that is being received or answered."""
+        self._chunks: Chunks | None = None
+        self._exchange: Exchange | None = None
+        """The request that is being answered."""
+        self._receive: Callable[[bytes], None] | None = None
+        """Gets all further bytes if the connection has switched to another protocol."""
+        self._last = False
+        """Whether no more requests are accepted."""
+        self._advancing = False
+        self._since: float | None = None
+        """When we started to wait for the client; None means that the next tick sets it."""
+
+    @property
+    def closed(self) -> bool:
+        return self._last and self._exchange is None and not self.output.queued and not self.output.paused
+
+    @property
+    def held(self) -> int:
+        """Memory held for the client, in bytes."""
+        body = 0 if self._chunks is None else self._chunks.held
+        return self.output.queued + len(self._buffer) + body + self.kept
+
+    # Requests
+
+    def receive_data(self, data: bytes) -> None:
+        """Process received bytes. Never raises for invalid input."""
+        if self._receive is not None:
+            self._since = None
+            return self._receive(data)
+        if self._last and self._exchange is None:
+            return
+        if not self._buffer and self._head is None:
+            self._since = None
+        self._buffer += data
+        if self._exchange is None:
+            self._advance()
+        if len(self._buffer) > self._limits.max_http1_head + self._limits.max_http_body:
+            self.cut()  # no honest client sends that much without waiting for an answer
+
+    def _advance(self) -> None:
+        """Answer the received requests in order, until we have to wait for something."""
+        if self._advancing:
+            return
+        self._advancing = True
+        try:
+            for _ in range(_MAX_PIPELINED):
+                if self._last or self._exchange is not None or self.output.full or not self._request():
+                    return
+            raise Refused(429, "too many pipelined requests")
+        except Refused as refused:
+            self._refuse(refused)
+        finally:
+            self._advancing = False
+
+    def _request(self) -> bool:
+        """Pass the next request to the handler. Return False if it is not complete."""
+        head = self._head
+        if head is None:
+            head = self._read_head()
+            if head is None:
+                return False
+        body = self._read_body(head)
+        if body is None:
+            if head.expects and not self._buffer:
+                self.output.write(_CONTINUE)
+            head.expects = False
+            return False
+        self._since = None
+        self._exchange = exchange = _Http1Exchange(self, head, body)
+        self._handler(exchange)
+        if self._receive is not None and self._buffer:
+            early = bytes(self._buffer)
+            self._buffer.clear()
+            self._receive(early)
+        return True
+
+    def _read_head(self) -> Head | None:
+        buffer, limit = self._buffer, self._limits.max_http1_head
+        if not looks_like_a_request(buffer):
+            raise Refused(400, "this is neither HTTP/1.1 nor HTTP/2")
+        end = buffer.find(b"\r\n\r\n", 0, limit)
+        if end < 0:
+            if len(buffer) >= limit:
+                raise Refused(431, "request head is too large")
+            return None
+        data = bytes(buffer[:end])
+        del buffer[: end + 4]
+        self._head = head = Head(data)
+        if head.length is None:
+            self._chunks = Chunks(self._limits.max_http_body, limit)
+        elif head.length > self._limits.max_http_body:
+            raise Refused(413, "the request body is too large")
+        self._since = None
+        return head
+
+    def _read_body(self, head: Head) -> bytes | None:
+        if self._chunks is not None:
+            return self._chunks.take(self._buffer)
+        length = head.length or 0
+        if len(self._buffer) < length:
+            return None
+        body = bytes(self._buffer[:length])
+        del self._buffer[:length]
+        return body
+
+    def _refuse(self, refused: Refused) -> None:
+        body = f"{refused.reason}\n".encode()
+        self._last = True
+        self.output.write(_head(refused.status, self.dated(()), len(body), keep_alive=False) + body)
+
+    # Answers
+
+    def dated(self, headers: Headers) -> Headers:
+        """Return these headers with the date added."""
+        date = self.date()
+        return [*headers, ("Date", date)] if date else headers
+
+    def switch(self, receive: Callable[[bytes], None]) -> None:
+        """Pass all further bytes to another protocol."""
+        self._receive = receive
+
+    def answered(self) -> None:
+        """Continue with the next request, because the current one is answered."""
+        self._receive = None
+        head, self._head, self._chunks, self._exchange = self._head, None, None, None
+        self._since = None
+        if head is None or not head.keep_alive:
+            self._last = True
+        elif self._buffer:
+            self._advance()
+
+    def _on_room(self) -> None:
+        """Continue after the client has read queued output."""
+        if self._exchange is not None:
+            self._exchange.on_writable()
+        elif self._buffer:
+            self._advance()
+
+    # Time and ends
+
+    def tick(self, now: float) -> None:
+        """Close the connection if the client is silent for too long, or sends or reads too slowly.
+
+        Args:
+            now: seconds of any monotonic clock.
+        """
+        limits, output = self._limits, self.output
+        answering = (self._exchange is not None or output.queued) and not self._switched_idle
+        if self._since is None or (answering and (not output.queued or output.taken >= limits.stall_bytes)):
+            self._since = now
+            output.taken = 0
+            return
+        if answering:
+            if self._exchange is not None and self._exchange.streaming:
+                self._since = now  # the reader of a watch may pause; the kernel checks that it is alive
+                return
+            bound = limits.stall_timeout
+        elif self._head is not None:
+            bound = limits.request_timeout
+        else:
+            bound = limits.handshake_timeout if self._buffer else limits.http1_idle_timeout
+        if now - self._since > bound:
+            self.cut()
+
+    @property
+    def _switched_idle(self) -> bool:
+        """Whether the client has switched to another protocol, but not sent a request yet."""
+        return self._receive is not None and self._exchange is not None and not self._exchange.streaming
+
+    def shutdown(self) -> None:
+        """Accept no more requests. `closed` becomes true when the current one is answered."""
+        self._last = True
+        if self._switched_idle:
+            self.cut()
+
+    def cut(self) -> None:
+        """End the connection at once, even in the middle of a request."""
+        self.connection_lost("")
+
+    def connection_lost(self, reason: str) -> None:
+        """End the current exchange, because the connection is gone. May be called again."""
+        exchange, self._exchange = self._exchange, None
+        self._receive = None
+        self._last = True
+        self._buffer.clear()
+        self.output.close()
+        if exchange is not None:
+            exchange.leave()
+
+
+class _Http1Exchange(Exchange):
+    """One request over HTTP/1.1, and its answer, which is chunked if its length is unknown."""
+
+    def __init__(self, connection: Http1Connection, head: Head, body: bytes) -> None:
+        super().__init__(head.method, head.target, head.headers, body, connection.peer)
+        self.encrypted = connection.encrypted
+        self._connection = connection
+        self._head = head
+        self._chunked = False
+
+    @property
+    def writable(self) -> bool:
+        return not self._connection.output.full
+
+    def _send_head(self, status: int, headers: Headers, length: int | None) -> None:
+        self._chunked = length is None and self._head.modern
+        self._head.keep_alive &= length is not None or self._chunked
+        headers = self._connection.dated(headers)
+        data = _head(status, headers, length, keep_alive=self._head.keep_alive, chunked=self._chunked)
+        self._connection.output.write(data)
+
+    def _send(self, data: bytes, *, end: bool) -> None:
+        if data:
+            output = self._connection.output
+            if not self._chunked:
+                output.write(data)
+            elif len(data) < _WORTH_SHARING:
+                output.write(b"%x\r\n%b\r\n" % (len(data), data))
+            else:
+                output.write(b"%x\r\n" % len(data))
+                output.write(data)
+                output.write(b"\r\n")
+        if end:
+            if self._chunked and not self.bodiless:
+                self._connection.output.write(_LAST_CHUNK)
+            self._connection.answered()
+
+    def _break_off(self) -> None:
+        self._connection.cut()
+
+    def switch(
+        self, headers: Headers, receive: Callable[[bytes], None]
+    ) -> Callable[[bytes | memoryview], None]:
+        self._begun = True
+        self._head.keep_alive = False
+        output = self._connection.output
+        output.write(_head(101, [("Connection", "Upgrade"), *headers], None, keep_alive=True))
+        self._connection.switch(receive)
+        return output.write
+
+    def hold(self, change: int) -> None:
+        self._connection.kept += change
+
+
+class Output:
+    """The queue of bytes that an HTTP/1.1 connection still has to send.
+
+    Attributes:
+        parts: the bytes, in order.
+        queued: number of these bytes.
+        taken: bytes that the transport accepted since the caller last reset this to 0.
+        full: whether the handler should wait. It becomes true when `Limits.stream_output` bytes are queued,
+            and false when fewer than half as many are left.
+        paused: whether the transport's own buffer is full.
+        scheduled: whether the queue will soon be written anyway.
+        wake: called when there is something to write and `scheduled` is false.
+    """
+
+    def __init__(self, limits: Limits, on_room: Callable[[], None]) -> None:
+        self._limits = limits
+        self._on_room = on_room
+        self.wake: Callable[[], None] = _nobody_to_wake
+        self.parts: deque[bytes | memoryview] = deque()
+        self.queued = self.taken = 0
+        self.full = self.paused = self.scheduled = False
+
+    def write(self, data: bytes | memoryview) -> None:
+        """Queue bytes for sending."""
+        self.parts.append(data)
+        self.queued += len(data)
+        if self.queued >= self._limits.stream_output:
+            self.full = True
+        if not self.scheduled:
+            self.scheduled = True
+            self.wake()
+
+    def take(self) -> bytes:
+        """Return the next bytes to write. Call this again until it returns nothing."""
+        self.scheduled = True  # bytes that are queued during this call are part of the same flush
+        batch = self._limits.output_batch
+        pieces: list[bytes | memoryview] = []
+        size = 0
+        while self.parts and size < batch and not self.paused:
+            piece = self.parts.popleft()
+            if size + len(piece) > batch:
+                view = memoryview(piece)
+                piece, rest = view[: batch - size], view[batch - size :]
+                self.parts.appendleft(rest)
+            pieces.append(piece)
+            size += len(piece)
+        self.queued -= size
+        self.taken += size
+        if self.full and self.queued < self._limits.stream_output // 2:
+            self.full = False
+            self._on_room()
+        self.scheduled = False
+        return b"".join(pieces)
+
+    def pause(self) -> None:
+        """Stop writing, because the transport's buffer is full."""
+        self.paused = True
+
+    def resume(self) -> None:
+        """Write again, because the transport has room. The caller flushes next."""
+        self.paused = False
+
+    def close(self) -> None:
+        """Discard what is queued and the callback, because the client is gone."""
+        self._on_room = _nobody_to_wake
+        self.parts.clear()
+        self.queued = 0
+        self.full = self.paused = False
+
+
+def _head(
+    status: int, headers: Headers, length: int | None, *, keep_alive: bool, chunked: bool = False
+) -> bytes:
+    try:
+        phrase = HTTPStatus(status).phrase
+    except ValueError:
+        phrase = ""
+    lines = [f"HTTP/1.1 {status} {phrase}"]
+    lines += [f"{name}: {value}" for name, value in headers]
+    if length is not None:
+        lines.append(f"content-length: {length}")
+    elif chunked:
+        lines.append("transfer-encoding: chunked")
+    if not keep_alive:
+        lines.append("connection: close")
+    return "\r\n".join(lines).encode("latin-1") + b"\r\n\r\n"
+
+
+def _nobody_to_wake() -> None:
+    """Do nothing. The default for a connection without a shell, whose user flushes it."""

@@ -1,0 +1,141 @@
+"""One HTTP/2 stream, as the application sees it (RFC 9113, section 5.1).
+
+An application derives from `Stream` and overrides the ``on_...`` methods, which the connection calls when
+frames arrive. The application answers with the other methods. Each request is one such object.
+
+The state of a stream consists of three flags::
+
+    remote_closed   the peer has sent END_STREAM (half-closed (remote))
+    local_closed    the application has finished sending; data and END_STREAM may still be queued
+    closed          the connection has forgotten the stream; there are no more callbacks
+
+Rarely used fields have their initial value in the class, which makes it cheap to create a stream. Those that
+every request uses do not, because Python reads and writes such attributes several times more slowly.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from oarlock.rpc.http2.errors import ErrorCode, StreamFault
+from oarlock.rpc.http2.hpack import HeaderBlock
+
+if TYPE_CHECKING:
+    from oarlock.rpc.http2.connection import Connection
+
+CONNECTION_LOST: Final = -1
+"""The ``code`` of `Stream.on_closed` if the connection is gone, and not only the stream."""
+
+
+class Stream:
+    """One HTTP/2 request and its response. On a closed stream, all methods do nothing."""
+
+    responded: bool = False
+    """On the client: whether the final response headers have arrived, so that the next ones are trailers."""
+
+    fast_data: bool
+    """Whether DATA may use the fast path: the peer's side is open, and no content-length must be checked."""
+
+    length_left: int | None = None
+    """Bytes of the body that are missing according to content-length; None if that was not declared."""
+
+    recv_used: int
+    """Used part of the receive window: bytes received and not yet returned to the peer."""
+
+    recv_unreported: int
+    """Consumed bytes that are not yet returned by a WINDOW_UPDATE. Invariant: at most `recv_used`."""
+
+    window_delta: int
+    """Send window minus the peer's SETTINGS_INITIAL_WINDOW_SIZE. A change of that setting thus changes the
+    window of every open stream without visiting it (section 6.9.2)."""
+
+    queue: deque[bytes | memoryview] | None = None
+    """Body bytes that have to wait because of flow control or a slow transport."""
+
+    queue_offset: int = 0
+    """Number of bytes of the first queued piece that are already sent."""
+
+    queued: int
+    """Number of bytes in `queue` that are still to be sent."""
+
+    full: bool = False
+    """Whether the queue has reached `Limits.stream_output`, and has not fallen to half of it since."""
+
+    queued_end: bytes | None = None
+    """The end of the stream, sent after the queue: a block of trailers, or b"" for a bare END_STREAM."""
+
+    drained_since_sweep: int = 0
+    """Queued bytes that were sent since the last stall check."""
+
+    stalled_sweeps: int = 0
+    """Number of consecutive stall checks without enough progress."""
+
+    long_lived: bool = False
+    """Whether the request may stay unfinished, and its reader may pause, for any time (streaming calls).
+    Otherwise, `Limits.request_timeout` and `stall_timeout` apply. Only set this while nothing is queued."""
+
+    age_sweeps: int = 0
+    """Number of stall checks since the start of the request, while it is unfinished."""
+
+    def __init__(self, connection: Connection, stream_id: int) -> None:
+        self.connection = connection
+        self.id = stream_id
+        self.remote_closed = self.local_closed = self.closed = False
+        self.fast_data = True
+        self.recv_used = self.recv_unreported = self.window_delta = self.queued = 0
+
+    def count_length(self, size: int, end: bool) -> None:
+        """Check the body against its declared content-length (8.1.1). Raises `StreamFault`."""
+        if self.length_left is None:
+            return
+        self.length_left -= size
+        if self.length_left < 0 or (end and self.length_left):
+            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "body does not have the declared content-length")
+
+    # Events, which the application overrides.
+
+    def on_headers(self, block: HeaderBlock, end: bool) -> None:
+        """Handle response headers or trailers. A server's constructor gets the request headers."""
+
+    def on_data(self, data: bytes, end: bool) -> None:
+        """Handle body bytes. They use up the peer's window until `consume` returns them."""
+
+    def on_closed(self, code: int, reason: str, *, processed: bool) -> None:
+        """Handle the early end of the stream: either side reset it, or the connection is gone.
+
+        ``processed`` is False if the peer has certainly not processed the request, so that a retry is safe.
+        """
+
+    def on_writable(self) -> None:
+        """Handle the queue's fall below half of the limit at which `writable` became False."""
+
+    # Actions, which the application calls.
+
+    def send_headers(self, block: bytes, *, end: bool = False) -> None:
+        """Send an encoded block after all queued data: headers, or trailers with ``end``."""
+        if not self.closed and not self.local_closed:
+            self.connection.output.headers(self, block, end)
+
+    def send_data(self, data: bytes, *, end: bool = False) -> None:
+        """Send body bytes as far as flow control permits, and queue the rest. The limits bound the queue."""
+        if not self.closed and not self.local_closed:
+            self.connection.output.data(self, data, end)
+
+    def reset(self, code: ErrorCode = ErrorCode.CANCEL) -> None:
+        """Cancel the stream. `on_closed` is not called."""
+        if not self.closed:
+            self.connection.reset_stream(self, code)
+
+    def consume(self, size: int) -> None:
+        """Return ``size`` received bytes to the peer's window, in batches of half a window."""
+        if self.closed or self.remote_closed:
+            return
+        self.recv_unreported += size
+        if self.recv_unreported >= self.connection.window_batch:
+            self.connection.replenish(self)
+
+    @property
+    def writable(self) -> bool:
+        """Whether more can be sent now without waiting. If not, wait for `on_writable`."""
+        return not self.full

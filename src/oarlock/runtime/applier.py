@@ -1,0 +1,275 @@
+"""Applies committed entries to the state machine, in order and once, and installs snapshots.
+
+Batches that take long are applied in a worker thread. Meanwhile, later batches wait, and the member continues
+to lead, follow and vote.
+
+If the disk is full, the member takes no part in the cluster until there is space again.
+
+A member is *halted* if its state machine cannot apply an entry, or has a wrong state. It then applies nothing
+and answers no request, until a snapshot replaces the state. It still votes and stores entries, so that the
+members with other code keep their majority.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from oarlock.errors import (
+    Busy,
+    DiskFull,
+    IncompatibleCode,
+    OarlockError,
+    OutcomeUnknown,
+    RequestError,
+    Stopped,
+    invariant,
+)
+from oarlock.machine import Command, Machine, TakesLong
+from oarlock.raft import EntryKind, Raft, Ready
+from oarlock.raft.messages import InstallSnapshot
+from oarlock.raft.types import Index, NodeId, Snapshot, StoredSnapshot
+from oarlock.runtime.changes import ChangeRequests
+from oarlock.runtime.cluster_events import ClusterEvents
+from oarlock.runtime.metrics import RuntimeMetrics
+from oarlock.runtime.proposals import Ours, Proposals
+from oarlock.runtime.reads import Reads
+from oarlock.runtime.settings import Host
+from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
+from oarlock.runtime.snapshot_writer import SnapshotWriter
+
+_log = logging.getLogger("oarlock.runtime")
+
+_SPACE_SECONDS = 1.0
+"""How often to retry when the disk is out of space."""
+_HELD_BYTES_MAX = 256 << 20
+"""Memory for the entries that a halted member has not applied. Beyond it, the member stops."""
+_ENTRY_BYTES = 200
+"""About the memory that an entry needs in addition to its data."""
+
+
+class Applier:
+    """Applies committed entries and snapshots to one member's state machine.
+
+    Args:
+        on_configuration: called when a configuration was committed.
+        on_term: called before the first entries of a term are applied, while the log still has them.
+
+    Attributes:
+        halted: why nothing is applied, or None.
+    """
+
+    def __init__(
+        self,
+        raft: Raft,
+        host: Host,
+        machine: Machine,
+        *,
+        proposals: Proposals,
+        reads: Reads,
+        changes: ChangeRequests,
+        snapshots: SnapshotWriter,
+        fetching: SnapshotFetcher,
+        observations: RuntimeMetrics,
+        turning_points: ClusterEvents,
+        on_configuration: Callable[[], None],
+        on_term: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._raft = raft
+        self._host = host
+        self._clock = host.clock
+        self._machine = machine
+        self._proposals = proposals
+        self._reads = reads
+        self._changes = changes
+        self._snapshots = snapshots
+        self._fetching = fetching
+        self._observations = observations
+        self._turning_points = turning_points
+        self._on_configuration = on_configuration
+        self._on_term = on_term
+        self._term = 0
+        self._task: asyncio.Task[None] | None = None
+        """Applies a batch that takes long."""
+        self._waiting: deque[Ready] = deque()
+        """Readys that wait for that batch."""
+        self._stopped = False
+        self.halted: OarlockError | None = None
+        self._held: list[Ready] = []
+        """Readys with the entries that were committed while this member was halted."""
+        self._held_bytes = 0
+
+    def add(self, ready: Ready) -> None:
+        """Do what a `Ready` asks for, at once or after the earlier ones."""
+        if self._task is None:
+            self._fulfil(ready)
+        elif ready.install is not None or ready.committed or ready.fetch is not None or ready.take_snapshot:
+            self._waiting.append(ready)
+
+    def halt(self, error: OarlockError) -> None:
+        """Apply nothing more, and refuse the requests that wait."""
+        if str(error) != str(self.halted):
+            _log.error("this member applies nothing more: %s", error)
+        self.halted = error
+        self._proposals.fail_all(self.refusal)
+        self._reads.fail_all(self.refusal)
+
+    def refusal(self, sent: bool = False) -> RequestError:
+        """Return the exception for a request to a halted member. Only other code ends `Stopped`."""
+        why = f"this member applies nothing: {self.halted}"
+        if isinstance(self.halted, IncompatibleCode):
+            return Stopped(why, outcome_unknown=sent)
+        return OutcomeUnknown(why) if sent else Busy(why)
+
+    def replace_state(self, source: NodeId, stored: StoredSnapshot) -> bool:
+        """Begin to fetch another member's snapshot for a halted one. Return False if it is of no use."""
+        raft = self._raft
+        busy = raft.snapshots.fetching is not None or raft.snapshots.installing or self._fetching.offer
+        if (
+            busy
+            or self.halted is None
+            or not raft.applied_index < stored.snapshot.index < raft.log.next_to_apply
+        ):
+            return False
+        offer = InstallSnapshot(raft.term, source, raft.id, stored.snapshot, stored.size, stored.checksum)
+        self._fetching.fetch(offer, then=self._resume)
+        return True
+
+    def _resume(self, snapshot: Snapshot) -> None:
+        """Install a snapshot whose entries the log has, and apply those after it."""
+        if self.halted is None or self._stopped or self._raft.snapshots.installing:
+            return
+        held = self._held
+        self._install(snapshot)
+        for ready in held:
+            rest = tuple(entry for entry in ready.committed if entry.index > snapshot.index)
+            self.add(
+                msgspec.structs.replace(ready, committed=rest, install=None, fetch=None, take_snapshot=False)
+            )
+
+    def _hold(self, ready: Ready) -> None:
+        self._held.append(ready)
+        self._held_bytes += ready.committed_bytes + _ENTRY_BYTES * len(ready.committed)
+        if self.halted is not None and self._held_bytes > _HELD_BYTES_MAX:
+            raise self.halted
+
+    def stop(self) -> None:
+        """Begin nothing more. Idempotent."""
+        self._stopped = True
+
+    async def close(self) -> None:
+        """After `stop`, wait until the state machine has finished its batch."""
+        if self._task is not None:
+            await asyncio.wait([self._task])
+
+    def _fulfil(self, ready: Ready) -> None:
+        if ready.install is not None:
+            self._install(ready.install)
+        if ready.committed:
+            if ready.committed[-1].term != self._term:
+                self._term = ready.committed[-1].term
+                self._on_term()
+            (self._apply if self.halted is None else self._hold)(ready)
+        if ready.fetch is not None:
+            self._fetching.fetch(ready.fetch)
+        if ready.take_snapshot:
+            self._snapshots.take()
+
+    def _apply(self, ready: Ready) -> None:
+        commands, ours = self._proposals.commands(ready.committed)
+        began = self._clock()
+        try:
+            results = self._machine.apply(commands, ready.committed[-1].index)
+        except (TakesLong, DiskFull) as obstacle:
+            task = self._apply_later(ready, commands, ours, began, obstacle)
+            self._task = asyncio.get_running_loop().create_task(task)
+        except IncompatibleCode as error:
+            self.halt(error)
+            self._hold(ready)
+        else:
+            self._applied(ready, commands, ours, began, results)
+
+    def _applied(
+        self,
+        ready: Ready,
+        commands: list[Command],
+        ours: Ours,
+        began: float,
+        results: list[Any],
+    ) -> None:
+        entries = ready.committed
+        self._observations.applied(self._clock() - began)
+        invariant(len(results) == len(commands), "a state machine returns one result per command")
+        self._raft.applied(entries[-1].index)
+        self._proposals.applied(ours, results, entries[-1].term)
+        self._snapshots.applied(len(entries), ready.committed_bytes)
+        if len(commands) < len(entries):
+            for entry in entries:
+                if entry.kind is EntryKind.CONFIGURATION:
+                    self._changes.configuration_applied(entry.index, entry.term)
+                    self._on_configuration()
+
+    async def _apply_later(
+        self,
+        ready: Ready,
+        commands: list[Command],
+        ours: Ours,
+        began: float,
+        obstacle: TakesLong | DiskFull,
+    ) -> None:
+        """Apply a batch that could not be applied at once, then continue with the Readys that wait."""
+        try:
+            results = await self._overcome(obstacle, commands, ready.committed[-1].index)
+            self._task = None
+            if self._stopped:
+                return
+            self._applied(ready, commands, ours, began, results)
+            while self._waiting and self._task is None:
+                self._fulfil(self._waiting.popleft())
+            self._reads.applied(self._raft.applied_index)
+        except Exception as error:
+            self._task = None
+            self._host.fail(error)
+        self._host.wake()
+
+    async def _overcome(
+        self, obstacle: TakesLong | DiskFull, commands: list[Command], index: Index
+    ) -> list[Any]:
+        """Apply the commands in a worker thread, or as soon as there is space on the disk."""
+        durable = self._raft.durable
+        while not self._stopped:
+            try:
+                if isinstance(obstacle, TakesLong):
+                    results = await obstacle.beside(self._host.in_thread)
+                else:
+                    if not durable.out_of_space:
+                        _log.error("this member takes no part until there is space again: %s", obstacle)
+                        self._turning_points.add("disk", "takes no part, because its disk is out of space")
+                        durable.out_of_space = True
+                    await asyncio.sleep(_SPACE_SECONDS)
+                    results = self._machine.apply(commands, index)
+            except (TakesLong, DiskFull) as another:
+                obstacle = another
+                continue
+            if durable.out_of_space:
+                durable.out_of_space = False
+                _log.warning("there is space again: this member takes part")
+                self._turning_points.add("disk", "takes part again, because there is space on its disk")
+            return results
+        return []
+
+    def _install(self, snapshot: Snapshot) -> None:
+        """Replace the state by a snapshot. The results of the commands that it includes are not known."""
+        self._fetching.install(snapshot)
+        if self.halted is not None:
+            _log.warning("a snapshot has replaced this member's state: it applies entries again")
+        self.halted, self._held, self._held_bytes = None, [], 0
+        self._raft.applied(snapshot.index)
+        self._proposals.skipped(snapshot.term)
+        self._reads.applied(snapshot.index)
+        self._on_configuration()

@@ -1,0 +1,103 @@
+"""Records how fast a member's disk is and how its elections went, for status and metrics.
+
+Recording is cheap, so it is always on: people usually look at the figures only after a problem has begun.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict, deque
+from typing import Final
+
+import msgspec
+
+from oarlock.raft import NodeId
+from oarlock.raft.messages import PreVoteReply, RequestVoteReply
+from oarlock.raft.types import NOBODY
+
+_RECENT_WRITES = 512
+BOUNDS: Final = tuple(0.001 * 2**power for power in range(14))
+"""Upper bounds of a histogram's buckets, in seconds: the ones that etcd uses for disks."""
+_ROUND_TRIP_BOUNDS: Final = tuple(0.0001 * 2**power for power in range(16))
+"""The ones that etcd uses for round trips."""
+SLOW_APPLY: Final = 0.1
+"""Seconds from which on applying a batch counts as slow. etcd warns at the same limit."""
+
+
+class Histogram(msgspec.Struct):
+    """Counts durations in buckets.
+
+    Attributes:
+        bounds: upper bound of each bucket, in seconds.
+        counts: number of durations in each bucket. One more bucket, at the end, counts all longer durations.
+        seconds: sum of all durations.
+    """
+
+    bounds: tuple[float, ...] = BOUNDS
+    counts: list[int] = []
+    seconds: float = 0.0
+
+    def __post_init__(self) -> None:
+        self.counts = self.counts or [0] * (len(self.bounds) + 1)
+
+    def add(self, seconds: float) -> None:
+        self.counts[bisect_left(self.bounds, seconds)] += 1
+        self.seconds += seconds
+
+    def copy(self) -> Histogram:
+        return Histogram(self.bounds, self.counts.copy(), self.seconds)
+
+
+class RuntimeMetrics:
+    """Measurements of one member: how long writes take, how votes went, and how often the leader changed.
+
+    Attributes:
+        writes: how long each write to the log took until it was durable.
+        applies: how long the state machine took to apply each batch of committed entries.
+        slow_applies: number of batches that took longer than `SLOW_APPLY` to apply.
+        snapshots: how long it took to write each snapshot.
+        leader: ID of the current leader, or `NOBODY` if none is known.
+        leader_changes: how often this member learned of a new leader.
+        votes: by member ID, the member's latest answer to a request for its vote, and when it arrived.
+        round_trips: by member ID, how long round trips to the member took.
+    """
+
+    def __init__(self) -> None:
+        self._recent_writes: deque[float] = deque(maxlen=_RECENT_WRITES)
+        self.writes = Histogram()
+        self.applies = Histogram()
+        self.slow_applies = 0
+        self.snapshots = Histogram()
+        self.leader: NodeId = NOBODY
+        self.leader_changes = 0
+        self.votes: dict[NodeId, tuple[PreVoteReply | RequestVoteReply, float]] = {}
+        self.round_trips: defaultdict[NodeId, Histogram] = defaultdict(lambda: Histogram(_ROUND_TRIP_BOUNDS))
+
+    def written(self, seconds: float) -> None:
+        """Record how long a write took until it was durable."""
+        self._recent_writes.append(seconds)
+        self.writes.add(seconds)
+
+    def applied(self, seconds: float) -> None:
+        """Record how long the state machine took for a batch."""
+        self.applies.add(seconds)
+        self.slow_applies += seconds > SLOW_APPLY
+
+    def round_trip(self, peer: NodeId, seconds: float) -> None:
+        """Record how long a round trip to another member took."""
+        self.round_trips[peer].add(seconds)
+
+    def led_by(self, leader: NodeId) -> None:
+        """Record that the leader changed, or was lost."""
+        self.leader = leader
+        self.leader_changes += leader != NOBODY
+
+    @property
+    def last_write(self) -> float | None:
+        """Seconds that the latest write took."""
+        return self._recent_writes[-1] if self._recent_writes else None
+
+    def write_quantile(self, share: float) -> float | None:
+        """Return the number of seconds within which this share of the recent writes was durable."""
+        ordered = sorted(self._recent_writes)
+        return ordered[min(int(share * len(ordered)), len(ordered) - 1)] if ordered else None

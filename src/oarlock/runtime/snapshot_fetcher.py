@@ -1,0 +1,263 @@
+"""Fetches a snapshot that the leader offers, and installs it (dissertation 5.1).
+
+::
+
+    offered ──▶ fetched in chunks, checked, durable ──▶ prepared for the state machine ──▶ the core is told
+                 ▲      │ the connection failed:                                             │
+                 └──────┘ resume after the last byte                                         ▼
+                                                       Ready.install: log and state are replaced
+
+One snapshot is fetched at a time, and a newer offer replaces an older one. Received bytes stay on the disk,
+so that an interrupted transfer resumes where it ended, even from another member that offers the same
+snapshot. Slow work is done in worker threads, so this member continues to vote and to answer heartbeats.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import aclosing
+from typing import Any
+
+from oarlock.errors import (
+    DiskFailure,
+    DiskFull,
+    IncompatibleCode,
+    InvariantViolated,
+    OarlockError,
+    SnapshotUnavailable,
+    StorageError,
+    WireError,
+    invariant,
+)
+from oarlock.machine import Machine
+from oarlock.raft import Raft
+from oarlock.raft.messages import InstallSnapshot
+from oarlock.raft.types import Snapshot, StoredSnapshot
+from oarlock.runtime.elections import member_name
+from oarlock.runtime.pacing import unhurried
+from oarlock.runtime.ports import SnapshotReceiver, SnapshotStorage, Transport
+from oarlock.runtime.recovery import prepare
+from oarlock.runtime.settings import Host
+
+_log = logging.getLogger("oarlock.runtime")
+
+_ATTEMPTS_MAX = 6
+"""Consecutive attempts that may receive nothing. Then the leader is told, and offers its newest snapshot."""
+_RETRY_SECONDS = 0.05
+_RETRY_SECONDS_MAX = 2.0
+_NEXT_OFFER_SECONDS = 1.0
+"""How long to wait after a failure before the leader may make another offer."""
+_NEXT_OFFER_SECONDS_DISK = 5.0
+"""How long to wait after a failure of the disk, which may be full, or of the state machine."""
+
+
+class SnapshotFetcher:
+    """Fetches and installs the snapshots that the leader offers to this member.
+
+    Args:
+        storage: stores the fetched snapshots. None: this member cannot install any.
+        on_installed: called with each snapshot that has replaced this member's log and state.
+    """
+
+    def __init__(
+        self,
+        raft: Raft,
+        host: Host,
+        machine: Machine,
+        storage: SnapshotStorage | None,
+        transport: Transport,
+        group: int,
+        *,
+        on_installed: Callable[[StoredSnapshot], None],
+    ) -> None:
+        self._raft = raft
+        self._host = host
+        self._machine = machine
+        self._storage = storage
+        self._transport = transport
+        self._group = group
+        self._on_installed = on_installed
+        self.offer: InstallSnapshot | None = None
+        """The offer that is being fetched."""
+        self.received = 0
+        """Number of its bytes that have arrived."""
+        self._task: asyncio.Task[None] | None = None
+        self._stored: StoredSnapshot | None = None
+        """The latest snapshot that arrived completely."""
+        self._prepared: tuple[Snapshot, Any] | None = None
+        self._then: Callable[[Snapshot], None] | None = None
+        self._closed = False
+
+    def fetch(self, offer: InstallSnapshot, then: Callable[[Snapshot], None] | None = None) -> None:
+        """Fetch this snapshot instead of the current one.
+
+        Args:
+            then: may `install` the snapshot although the log has its entries.
+        """
+        if self._closed:
+            return
+        if self._storage is None:
+            _log.error(
+                "%s offers a snapshot up to index %d, but this member cannot install it, and does not "
+                "catch up: its state machine needs both `snapshot` and `restore`",
+                member_name(self._raft, offer.sender),
+                offer.snapshot.index,
+            )
+            return
+        running = self._task
+        if running is not None:
+            current = self.offer
+            if current is not None and (current.holder, _content(current)) == (offer.holder, _content(offer)):
+                return
+            running.cancel()
+        self.offer, self._then = offer, then
+        self.received = 0
+        self._prepared = None
+        self._task = asyncio.get_running_loop().create_task(self._run(self._storage, offer, running))
+
+    def install(self, snapshot: Snapshot) -> None:
+        """Replace the state machine's state by the snapshot that was prepared."""
+        prepared, self._prepared = self._prepared, None
+        stored = self._stored
+        invariant(
+            prepared is not None and stored is not None and prepared[0] == stored.snapshot == snapshot,
+            f"the core installs a snapshot up to index {snapshot.index} that was not fetched",
+        )
+        if prepared is not None and stored is not None:
+            self._machine.install(prepared[1], snapshot.index)
+            self._on_installed(stored)
+            _log.info("installed a snapshot of %d bytes up to index %d", stored.size, snapshot.index)
+
+    async def close(self) -> None:
+        """Stop. Received bytes are kept for the next run. Idempotent."""
+        self._closed = True
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def _run(
+        self, storage: SnapshotStorage, offer: InstallSnapshot, previous: asyncio.Task[None] | None
+    ) -> None:
+        try:
+            if previous is not None:
+                await _end_of(previous)  # it may still be writing to the file
+            problem, delay = await self._fetch_and_prepare(storage, offer)
+            if self.offer is not offer or self._closed:
+                return  # a transport can lose a cancellation: `asyncio.wait_for` does in Python 3.11
+            if problem:
+                _log.warning("the snapshot up to index %d was not fetched: %s", offer.snapshot.index, problem)
+                await asyncio.sleep(delay)
+            # There is no `await` after this point, so a newer offer cannot interfere.
+            self._task = self.offer = None
+            if problem:
+                self._raft.snapshots.fetch_failed(self._host.clock())
+            elif self._stored is not None:
+                self._raft.snapshots.fetched(self._stored, self._host.clock())
+                if self._raft.snapshots.installing != offer.snapshot.index:
+                    if self._then is not None:
+                        self._then(offer.snapshot)
+                    self._prepared = None  # the log has reached this index meanwhile
+            self._host.wake()
+        except Exception as error:
+            self._host.fail(error)
+
+    async def _fetch_and_prepare(self, storage: SnapshotStorage, offer: InstallSnapshot) -> tuple[str, float]:
+        """Return the problem, or "", and the seconds to wait before the next offer."""
+        index = offer.snapshot.index
+        try:
+            fetched = self._stored is not None and _content(self._stored) == _content(offer)
+            if not fetched and (problem := await self._fetch(storage, offer)):
+                return problem, _NEXT_OFFER_SECONDS
+            self._prepared = (
+                offer.snapshot,
+                await self._in_thread(
+                    prepare, storage, self._machine, index, lambda: self._closed or self.offer is not offer
+                ),
+            )
+            return "", 0.0
+        except (InvariantViolated, IncompatibleCode):
+            raise
+        except DiskFull as error:
+            return str(error), _NEXT_OFFER_SECONDS_DISK
+        except DiskFailure:
+            raise
+        except Exception as error:
+            # The state machine cannot read the data, or the user's code has raised.
+            return str(error) if isinstance(error, OarlockError) else repr(error), _NEXT_OFFER_SECONDS_DISK
+
+    async def _fetch(self, storage: SnapshotStorage, offer: InstallSnapshot) -> str:
+        """Fetch until the snapshot is durable. Return the problem, or ""."""
+        failures = 0
+        while True:
+            receiver: SnapshotReceiver = await self._in_thread(
+                storage.receive, offer.snapshot, offer.size, offer.checksum
+            )
+            before = receiver.received
+            try:
+                await self._receive(receiver, offer)
+                self._stored = await self._in_thread(receiver.finish)
+                return ""
+            except SnapshotUnavailable as error:
+                return str(error)
+            except StorageError:
+                raise
+            except (OSError, WireError) as error:
+                failures = 0 if receiver.received > before and isinstance(error, OSError) else failures + 1
+                if failures == _ATTEMPTS_MAX:
+                    return f"{_ATTEMPTS_MAX} attempts failed; the last one: {error}"
+                _log.info("fetching the snapshot up to index %d: %s", offer.snapshot.index, error)
+            finally:
+                await self._in_thread(receiver.close)
+            await asyncio.sleep(min(_RETRY_SECONDS * 2**failures, _RETRY_SECONDS_MAX))
+
+    async def _receive(self, receiver: SnapshotReceiver, offer: InstallSnapshot) -> None:
+        self._progress(receiver.received)
+        if receiver.received < offer.size:
+            chunks = self._transport.fetch_snapshot(
+                self._group, offer.holder, offer.snapshot.index, receiver.received
+            )
+            async with aclosing(chunks):
+                async for chunk in chunks:
+                    if self.offer is not offer or self._closed:
+                        raise asyncio.CancelledError  # the transport has lost the cancellation
+                    await self._in_thread(self._add, receiver, chunk)
+                    self._progress(receiver.received)
+        if receiver.received < offer.size:
+            raise ConnectionError(f"it ended after {receiver.received} of {offer.size} bytes")
+
+    def _add(self, receiver: SnapshotReceiver, chunk: bytes) -> None:
+        with unhurried(self._host.clock):  # this also leaves time to the member that sends the snapshot
+            receiver.add(chunk)
+
+    def _progress(self, received: int) -> None:
+        self.received = received
+        self._raft.snapshots.fetch_progress(received)
+
+    async def _in_thread(self, function: Callable[..., Any], *args: Any) -> Any:
+        """Call a function in a worker thread. If cancelled, wait for its end, because it uses the file."""
+        call = asyncio.ensure_future(self._host.in_thread(function, *args))
+        try:
+            return await asyncio.shield(call)
+        except asyncio.CancelledError:
+            await _end_of(call)
+            if not call.cancelled():
+                call.exception()  # mark it as retrieved
+            raise
+
+
+async def _end_of(other: asyncio.Future[Any]) -> None:
+    """Wait until another task is done, even if cancelled meanwhile: the next task only waits for this one."""
+    cancelled = False
+    while not other.done():
+        try:
+            await asyncio.wait([other])
+        except asyncio.CancelledError:
+            cancelled = True
+    if cancelled:
+        raise asyncio.CancelledError
+
+
+def _content(of: InstallSnapshot | StoredSnapshot) -> tuple[Snapshot, int, int]:
+    return of.snapshot, of.size, of.checksum

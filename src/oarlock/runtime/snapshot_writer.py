@@ -1,0 +1,362 @@
+"""Writes a member's snapshots, and then deletes the log that they replace (dissertation 5.1).
+
+Writing never blocks the event loop. The state is captured at once, and a worker thread writes it while more
+commands are applied. The leader allows only a minority of the members to write at the same time (5.1.2), so
+that a majority can use its disks for the log alone.
+
+Once a snapshot is durable, the member deletes the log entries before it, except for the last ones. Thanks to
+these, a follower that lags a little does not need the snapshot.
+
+If a snapshot cannot be written, because the disk is full or the user's code raises an exception, the member
+tries again later, and the log grows until then. Any other failure of the disk stops the member.
+
+If there is little space for the log, snapshots are written more often than usual. If the log has
+nearly reached its maximum size, or the disk is full, the member does not wait for the leader's permission.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterator, Sequence
+from contextlib import nullcontext
+
+from oarlock.errors import (
+    CorruptSnapshot,
+    DiskFailure,
+    DiskFull,
+    InvariantViolated,
+    OarlockError,
+    StorageError,
+)
+from oarlock.machine import Machine
+from oarlock.machine.ports import Capture, CaptureFailed
+from oarlock.raft import Entry, Index, Raft
+from oarlock.raft.types import Snapshot, StoredSnapshot
+from oarlock.runtime.metrics import RuntimeMetrics
+from oarlock.runtime.pacing import unhurried
+from oarlock.runtime.ports import LogStorage, SnapshotReader, SnapshotStorage
+from oarlock.runtime.settings import Host, SnapshotPolicy
+from oarlock.runtime.snapshot_serving import ServedSnapshots
+
+_log = logging.getLogger("oarlock.runtime")
+
+_RETRY_SECONDS_MAX = 60.0
+_FULL_DISK_DIVISOR = 4
+"""On a full disk, a snapshot is due after this fraction of the usual bytes."""
+_PERMISSION_TIMEOUTS = 2.0
+"""Number of election timeouts after which the leader is asked for permission again."""
+
+
+def is_due(policy: SnapshotPolicy, entries: int, log_bytes: int, previous_size: int) -> bool:
+    """Return whether a snapshot is due, when `entries` with `log_bytes` were applied since the last one."""
+    if log_bytes >= policy.bytes_max:
+        return True
+    enough = entries >= policy.entries or log_bytes >= policy.bytes
+    return enough and log_bytes >= policy.ratio * previous_size
+
+
+class SnapshotWriter:
+    """Decides when one member writes a snapshot, writes it, and then deletes the log that it replaces.
+
+    Args:
+        storage: stores the snapshots. None: the member writes none, and keeps the whole log.
+        stored: the newest durable snapshot when the member starts, or None.
+    """
+
+    def __init__(
+        self,
+        raft: Raft,
+        host: Host,
+        machine: Machine,
+        storage: SnapshotStorage | None,
+        log: LogStorage,
+        *,
+        policy: SnapshotPolicy,
+        stored: StoredSnapshot | None,
+        observations: RuntimeMetrics,
+    ) -> None:
+        self._raft = raft
+        self._host = host
+        self._clock = host.clock
+        self._machine = machine
+        self._storage = storage
+        self._log_storage = log
+        self._policy = policy
+        self._observations = observations
+        self.newest = stored
+        """The newest durable snapshot, written or received."""
+        self.taken_at: float | None = None
+        """When it was written or installed; None if that was before the start."""
+        self._entries = 0
+        """Number of entries applied since `newest`."""
+        self._bytes = 0
+        """Size of these entries."""
+        self._delay = 0.0
+        """Seconds to wait after the last of the consecutive failures."""
+        self._failed = False
+        """Whether the last attempt failed, and the next one is not due yet."""
+        self._timer: asyncio.TimerHandle | None = None
+        """When to ask for permission again, or to try again after a failure."""
+        self._writing: asyncio.Task[None] | None = None
+        self._tidying: asyncio.Task[None] | None = None
+        self._closed = False
+        self._loop = asyncio.get_running_loop()
+        self._served = ServedSnapshots(host.clock, self._on_damage)
+        self._space_timer: asyncio.TimerHandle | None = None
+        """When to check the log's space again."""
+        if storage is not None:
+            self._space_timer = self._loop.call_later(policy.retry_after, self._check_space)
+
+    @property
+    def writing(self) -> bool:
+        """Whether a snapshot is being written."""
+        return self._writing is not None
+
+    # ── when one is due ────────────────────────────────────────────────────────────────────────────
+
+    def recovered(self, entries: Sequence[Entry], bytes_before: int, applied_index: Index) -> None:
+        """Count what was applied before the start and is not in a snapshot.
+
+        Args:
+            entries: the entries of the log that are in memory.
+            bytes_before: size of earlier entries that no snapshot covers.
+        """
+        if self._storage is not None:
+            since = 0 if self.newest is None else self.newest.snapshot.index
+            self._entries += max(applied_index - since, 0)
+            applied = [len(entry.data) for entry in entries if since < entry.index <= applied_index]
+            self._bytes += bytes_before + sum(applied)
+
+    def applied(self, entries: int, size: int) -> None:
+        """Count entries that were applied, and check whether a snapshot is due."""
+        if self._storage is None:
+            return
+        self._entries += entries
+        self._bytes += size
+        if self._timer is None and self._writing is None:
+            self._ask_if_due()
+
+    def _ask_if_due(self) -> None:
+        """Ask the leader for permission if a snapshot is due, and again later if it does not answer."""
+        size = 0 if self.newest is None else self.newest.size
+        if self._log_needs_space():
+            self.take()
+        elif (
+            self._newest_is_damaged()
+            or is_due(self._policy, self._entries, self._bytes, size)
+            or self._bytes >= self._log_storage.bytes_max / 8
+        ):
+            self._raft.snapshots.request_permit(self._clock())
+            self._set_timer(_PERMISSION_TIMEOUTS * self._raft.config.election_timeout)
+
+    def _log_needs_space(self) -> bool:
+        """Return whether the log must be shortened at once, and there is something to delete."""
+        log = self._log_storage
+        if not self._entries:
+            return False
+        if log.blocked or log.awaits_snapshot or log.size >= log.bytes_max * 3 / 4:
+            return True
+        enough = min(self._policy.bytes, log.bytes_max / 4) / _FULL_DISK_DIVISOR
+        return (log.full or log.lacks_snapshot_space) and self._bytes >= enough
+
+    def _check_space(self) -> None:
+        """Check regularly: a member whose log is out of space applies nothing, so `applied` is not called."""
+        self._space_timer = self._loop.call_later(self._policy.retry_after, self._check_space)
+        if self._writing is None and self._log_needs_space():
+            self.take()
+
+    def _newest_is_damaged(self) -> bool:
+        """Return whether the newest snapshot is damaged, and enough was applied to write another one."""
+        newest = self.newest
+        return (
+            newest is not None
+            and newest.snapshot.index == self._raft.snapshots.damaged < self._raft.applied_index
+        )
+
+    def _on_damage(self, index: Index, error: CorruptSnapshot) -> None:
+        """Handle damage that was found when a snapshot was read for a follower. Called in a worker thread."""
+        self._loop.call_soon_threadsafe(self._replace_damaged, index, error)
+
+    def _replace_damaged(self, index: Index, error: CorruptSnapshot) -> None:
+        if self._closed or index <= self._raft.snapshots.damaged:
+            return
+        _log.error("%s; this member writes a new one as soon as it has applied another command", error)
+        self._raft.snapshots.found_damaged(index)
+        if self._timer is None and self._writing is None:
+            self._ask_if_due()
+        self._host.wake()
+
+    def _set_timer(self, seconds: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._loop.call_later(seconds, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._failed = False
+        if self._writing is None:
+            self._ask_if_due()
+            self._host.wake()
+
+    # ── writing ────────────────────────────────────────────────────────────────────────────────────
+
+    def take(self) -> None:
+        """Write a snapshot of what is applied now: the leader permitted it, or a follower needs one."""
+        if self._closed or self._writing is not None:
+            return  # the one that is being written is enough
+        now = self._clock()
+        index = self._raft.applied_index
+        # After a failure, `_on_timer` tries again. A state that is about to be replaced is outdated.
+        if self._storage is None or self._failed or self._raft.snapshots.installing:
+            self._raft.snapshots.return_permit(now)
+            return
+        if self.newest is not None and self.newest.snapshot.index >= index:
+            if self.newest.snapshot.index != self._raft.snapshots.damaged:
+                self._raft.snapshots.taken(self.newest, now)
+            self._raft.snapshots.return_permit(now)
+            return
+        try:
+            capture = self._machine.capture()
+        except Exception as error:
+            self._not_written(error)
+            return
+        try:
+            # Check now, because a half-written snapshot would take the space that the log needs.
+            self._storage.check_space(getattr(capture, "disk_bytes", 0))
+        except StorageError as error:
+            capture.close()
+            self._not_written(error)
+            return
+        snapshot = self._raft.snapshots.describe(index)
+        chunks = self._chunks(capture, urgent=self._log_needs_space())
+        self._writing = self._loop.create_task(self._write(self._storage, snapshot, capture, chunks))
+
+    async def _write(
+        self, storage: SnapshotStorage, snapshot: Snapshot, capture: Capture, chunks: Iterator[bytes]
+    ) -> None:
+        entries, size, began = self._entries, self._bytes, self._clock()
+        try:
+            try:
+                stored = await self._host.in_thread(storage.write, snapshot, chunks)
+            finally:
+                capture.close()
+            if not self._closed:
+                self._observations.snapshots.add(self._clock() - began)
+                self._written(stored, entries, size)
+                await self._tidy(storage)
+        except Exception as error:
+            if not self._closed:
+                self._not_written(error)
+        finally:
+            self._writing = None
+
+    def _chunks(self, capture: Capture, urgent: bool = False) -> Iterator[bytes]:
+        """Yield the captured state. End early when the member stops, so that `close` need not wait."""
+        for chunk in capture.chunks():
+            if self._closed:
+                raise OarlockError("the member stops")
+            with nullcontext() if urgent else unhurried(self._clock):
+                yield chunk
+
+    def _written(self, stored: StoredSnapshot, entries: int, size: int) -> None:
+        """Handle a durable snapshot, which covers `entries` with `size` bytes since the previous one."""
+        self._delay = 0.0
+        now = self._clock()
+        # A newer snapshot may have been received meanwhile.
+        if self.newest is None or stored.snapshot.index > self.newest.snapshot.index:
+            self._entries -= entries
+            self._bytes -= size
+            self._set_newest(stored)
+            self._raft.snapshots.taken(stored, now)
+            _log.info("wrote a snapshot of %d bytes up to index %d", stored.size, stored.snapshot.index)
+            self._log_storage.compact(self._cut(stored.snapshot.index))
+        self._raft.snapshots.return_permit(now)
+        self._host.wake()
+
+    def _cut(self, covered: Index) -> Index:
+        """Return the index up to which the log may be deleted, now that a snapshot covers it up to `covered`.
+
+        Entries that are no longer in memory are never sent to a follower, so they need not be kept.
+        """
+        log = self._raft.log
+        first = min(max(covered - self._policy.trailing_entries, log.base_index, 0), covered)
+        left = min(self._policy.trailing_bytes, self._log_storage.bytes_max / 16)
+        if log.bytes > left:
+            for index in range(min(covered, log.last_index), first, -1):
+                left -= len(log.entry(index).data)
+                if left < 0:
+                    return index
+        return first
+
+    def _not_written(self, error: Exception) -> None:
+        if isinstance(error, InvariantViolated) or (
+            isinstance(error, DiskFailure) and not isinstance(error, DiskFull)
+        ):
+            self._host.fail(error)
+            return
+        delay = self._policy.retry_after  # also for a full disk, because checking for space costs nothing
+        if isinstance(error, CaptureFailed) and error.__cause__ is None:
+            delay /= 5  # nothing is broken: the store has given up this copy for a write
+        elif not isinstance(error, DiskFull):
+            self._delay = delay = max(delay, min(2 * self._delay, _RETRY_SECONDS_MAX))
+        _log.warning(
+            "cannot write a snapshot, so the log grows: %s; next attempt in %.3g s",
+            error if isinstance(error, OarlockError) else f"{type(error).__name__}: {error}",
+            delay,
+            exc_info=None if isinstance(error, OarlockError) else error,
+        )
+        self._raft.snapshots.return_permit(self._clock())
+        self._failed = True
+        self._set_timer(delay)
+        self._host.wake()
+
+    async def _tidy(self, storage: SnapshotStorage) -> None:
+        """Delete the snapshots that neither this member nor a follower needs."""
+        wanted = [
+            progress.snapshot.snapshot.index
+            for progress in self._raft.progress.values()
+            if progress.snapshot is not None
+        ]
+        if self._raft.snapshots.fetching is not None:
+            wanted.append(self._raft.snapshots.fetching.snapshot.index)
+        if self.newest is not None:
+            # The storage may have a newer one, which was received but not installed.
+            wanted.append(self.newest.snapshot.index)
+        try:
+            await self._host.in_thread(storage.keep, [*wanted, *self._served.indexes()])
+        except StorageError as error:
+            _log.warning("cannot delete old snapshots: %s", error)
+
+    # ── received snapshots, and serving ────────────────────────────────────────────────────────────
+
+    def installed(self, stored: StoredSnapshot) -> None:
+        """Handle a received snapshot that has replaced log and state."""
+        self._entries = self._bytes = 0
+        self._set_newest(stored)
+        if self._storage is not None and self._tidying is None:
+            self._tidying = self._loop.create_task(self._tidy(self._storage))
+            self._tidying.add_done_callback(self._tidied)
+
+    def _tidied(self, task: asyncio.Task[None]) -> None:
+        self._tidying = None
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._host.fail(error)
+
+    def _set_newest(self, stored: StoredSnapshot) -> None:
+        self.newest = stored
+        self.taken_at = self._clock()
+
+    def open(self, index: Index) -> SnapshotReader | None:
+        """Open a snapshot for a follower: see `Transport.serve_snapshots`."""
+        reader = None if self._storage is None else self._storage.open(index)
+        return None if reader is None else self._served.watch(index, reader)
+
+    async def close(self) -> None:
+        """Abandon the snapshot that is being written. Idempotent."""
+        self._closed = True
+        for timer in (self._timer, self._space_timer):
+            if timer is not None:
+                timer.cancel()
+        if tasks := [task for task in (self._writing, self._tidying) if task is not None]:
+            await asyncio.wait(tasks)

@@ -1,0 +1,101 @@
+"""Identifies the caller, by a token from the server or by the name in a client certificate.
+
+As in etcd, a token takes precedence over a certificate. There are two kinds of tokens. Simple tokens
+(`SimpleTokens`) are random strings, stored in the replicated state. JSON Web Tokens
+(`oarlock.server.api.access.jwt_tokens`) are signed, and not stored.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import Any, Protocol
+
+import msgspec
+
+from oarlock.rpc.grpc import ServerCall
+from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.kv import Store
+from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
+from oarlock.server.kv.auth.rights import Auth, Caller
+from oarlock.server.kv.commands import GRANT_TOKEN, RENEW_TOKEN, GrantToken, RenewToken
+
+NOBODY = Caller()
+TOKEN_BYTES = 18
+"""Random bytes in a token: too many to guess."""
+
+
+class TokenKind(Protocol):
+    """A kind of login token: creates tokens for users, and finds the user to whom a token belongs."""
+
+    async def issue(self, user: str, revision: int) -> str:
+        """Create a token for `user`, who proved its identity at this auth revision. Raises `RequestError`."""
+
+    def caller(self, token: str, auth: Auth) -> Caller:
+        """The owner of `token`. Raises `AuthRefused` (INVALID_TOKEN)."""
+
+
+class SimpleTokens:
+    """Login tokens that are random strings, replicated so that every member knows them.
+
+    `oarlock.server.kv.auth.tokens` stores them.
+
+    Args:
+        lifetime: seconds for which a token stays valid after its last use.
+    """
+
+    def __init__(self, store: Store, replica: ReplicaPort, lifetime: float, timeout: float) -> None:
+        self._store = store
+        self._replica = replica
+        self._lifetime = int(lifetime * 1000)
+        self._timeout = timeout
+        self._renewing: set[str] = set()
+
+    async def issue(self, user: str, revision: int) -> str:
+        token = secrets.token_urlsafe(TOKEN_BYTES)
+        request = GrantToken(user, token, self._lifetime, revision)
+        await self._replica.submit(GRANT_TOKEN + msgspec.msgpack.encode(request), timeout=self._timeout)
+        return token
+
+    def caller(self, token: str, auth: Auth) -> Caller:
+        found = self._store.tokens.find(token)
+        now = self._replica.cluster_time
+        if found is None or found[1] <= now:
+            raise AuthRefused(AuthReason.INVALID_TOKEN)
+        user, until = found
+        if until - now < self._lifetime // 2 and token not in self._renewing:
+            self._renew(token)
+        return Caller(user, auth.revision)
+
+    def _renew(self, token: str) -> None:
+        """Extend the lifetime of a token in use, on all members; at most twice per lifetime."""
+        self._renewing.add(token)
+
+        def done(result: Any, error: BaseException | None) -> None:
+            self._renewing.discard(token)  # if it failed, the next use tries again
+
+        request = RenewToken(token, self._lifetime)
+        self._replica.propose(RENEW_TOKEN + msgspec.msgpack.encode(request), done, request, self._timeout)
+
+
+class Authenticator:
+    """Finds the user that makes a call, by its login token or client certificate."""
+
+    def __init__(self, kind: TokenKind) -> None:
+        self.kind = kind
+
+    def of(self, call: ServerCall, auth: Auth) -> Caller:
+        """The user who makes `call`, or `NOBODY`. Raises `AuthRefused` if the token is invalid."""
+        token = _token(call)
+        if token is not None:
+            return self.kind.caller(token, auth)
+        if call.certificate_name:
+            return Caller(call.certificate_name, auth.revision)
+        return NOBODY
+
+
+def _token(call: ServerCall) -> str | None:
+    """The client's token, from gRPC metadata (`token`) or HTTP (`authorization`)."""
+    found = call.header("token")
+    if found is None:
+        found = call.header("authorization")
+    return None if found is None else found.removeprefix("Bearer ")

@@ -1,0 +1,241 @@
+"""The gate: checks whether a client may make a call, before the service gets it.
+
+::
+
+    token or certificate → user (`identity`) → that user's rights (`oarlock.server.kv.auth.rights`)
+
+While access control is off, rights are not checked. While it is on, there are two checks. The gate itself
+checks what does not depend on keys: for example, whether the caller is logged in, and whether a caller that
+wants to change the members is root. Rights on keys are checked later, where the keys are used:
+
+- A write is checked when it is applied. For that, `Authorizer.signed` puts the user's name in front of the
+  command.
+- A read is checked by its service, with `Authorizer.access`, once the local state is up to date.
+
+This member may lag, and not know a new token or role yet. So, before the gate refuses a call, it waits until
+this member has caught up, and checks again.
+
+If this member's data differs from the majority's, `Authorizer.close_keys` makes the gate refuse all use of
+keys.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from oarlock.errors import RequestError
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Call, RpcError, ServerCall, ServerStream, StreamHandler, UnaryHandler
+from oarlock.rpc.grpc.call_context import status_of_failure
+from oarlock.server.api.access.authenticator import Authenticator
+from oarlock.server.api.errors import CORRUPT, status_of
+from oarlock.server.api.handlers import OpenStreams, parsed
+from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.kv import Store
+from oarlock.server.kv.auth.errors import AuthRefused
+from oarlock.server.kv.auth.rights import Access
+from oarlock.server.kv.commands import sign
+
+Rule = Callable[[Access, bytes], None]
+"""Raises `AuthRefused` if a call with this message is not allowed."""
+
+
+def _named(access: Access, message: bytes) -> None:
+    access.named()
+
+
+def _root(access: Access, message: bytes) -> None:
+    access.root()
+
+
+def _alarm(access: Access, message: bytes) -> None:
+    """Every user may list the alarms; only root may raise and clear them."""
+    access.named()
+    if parsed(rpc_pb2.AlarmRequest, message).action != rpc_pb2.AlarmRequest.GET:
+        access.root()
+
+
+RULES: dict[str, Rule | None] = {
+    "/etcdserverpb.Auth/Authenticate": None,
+    "/etcdserverpb.Auth/RoleGet": None,
+    "/etcdserverpb.Auth/UserGet": None,
+    "/etcdserverpb.Cluster/MemberList": _named,
+    "/etcdserverpb.KV/DeleteRange": _named,
+    "/etcdserverpb.KV/Put": _named,
+    "/etcdserverpb.KV/Range": _named,
+    "/etcdserverpb.KV/RangeStream": _named,
+    "/etcdserverpb.KV/Txn": _named,
+    "/etcdserverpb.Lease/LeaseGrant": _named,
+    "/etcdserverpb.Lease/LeaseKeepAlive": _named,
+    "/etcdserverpb.Lease/LeaseLeases": _named,
+    "/etcdserverpb.Lease/LeaseRevoke": _named,
+    "/etcdserverpb.Lease/LeaseTimeToLive": _named,
+    "/etcdserverpb.Maintenance/Alarm": _alarm,
+    "/etcdserverpb.Maintenance/Status": _named,
+    "/etcdserverpb.Watch/Watch": None,
+    "/v3electionpb.Election/Campaign": _named,
+    "/v3electionpb.Election/Leader": _named,
+    "/v3electionpb.Election/Observe": _named,
+    "/v3electionpb.Election/Proclaim": _named,
+    "/v3electionpb.Election/Resign": _named,
+    "/v3lockpb.Lock/Lock": _named,
+    "/v3lockpb.Lock/Unlock": _named,
+}
+"""Method → the rule for its callers. None: everybody may call it, or the service checks the caller itself.
+Methods that are not listed are for root only."""
+
+
+KEYS = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/v3electionpb.Election/", "/v3lockpb.Lock/")
+"""Methods that read or write keys. Leases are not among them: a corrupt member can still renew leases."""
+_NAMED_BY_THE_SERVICE: dict[str, Rule] = {"/etcdserverpb.Watch/Watch": _named}
+"""Methods without a rule above that nevertheless refuse callers without a name."""
+
+
+class Authorizer:
+    """Checks whether clients may make their calls, for all services of one member."""
+
+    def __init__(self, store: Store, replica: ReplicaPort, identity: Authenticator, timeout: float) -> None:
+        self.identity = identity
+        self._store = store
+        self._replica = replica
+        self._timeout = timeout
+        self._keys_closed = False
+        self._streams_of_keys = OpenStreams(CORRUPT)
+
+    def close_keys(self) -> None:
+        """Refuse everything that reads or writes keys from now on, and end the streams that do."""
+        self._keys_closed = True
+        self._streams_of_keys.end()
+
+    # ---- For services
+
+    def access(self, call: ServerCall) -> Access | None:
+        """The caller's rights now; None while access control is off.
+
+        Raises:
+            AuthRefused: the token is invalid.
+        """
+        auth = self._store.auth
+        if auth is None:
+            return None
+        return self._store.access(auth, self.identity.of(call, auth))
+
+    def allows(self, call: Call, check: Callable[[Access], None]) -> bool:
+        """Whether the caller passes `check` now. If not, the call fails with the reason."""
+        try:
+            access = self.access(call)
+            if access is not None:
+                check(access)
+        except AuthRefused as refused:
+            call.fail(*status_of(refused))
+            return False
+        return True
+
+    def denial(self, call: ServerCall, key: bytes, range_end: bytes) -> str:
+        """Why the caller may not watch these keys, as etcd reports it inside a stream; empty if it may."""
+        try:
+            access = self.access(call)
+            if access is not None:
+                access.read(key, range_end)
+        except AuthRefused as refused:
+            code, text = status_of(refused)
+            return f"rpc error: code = {code.name.title().replace('_', '')} desc = {text}"
+        return ""
+
+    def signed(self, call: ServerCall, command: bytes) -> bytes:
+        """`command` with the caller's name in front. Raises `RpcError`: the token is invalid."""
+        auth = self._store.auth
+        if auth is None:
+            return command
+        try:
+            caller = self.identity.of(call, auth)
+        except AuthRefused as refused:
+            raise RpcError(*status_of(refused)) from None
+        return sign(caller.name, caller.revision) + command
+
+    # ---- In front of the services
+
+    def admit(self, call: Call, proceed: Callable[[], None]) -> None:
+        """Call `proceed`, unless `call` will be refused whatever its message says: then it fails now."""
+        rule = _NAMED_BY_THE_SERVICE.get(call.method, RULES.get(call.method, _root))
+        if self._refusal(call, rule) is None:
+            proceed()
+        else:
+            self._check_again(call, rule, b"", proceed)
+
+    def unary(self, method: str, handler: UnaryHandler) -> UnaryHandler:
+        """Wrap the handler of a unary `method` with its check."""
+        store = self._store
+        rule = RULES.get(method, _root)
+        if rule is None:
+            return handler
+
+        of_keys = method.startswith(KEYS)
+
+        def enter(call: Call, message: bytes) -> None:
+            if self._keys_closed and of_keys:
+                call.fail(*CORRUPT)
+            elif store.auth is None or self._refusal(call, rule, message) is None:
+                handler(call, message)
+            else:
+                self._check_again(call, rule, message, partial(handler, call, message))
+
+        return enter
+
+    def _check_again(
+        self, call: Call, rule: Rule | None, message: bytes, proceed: Callable[[], None]
+    ) -> None:
+        """Call `proceed` if the call is allowed once this member has caught up. Otherwise the call fails."""
+
+        def caught_up(error: BaseException | None) -> None:
+            try:
+                refused = self._refusal(call, rule, message)
+                if refused is None:
+                    proceed()
+                else:
+                    call.fail(*status_of(refused))
+            except Exception as failure:  # this late, nothing else would tell the client
+                call.fail(*status_of_failure(failure, call.method))
+
+        self._replica.read_barrier(caught_up, self._timeout)
+
+    def stream(self, method: str, handler: StreamHandler) -> StreamHandler:
+        """Wrap the handler of a streaming `method` with its check.
+
+        Without a rule, the service refuses callers in its own way.
+        """
+        rule = RULES.get(method, _root)
+        if method.startswith(KEYS):
+            handler = self._while_keys_are_right(handler)
+
+        async def enter(stream: ServerStream) -> None:
+            if self._refusal(stream, rule) is not None:
+                with suppress(RequestError):
+                    await self._replica.barrier(self._timeout)
+                refused = self._refusal(stream, rule)
+                if refused is not None and rule is not None:
+                    raise RpcError(*status_of(refused))
+            await handler(stream)
+
+        return enter
+
+    def _while_keys_are_right(self, handler: StreamHandler) -> StreamHandler:
+        async def serve(stream: ServerStream) -> None:
+            if self._keys_closed:
+                raise RpcError(*CORRUPT)
+            with self._streams_of_keys.one():
+                await handler(stream)
+
+        return serve
+
+    def _refusal(self, call: ServerCall, rule: Rule | None, message: bytes = b"") -> AuthRefused | None:
+        """Why the call is not allowed, as far as this member knows; None if it is."""
+        try:
+            access = self.access(call)
+            if access is not None and rule is not None:
+                rule(access, message)
+        except AuthRefused as refused:
+            return refused.with_traceback(None)  # its frames would refer back to it
+        return None

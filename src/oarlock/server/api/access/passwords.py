@@ -1,0 +1,49 @@
+"""Hashes and compares passwords with bcrypt, in a worker thread.
+
+bcrypt is slow on purpose, so it must not run on the event loop. There is only one worker thread for it, so
+many logins cannot occupy all processors. Clients take turns, so none can keep the others from logging in.
+"""
+
+from __future__ import annotations
+
+import base64
+
+import bcrypt
+
+from oarlock.rpc.grpc import ServerCall
+from oarlock.server.api.scheduling.worker import Worker
+
+_LENGTH = 72
+"""The bytes of a password that bcrypt uses; as in etcd, longer passwords are allowed."""
+
+
+class Passwords:
+    """Hashes and compares passwords in a worker thread.
+
+    Both methods raise `Busy` if too many passwords are waiting for the thread, and `RpcError` if the client
+    has gone.
+
+    Args:
+        cost: the cost of a hash. Each step doubles the work.
+    """
+
+    def __init__(self, cost: int) -> None:
+        self._worker = Worker()
+        self._cost = cost
+
+    async def hashed(self, call: ServerCall, password: str) -> str:
+        """The hash of `password` in base64, as it is stored and replicated."""
+        clear = password.encode()[:_LENGTH]
+        made = await self._worker.run(call, lambda: bcrypt.hashpw(clear, bcrypt.gensalt(self._cost)))
+        return base64.b64encode(made).decode()
+
+    async def match(self, call: ServerCall, password: str, stored: bytes) -> bool:
+        """Whether `stored` is the hash of this password. Anything that is not a hash matches no password."""
+
+        def compare() -> bool:
+            try:
+                return bcrypt.checkpw(password.encode()[:_LENGTH], stored)
+            except ValueError:
+                return False
+
+        return await self._worker.run(call, compare)

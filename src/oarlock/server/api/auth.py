@@ -1,0 +1,201 @@
+"""The Auth service: login, users, roles, and switching access control on and off.
+
+A change goes through the log, like a put. Its log entry contains the client's request, with a hash instead of
+the password. A read is answered from the local state once that is up to date. The caller's rights are checked
+by `oarlock.server.api.access.authorizer` and, for changes, by the store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from google.protobuf.message import Message
+
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Call, RpcError, Server
+from oarlock.server.api.access.passwords import Passwords
+from oarlock.server.api.errors import NO_SPACE, REQUEST_TOO_LARGE
+from oarlock.server.api.handlers import awaited, parsed
+from oarlock.server.api.service_base import Service, ServiceContext
+from oarlock.server.kv import commands
+from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
+from oarlock.server.kv.results import AuthResult
+
+CHANGES: dict[str, tuple[bytes, type[Message], type[Message]]] = {
+    "AuthEnable": (commands.AUTH_ENABLE, rpc_pb2.AuthEnableRequest, rpc_pb2.AuthEnableResponse),
+    "AuthDisable": (commands.AUTH_DISABLE, rpc_pb2.AuthDisableRequest, rpc_pb2.AuthDisableResponse),
+    "UserDelete": (commands.USER_DELETE, rpc_pb2.AuthUserDeleteRequest, rpc_pb2.AuthUserDeleteResponse),
+    "UserGrantRole": (
+        commands.USER_GRANT_ROLE,
+        rpc_pb2.AuthUserGrantRoleRequest,
+        rpc_pb2.AuthUserGrantRoleResponse,
+    ),
+    "UserRevokeRole": (
+        commands.USER_REVOKE_ROLE,
+        rpc_pb2.AuthUserRevokeRoleRequest,
+        rpc_pb2.AuthUserRevokeRoleResponse,
+    ),
+    "RoleAdd": (commands.ROLE_ADD, rpc_pb2.AuthRoleAddRequest, rpc_pb2.AuthRoleAddResponse),
+    "RoleDelete": (commands.ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest, rpc_pb2.AuthRoleDeleteResponse),
+    "RoleGrantPermission": (
+        commands.ROLE_GRANT_PERMISSION,
+        rpc_pb2.AuthRoleGrantPermissionRequest,
+        rpc_pb2.AuthRoleGrantPermissionResponse,
+    ),
+    "RoleRevokePermission": (
+        commands.ROLE_REVOKE_PERMISSION,
+        rpc_pb2.AuthRoleRevokePermissionRequest,
+        rpc_pb2.AuthRoleRevokePermissionResponse,
+    ),
+}
+"""Method → its command in the log, request type and response type."""
+ADDING = (commands.USER_ADD, commands.ROLE_ADD, commands.ROLE_GRANT_PERMISSION)
+"""Commands that make the store larger. The others must still work when it is full."""
+
+
+class AuthService(Service):
+    """Serves `etcdserverpb.Auth` for one member: logins, users and roles."""
+
+    def __init__(self, parts: ServiceContext, passwords: Passwords) -> None:
+        super().__init__(parts)
+        self._passwords = passwords
+        self._timeout = self._limits.timeout
+
+    def register(self, server: Server) -> None:
+        for name, (kind, request, response) in CHANGES.items():
+            change = awaited(partial(self._change, kind, request, response))
+            server.add_unary(f"/etcdserverpb.Auth/{name}", change)
+        for name, answer in (
+            ("Authenticate", self.authenticate),
+            ("AuthStatus", self.status),
+            ("RoleGet", self.role_get),
+            ("RoleList", self.role_list),
+            ("UserAdd", self.user_add),
+            ("UserChangePassword", self.user_change_password),
+            ("UserGet", self.user_get),
+            ("UserList", self.user_list),
+        ):
+            server.add_unary(f"/etcdserverpb.Auth/{name}", awaited(answer))
+
+    # ---- Changes
+
+    async def _change(
+        self,
+        kind: bytes,
+        request: type[Message],
+        reply: Callable[..., Message],
+        call: Call,
+        message: bytes,
+    ) -> Message:
+        parsed(request, message)
+        self._check_room(kind, message)
+        return reply(header=await self._submit(call, kind + message))
+
+    def _check_room(self, kind: bytes, message: bytes) -> None:
+        """Refuse a command that adds more than there is room for. etcd has no quota for users and roles."""
+        if len(message) > self._limits.request_bytes:
+            raise RpcError(*REQUEST_TOO_LARGE)
+        if kind in ADDING and not self._room.for_more(len(message)):
+            raise RpcError(*NO_SPACE)
+
+    async def user_add(self, call: Call, message: bytes) -> Message:
+        """Add a user. A hash sent by the client is ignored, as in etcd."""
+        request = parsed(rpc_pb2.AuthUserAddRequest, message)
+        self._check_room(commands.USER_ADD, message)
+        if not request.options.no_password:
+            request.hashedPassword = await self._passwords.hashed(call, request.password)
+        request.ClearField("password")
+        header = await self._submit(call, commands.USER_ADD + request.SerializeToString())
+        return rpc_pb2.AuthUserAddResponse(header=header)
+
+    async def user_change_password(self, call: Call, message: bytes) -> Message:
+        request = parsed(rpc_pb2.AuthUserChangePasswordRequest, message)
+        if request.password:
+            request.hashedPassword = await self._passwords.hashed(call, request.password)
+            request.ClearField("password")
+        header = await self._submit(call, commands.USER_CHANGE_PASSWORD + request.SerializeToString())
+        return rpc_pb2.AuthUserChangePasswordResponse(header=header)
+
+    async def _submit(self, call: Call, command: bytes) -> rpc_pb2.ResponseHeader:
+        """Replicate a change in the name of the caller. Returns the response's header."""
+        signed = self._gate.signed(call, command)
+        result: AuthResult = await self._replica.submit(signed, timeout=self._timeout)
+        return self._headers.message(result.revision)
+
+    # ---- Logging in
+
+    async def authenticate(self, call: Call, message: bytes) -> Message:
+        """Issue a token. If the password changes while it is compared, the comparison is repeated."""
+        request = parsed(rpc_pb2.AuthenticateRequest, message)
+        while True:
+            await self._replica.barrier(self._timeout)
+            revision = await self._check_password(call, request.name, request.password)
+            try:
+                token = await self._gate.identity.kind.issue(request.name, revision)
+            except AuthRefused as refused:
+                if refused.reason is not AuthReason.OLD_REVISION:
+                    raise
+            else:
+                header = self._headers.message(self._store.revision)
+                return rpc_pb2.AuthenticateResponse(header=header, token=token)
+
+    async def _check_password(self, call: Call, name: str, password: str) -> int:
+        """Returns the auth revision at which the password was right. Raises `AuthRefused`, `Busy`."""
+        auth = self._store.auth
+        if auth is None:
+            raise AuthRefused(AuthReason.NOT_ENABLED)
+        user = self._store.accounts.user(name)
+        if user is None:
+            # Takes as long as a comparison, so that the time does not reveal which users exist.
+            await self._passwords.hashed(call, password)
+            raise AuthRefused(AuthReason.WRONG_PASSWORD)
+        if user.options.no_password:
+            raise AuthRefused(AuthReason.NO_PASSWORD)
+        if not await self._passwords.match(call, password, user.password):
+            raise AuthRefused(AuthReason.WRONG_PASSWORD)
+        return auth.revision
+
+    # ---- Reads
+
+    async def status(self, call: Call, message: bytes) -> Message:
+        await self._replica.barrier(self._timeout)
+        enabled, revision = self._store.accounts.state()
+        return self._answer(rpc_pb2.AuthStatusResponse(enabled=enabled, authRevision=revision))
+
+    async def user_get(self, call: Call, message: bytes) -> Message:
+        name = parsed(rpc_pb2.AuthUserGetRequest, message).name
+        await self._replica.barrier(self._timeout)
+        access = self._gate.access(call)
+        if access is not None:
+            access.user(name)
+        user = self._store.accounts.user(name)
+        if user is None:
+            raise AuthRefused(AuthReason.USER_NOT_FOUND)
+        return self._answer(rpc_pb2.AuthUserGetResponse(roles=user.roles))
+
+    async def user_list(self, call: Call, message: bytes) -> Message:
+        await self._replica.barrier(self._timeout)
+        users = [user.name.decode() for user in self._store.accounts.users()]
+        return self._answer(rpc_pb2.AuthUserListResponse(users=users))
+
+    async def role_get(self, call: Call, message: bytes) -> Message:
+        name = parsed(rpc_pb2.AuthRoleGetRequest, message).role
+        await self._replica.barrier(self._timeout)
+        access = self._gate.access(call)
+        if access is not None:
+            access.role(name)
+        role = self._store.accounts.role(name)
+        if role is None:
+            raise AuthRefused(AuthReason.ROLE_NOT_FOUND)
+        return self._answer(rpc_pb2.AuthRoleGetResponse(perm=role.keyPermission))
+
+    async def role_list(self, call: Call, message: bytes) -> Message:
+        await self._replica.barrier(self._timeout)
+        roles = [role.name.decode() for role in self._store.accounts.roles()]
+        return self._answer(rpc_pb2.AuthRoleListResponse(roles=roles))
+
+    def _answer(self, response: Any) -> Message:
+        response.header.CopyFrom(self._headers.message(self._store.revision))
+        return response  # type: ignore[no-any-return]

@@ -1,0 +1,160 @@
+"""Backups: sends the whole store to a client, as etcd's `Maintenance.Snapshot` does.
+
+The backup is a database of etcd (`oarlock.server.kv.file.to_etcd`) followed by its SHA-256. So etcd's tools
+can read it, and a cluster of etcd can start with it.
+
+A store removes no compacted history while it is being copied. So the member first copies its file on its own
+disk, which is fast, then makes the backup from the copy, and sends it at the client's speed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import shutil
+import tempfile
+import threading
+from contextlib import suppress
+from pathlib import Path
+from typing import IO
+
+from oarlock.errors import RequestError, StorageError
+from oarlock.machine.ports import Capture, CaptureFailed
+from oarlock.node.bootstrap import FOUNDING_INDEX
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import RpcError, Server, ServerStream, StatusCode
+from oarlock.server.api.handlers import parsed
+from oarlock.server.api.maintenance import CLUSTER_VERSION
+from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.kv import Store
+from oarlock.server.kv.file.environment import DATA_FILE
+from oarlock.server.kv.file.to_etcd import export_store
+
+PIECE_BYTES = 256 << 10
+"""Size of one message: far below the 4 MiB that gRPC clients accept by default."""
+AT_ONCE = 4
+"""Snapshots sent at the same time. Each takes as much disk space as the store, and at first twice as much."""
+PATIENCE_SECONDS = 600.0
+"""How long a client may pause. Meanwhile its copy keeps its disk space, and one of the `AT_ONCE` places."""
+ATTEMPTS = 5
+"""A copy is abandoned when the store needs to grow; each attempt leaves more room for the next."""
+COPY_PREFIX = ".oarlock-backup-"
+"""The directories with copies begin with this. A member removes those that a killed process has left, so
+nobody else may use such names."""
+PAUSE_SECONDS = 2.0
+"""Pause between attempts. No copy can start while a large command is applied, which takes seconds."""
+
+
+class Backups:
+    """Sends copies of one member's whole store to clients, as backups."""
+
+    def __init__(self, store: Store, replica: ReplicaPort) -> None:
+        self._replica = replica
+        self._store = store
+        self._sending = 0
+        for left in store.path.parent.glob(f"{COPY_PREFIX}*"):
+            shutil.rmtree(left, ignore_errors=True)
+
+    def register(self, server: Server) -> None:
+        server.add_stream("/etcdserverpb.Maintenance/Snapshot", self.snapshot)
+
+    async def snapshot(self, stream: ServerStream) -> None:
+        parsed(rpc_pb2.SnapshotRequest, await stream.receive() or b"")
+        await self._check_data()
+        if self._sending >= AT_ONCE:
+            raise RpcError(StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many snapshots at one time")
+        self._sending += 1
+        try:
+            with await self._copy() as file:
+                await _send(stream, file)
+        except TimeoutError:
+            text = (
+                f"etcdserver: the snapshot was abandoned: the client read nothing for {PATIENCE_SECONDS:g} s"
+            )
+            raise RpcError(StatusCode.DEADLINE_EXCEEDED, text) from None
+        finally:
+            self._sending -= 1
+
+    async def _check_data(self) -> None:
+        """Refuse a backup of a member that is known to lack data. A quorum is not needed otherwise."""
+        replica = self._replica
+        is_voter = replica.committed_configuration.is_voter(replica.node_id)
+        if is_voter and FOUNDING_INDEX < replica.commit_index <= replica.applied_index:
+            return
+        if replica.leader_id:  # otherwise, the client would time out before it learns why
+            with suppress(RequestError):
+                await replica.barrier()
+                return
+        text = "etcdserver: this member does not have the cluster's data yet: back up another member"
+        raise RpcError(StatusCode.UNAVAILABLE, text)
+
+    async def _copy(self) -> IO[bytes]:
+        """Copy the store to an unnamed file, which disappears when it is closed, even after a crash."""
+        for _ in range(ATTEMPTS):
+            await self._store.rewritten()
+            try:
+                capture, abandoned = self._store.capture(), threading.Event()
+                copying = asyncio.get_running_loop().run_in_executor(
+                    None, _write, capture, self._store.path.parent, abandoned
+                )
+                try:
+                    return await asyncio.shield(copying)
+                except asyncio.CancelledError:
+                    abandoned.set()  # the worker thread notices this, or the next line, and ends
+                    capture.close()
+                    copying.add_done_callback(_discard)
+                    raise
+            except CaptureFailed:
+                await asyncio.sleep(PAUSE_SECONDS)
+            except (StorageError, OSError) as error:
+                raise RpcError(
+                    StatusCode.UNAVAILABLE, f"etcdserver: cannot copy the store: {error}"
+                ) from error
+        raise RpcError(StatusCode.UNAVAILABLE, "etcdserver: the store grows too fast to be copied: try again")
+
+
+def _write(capture: Capture, directory: Path, abandoned: threading.Event) -> IO[bytes]:
+    """Write the backup, in a worker thread."""
+    file = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115  # the caller closes it
+    try:
+        with tempfile.TemporaryDirectory(dir=directory, prefix=COPY_PREFIX) as copy:
+            try:
+                with (Path(copy) / DATA_FILE).open("wb") as pages:
+                    pages.writelines(capture.chunks())
+            finally:
+                capture.close()
+            export_store(Path(copy), file, abandoned.is_set)
+        file.flush()
+        return file
+    except BaseException:
+        file.close()
+        raise
+
+
+def _discard(copying: asyncio.Future[IO[bytes]]) -> None:
+    """Close a copy that no client waits for any more."""
+    if not copying.cancelled() and copying.exception() is None:
+        copying.result().close()
+
+
+async def _send(stream: ServerStream, file: IO[bytes]) -> None:
+    left = file.tell()
+    file.seek(0)
+    digest = hashlib.sha256()
+    while left:
+        piece = await asyncio.to_thread(_read, file, digest)
+        left -= len(piece)
+        async with asyncio.timeout(PATIENCE_SECONDS):
+            await stream.send(_message(left, piece))
+    await stream.send(_message(0, digest.digest()))
+
+
+def _message(left: int, piece: bytes) -> bytes:
+    response = rpc_pb2.SnapshotResponse(remaining_bytes=left, blob=piece, version=CLUSTER_VERSION)
+    return response.SerializeToString()
+
+
+def _read(file: IO[bytes], digest: hashlib._Hash) -> bytes:
+    piece = file.read(PIECE_BYTES)
+    digest.update(piece)
+    return piece

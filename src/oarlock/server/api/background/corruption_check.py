@@ -1,0 +1,235 @@
+"""The corruption check of etcd's flags: members compare their whole history through the log.
+
+`oarlock.server.api.background.store_check` compares the same data in small slices, without these flags.
+
+From time to time the leader hashes its history up to its current revision (`oarlock.server.kv.hashing`), and
+writes the hash into the log. Every member compares it with the hash of its own history up to the same
+revision. If a member's hash differs, all members report theirs. There are two cases:
+
+- A majority of the voters has the same hash. A member with another hash is corrupt: it serves no more keys,
+  and rebuilds its store (`oarlock.server.api.background.corruption_handler`).
+- There is no such majority, for example in a cluster of two members. The alarm is raised with member ID 0,
+  because nobody knows which member is wrong.
+
+While the alarm is active, the cluster accepts no changes, but members that are not corrupt still serve reads.
+
+Data can only differ because of a bug, or because a disk or memory has changed bits.
+
+**Compatibility.** Members of version 0.1 assume that every hash in the log comes from the leader. So the
+other members' hashes are in separate fields, which version 0.1 ignores.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+
+import msgspec
+
+from oarlock.errors import RequestError
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.runtime.hash_vote import agreed_value
+from oarlock.server.api.background.corruption_handler import DIFFERS, NOBODY, set_alarm
+from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.kv import FutureRevision, KvError, Store
+from oarlock.server.kv.commands import COMPARE
+from oarlock.server.kv.errors import StoreDamaged
+from oarlock.server.kv.results import HashReport, HistoryHash
+
+_log = logging.getLogger("oarlock.etcd")
+
+ROUNDS_MAX = 8
+"""Number of comparisons that are remembered. Minutes lie between two of them."""
+FIRST_TRIES = 3
+"""Attempts to compare before a member serves: others may be starting, too, or compacting meanwhile."""
+LACKS_REVISIONS = -1
+"""Stands for the hash of a member that has applied the log, yet lacks revisions that it should have."""
+
+
+class _Round(msgspec.Struct):
+    """One comparison between members: their hashes of the data up to the same revision."""
+
+    revision: int
+    compact_revision: int
+    hashes: dict[int, int] = {}
+    """Member → its hash."""
+    asked: bool = False
+    """Whether a member has asked all others to report."""
+    reported: bool = False
+    """Whether this member has reported its hash."""
+    queued: bool = False
+    awaits_reports: bool = False
+    """Whether this member is waiting for others to report."""
+    waited: bool = False
+    """Whether that wait is over: members that have not reported by now will not."""
+
+
+class CorruptionCheck:
+    """One member's part in the corruption check: compares the hash of its data with those of the others.
+
+    Args:
+        interval: seconds between two comparisons.
+        timeout: seconds that a comparison waits for the other members.
+
+    Attributes:
+        corrupt: whether this member's data differs from the majority's.
+        on_corrupt: functions to call when `corrupt` becomes true.
+        heal: called then with the reason. None: the alarm is raised for this member.
+    """
+
+    def __init__(self, store: Store, replica: ReplicaPort, interval: float, timeout: float) -> None:
+        self.corrupt = False
+        self.on_corrupt: list[Callable[[], None]] = []
+        self.heal: Callable[[str], None] | None = None
+        self._store = store
+        self._replica = replica
+        self._interval = interval
+        self._timeout = timeout
+        self._rounds: dict[tuple[int, int], _Round] = {}
+        self._waiting: asyncio.Queue[_Round] = asyncio.Queue()
+        self._report_arrived = asyncio.Event()
+        self._serves = True
+        store.on_compare = self._report_applied
+
+    def _report_applied(self, said: HashReport, time: int) -> None:
+        """A member's report was applied. `time` is when it was logged, in ms of the cluster's clock."""
+        if self._replica.cluster_time - time > 1000 * self._timeout:
+            return  # this member is catching up: the data may have changed a lot since
+        held = said.held or HistoryHash(said.hash, said.revision, said.compact_revision)
+        found = self._round(held)
+        if said.held is None:  # a new comparison, maybe of a revision that was compared before
+            found.hashes.clear()
+            found.reported = found.waited = False
+        member = said.member or self._replica.leader_id  # version 0.1 does not name the member
+        if member != self._replica.node_id:  # this member computes its own: the report may predate a restart
+            found.hashes[member] = held.hash
+            found.asked |= said.asks
+        self._report_arrived.set()
+        self._enqueue(found)
+
+    def _round(self, held: HistoryHash) -> _Round:
+        key = held.revision, held.compact_revision
+        if key not in self._rounds:
+            self._rounds[key] = _Round(*key)
+            if len(self._rounds) > ROUNDS_MAX:
+                del self._rounds[next(iter(self._rounds))]
+        return self._rounds[key]
+
+    def _enqueue(self, found: _Round) -> None:
+        if not found.queued:
+            found.queued = True
+            self._waiting.put_nowait(found)
+
+    async def tell(self) -> None:
+        """Report this member's hash after each interval, while it leads. Runs until cancelled."""
+        while True:
+            await asyncio.sleep(self._interval)
+            if self._replica.leader_id == self._replica.node_id and not self.corrupt:
+                own = await asyncio.to_thread(self._store.hash_history)
+                await self._report(HashReport.of_leader(own, self._replica.node_id))
+
+    async def look(self) -> None:
+        """Compare reported hashes with this member's own. Runs until cancelled."""
+        while True:
+            found = await self._waiting.get()
+            found.queued = False
+            own = self._replica.node_id
+            if own not in found.hashes:
+                held = await self._own_hash(found)
+                if held is None:
+                    continue
+                found.hashes[own] = held
+            differ = len(set(found.hashes.values())) > 1
+            if found.asked or (differ and not found.reported):
+                found.reported, found.asked = True, False
+                held_here = HistoryHash(found.hashes[own], found.revision, found.compact_revision)
+                await self._report(HashReport.of_member(held_here, own))
+            if differ and self._serves and not self.corrupt:
+                await self._find_corrupt_member(found)
+
+    async def _own_hash(self, found: _Round) -> int | None:
+        """This member's hash for that comparison; None if history was compacted since."""
+        try:
+            own = await asyncio.to_thread(self._store.hash_history, found.revision)
+        except FutureRevision:
+            return LACKS_REVISIONS
+        except KvError:
+            return None
+        return own.hash if own.compact_revision == found.compact_revision else None
+
+    async def _find_corrupt_member(self, found: _Round) -> None:
+        """Find out which member is wrong, after hashes have differed."""
+        own = self._replica.node_id
+        right = agreed_value(self._replica.configuration, found.hashes)
+        if own not in found.hashes or right == found.hashes[own]:
+            return  # the comparison was restarted, or others are wrong and find out themselves
+        if right is not None:
+            self.corrupt = True
+            where = f"up to revision {found.revision}: hash {found.hashes[own]}, not {right}"
+            _log.error("%s %s. It no longer serves keys", DIFFERS, where)
+            for listener in self.on_corrupt:
+                listener()
+            if self.heal is None:
+                await self._raise_alarm(own)
+            else:
+                self.heal(where)
+        elif found.waited or all(voter in found.hashes for voter in self._replica.configuration.voters):
+            held = ", ".join(f"{member:x}: {each}" for member, each in sorted(found.hashes.items()))
+            _log.error(
+                "up to revision %d the members' data differs, and no majority agrees (hashes: %s)",
+                *(found.revision, held),
+            )
+            await self._raise_alarm(NOBODY)
+        elif not found.awaits_reports:
+            found.awaits_reports = True
+            asyncio.get_running_loop().call_later(self._timeout, self._give_up_waiting, found)
+
+    def _give_up_waiting(self, found: _Round) -> None:
+        found.awaits_reports, found.waited = False, True
+        self._enqueue(found)
+
+    async def check_first(self) -> None:
+        """Compare before this member starts to serve. `look` has to be running.
+
+        Raises:
+            StoreDamaged: this member's data differs from that of the majority of the voters.
+        """
+        self._serves = False  # a member that will not serve is no reason for an alarm
+        for _ in range(FIRST_TRIES):
+            with suppress(RequestError, TimeoutError):
+                async with asyncio.timeout(self._timeout):
+                    if not await self._agrees():
+                        raise StoreDamaged(f"{DIFFERS}, so it does not serve yet")
+                    _log.info("this member's data matches the majority's")
+                    break
+        else:
+            _log.warning("this member's data could not be compared: no majority of the members answers")
+        self._serves = True
+
+    async def _agrees(self) -> bool:
+        """Ask all members for their hashes, and wait for a majority. Raises `RequestError`."""
+        await self._replica.barrier(self._timeout)
+        own = await asyncio.to_thread(self._store.hash_history)
+        found = self._round(own)
+        found.hashes[self._replica.node_id] = own.hash
+        question = HashReport.of_member(own, self._replica.node_id, asks=True)
+        await self._replica.submit(COMPARE + msgspec.msgpack.encode(question), timeout=self._timeout)
+        while (right := agreed_value(self._replica.configuration, found.hashes)) is None:
+            self._report_arrived.clear()
+            await self._report_arrived.wait()
+        return right == own.hash
+
+    async def _raise_alarm(self, member: int) -> None:
+        if (rpc_pb2.CORRUPT, member) in self._store.alarms:
+            return
+        _log.error("the cluster accepts no changes until the alarm CORRUPT has been disarmed")
+        await set_alarm(self._replica, member, True, self._timeout)
+
+    async def _report(self, statement: HashReport) -> None:
+        command = COMPARE + msgspec.msgpack.encode(statement)
+        try:
+            await self._replica.submit(command, timeout=self._timeout)
+        except RequestError as error:
+            _log.warning("could not send this member's part of the corruption check: %s", error)

@@ -1,0 +1,223 @@
+"""Checks quota and disk space, and raises the alarm NOSPACE for the whole cluster when they run out.
+
+- **The quota** limits the size of the store. A member that has reached it refuses requests that would store
+  more, and raises NOSPACE. Then all members refuse such requests.
+- **A full disk** concerns only its own member, as long as a majority of the voters has space. The member
+  reports the full disk to the others, and hands over if it is the leader. It continues with the space that it
+  keeps in reserve (`oarlock.storage.space`). When the reserve is used up too, the member pauses until it has
+  space again.
+- **Full disks on half or more of the voters** concern the whole cluster: these members raise NOSPACE. They do
+  so before their reserves are used up, because deletions and compactions need the reserves.
+
+A member that has space again, after a compaction for example, clears its alarm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Sequence
+
+from oarlock.errors import RequestError
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.api.ports import Disk, ReplicaPort
+from oarlock.server.kv import ALARM, Store
+from oarlock.server.kv.alarm_table import DISK_FULL
+
+_log = logging.getLogger("oarlock.etcd")
+
+LOOK_SECONDS = 1.0
+"""Time between two checks of the disks and the store: how long an alarm may outlast its cause."""
+SOME_ROOM = 0.98
+"""The part of the quota below which the alarm is cleared. While less is in use, a large write that does not
+fit is refused without an alarm."""
+PUT_BYTES = 256
+"""Space that a put needs in addition to its own bytes, as in etcd; or in addition to twice these, since pages
+may be only half full."""
+TELL_SECONDS = 10.0
+"""Time between two notices that a disk is full, and between two attempts to hand over leadership."""
+BELIEVED_SECONDS = 2.5 * TELL_SECONDS
+"""How long a notice is valid without another one."""
+PAUSE_SECONDS = 0.05
+"""Minimum time between two checks, however many puts are refused."""
+
+
+class Quota:
+    """Decides whether one member has room for a write, and raises and clears its alarm NOSPACE.
+
+    Args:
+        quota_bytes: size that the store may reach.
+        timeout: seconds that a change of an alarm or of the leader may take.
+        log: the storage of the replica's log. Its disk is checked as well as the store's.
+    """
+
+    def __init__(
+        self, store: Store, replica: ReplicaPort, quota_bytes: int, timeout: float, log: Disk
+    ) -> None:
+        self._store = store
+        self._replica = replica
+        self._quota_bytes = quota_bytes
+        self._timeout = timeout
+        self._log = log
+        self._quota: float = quota_bytes
+        self._left = 0.0
+        """Bytes that free pages can take before they have to be counted again."""
+        self._refused = False
+        """Whether a request was refused since the last check because it would exceed the quota."""
+        self._check_now = asyncio.Event()
+        self._disk_is_full = False
+        """Whether this member's disk is full."""
+        self._full_disks: dict[int, float] = {}
+        """Member that has reported a full disk → until when the report is valid."""
+        self._notified_at = self._handed_over_at = -math.inf
+        store.on_disk = self._notice_applied
+
+    def for_more(self, size: int) -> bool:
+        """Whether there is room for a request that stores something. Called before every put.
+
+        Args:
+            size: of the request, in bytes.
+        """
+        store = self._store
+        more = size + PUT_BYTES
+        if store.size + more < self._quota and not (store.alarms or store.full or self._log.full):
+            return True
+        if any(kind == rpc_pb2.NOSPACE for kind, _ in store.alarms):
+            return False
+        if store.full or self._log.full:
+            self._check_now.set()
+            if not self._majority_has_room(False):
+                return False
+            if store.size + more < self._quota:
+                return True
+        # Counting the free pages takes longer than a put, so it is not done for each put.
+        if self._left <= more:
+            self._left = self._quota - store.in_use
+            if self._left <= more:
+                self._refused = True
+                self._check_now.set()
+                return False
+        self._left -= size + more
+        return True
+
+    def for_deletion(self) -> bool:
+        """Whether a deletion may be logged. If not, it may soon: a snapshot is about to free space."""
+        return not self._log.awaits_snapshot
+
+    @property
+    def over_quota(self) -> bool:
+        """Whether the data in the store has reached the quota."""
+        if self._store.size < self._quota:
+            self._left = 0.0
+            return False
+        self._left = self._quota - self._store.in_use
+        return self._left <= PUT_BYTES
+
+    def _disk_lacks_space(self) -> bool:
+        for disk in {id(disk): disk for disk in (self._store, self._log) if disk.full}.values():
+            disk.try_to_grow()
+        return self._store.full or self._log.full or self._log.lacks(self._store.copy_bytes)
+
+    def _notice_applied(self, member: int, full: bool) -> None:
+        """A member's notice was applied."""
+        if full:
+            self._full_disks[member] = asyncio.get_running_loop().time() + BELIEVED_SECONDS
+        else:
+            self._full_disks.pop(member, None)
+
+    def _has_room(self, member: int) -> bool:
+        return self._full_disks.get(member, -math.inf) < asyncio.get_running_loop().time()
+
+    def _majority_has_room(self, own: bool) -> bool:
+        """Whether a majority of the voters can store puts. `own`: whether this member has space."""
+        voters = self._replica.configuration.voters
+        node_id = self._replica.node_id
+        able = [voter for voter in voters if (own if voter == node_id else self._has_room(voter))]
+        return 2 * len(able) > len(voters)
+
+    async def _check_disk(self) -> None:
+        """Tell the others whether this member's disk is full, and let a member with space lead."""
+        full = self._disk_lacks_space()
+        if full != self._disk_is_full:
+            self._disk_is_full, self._notified_at = full, -math.inf
+            if full:
+                _log.warning("this member's disk is nearly full: free some space, or enlarge the disk")
+            else:
+                _log.info("this member's disk has space again")
+        replica, now = self._replica, asyncio.get_running_loop().time()
+        voters = replica.configuration.voters
+        if len(voters) < 2:
+            return
+        due = TELL_SECONDS if full else math.inf
+        changed = self._notified_at == -math.inf and full == self._has_room(replica.node_id)
+        if (changed or now - self._notified_at >= due) and await self._change(
+            DISK_FULL, replica.node_id, active=full
+        ):
+            self._notified_at = now
+        if full and replica.leader_id == replica.node_id and now - self._handed_over_at >= TELL_SECONDS:
+            able = [voter for voter in voters if voter != replica.node_id and self._has_room(voter)]
+            if able and self._majority_has_room(False):
+                self._handed_over_at = now
+                await self._hand_over(able)
+
+    async def _hand_over(self, able: Sequence[int]) -> None:
+        for voter in able:
+            try:
+                leader = await self._replica.transfer_leadership(voter, self._timeout)
+                _log.warning("this member's disk is full: %x leads now", leader)
+                return
+            except RequestError as error:
+                _log.info("%x did not take over leadership: %s", voter, error)
+
+    async def watch(self) -> None:
+        """Raise and clear the alarm. Runs until cancelled."""
+        while True:
+            self._check_now.clear()
+            await self._check_disk()
+            own = (rpc_pb2.NOSPACE, self._replica.node_id)
+            raised = own in self._store.alarms
+            # A lower threshold for clearing keeps the alarm from flapping over a single page.
+            self._quota = self._quota_bytes * (SOME_ROOM if raised else 1)
+            refused, self._refused = self._refused, False
+            nearly = refused and self._store.in_use >= self._quota_bytes * SOME_ROOM
+            short = self.over_quota or nearly or (self._disk_is_full and not self._majority_has_room(False))
+            if short != raised and not (short and self._store.removal_due):  # removal will free space soon
+                await self._set_alarm(*own, active=short)
+            elif self._replica.leader_id == self._replica.node_id:
+                await self._clear_alarms_of_removed_members()
+            await asyncio.sleep(PAUSE_SECONDS)
+            try:
+                async with asyncio.timeout(LOOK_SECONDS):
+                    await self._check_now.wait()
+            except TimeoutError:
+                pass
+
+    async def _clear_alarms_of_removed_members(self) -> None:
+        """Clear the alarms of members that were removed from the cluster: nobody else would."""
+        members = {member.id for member in self._replica.configuration.members}
+        for kind, member in self._store.alarms:
+            if kind == rpc_pb2.NOSPACE and member not in members:
+                await self._set_alarm(kind, member, active=False)
+
+    async def _set_alarm(self, kind: int, member: int, *, active: bool) -> None:
+        if not await self._change(kind, member, active=active):
+            return
+        if active:
+            _log.warning("out of space: raised NOSPACE; the cluster refuses puts until there is space again")
+        else:
+            _log.info("there is space again: cleared NOSPACE of %x", member)
+
+    async def _change(self, kind: int, member: int, *, active: bool) -> bool:
+        """Raise or clear an alarm. Returns whether the cluster has recorded the change."""
+        request = rpc_pb2.AlarmRequest(
+            action=rpc_pb2.AlarmRequest.ACTIVATE if active else rpc_pb2.AlarmRequest.DEACTIVATE,
+            memberID=member,
+            alarm=kind,  # type: ignore[arg-type]
+        )
+        try:
+            await self._replica.submit(ALARM + request.SerializeToString(), timeout=self._timeout)
+        except RequestError as error:
+            _log.debug("could not change the alarm of %x yet: %s", member, error)
+            return False
+        return True

@@ -1,0 +1,96 @@
+"""Reclaims the space of compacted history in a member's own store, in the background.
+
+The work is done in small steps, and clients are served in between.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+from oarlock.errors import StorageError
+from oarlock.server.api.background.quota import Quota
+from oarlock.server.kv import Store
+from oarlock.server.kv.file.defragmentation import ResumePoint
+
+_log = logging.getLogger("oarlock.etcd")
+Result = TypeVar("Result")
+
+SHARE = 4
+"""The sweeper takes at most 1/SHARE of the event loop's time, unless a defragmentation waits for it."""
+PAUSE_SECONDS = 0.002
+"""Minimum time between two steps."""
+LOOK_SECONDS = 1.0
+"""Time between two checks whether there is enough space."""
+
+
+class SpaceReclaimer:
+    """Removes compacted history from a store, and defragments the store if it is still over its quota."""
+
+    def __init__(self, store: Store, room: Quota) -> None:
+        self._store = store
+        self._room = room
+        self._wanted = asyncio.Event()
+        self._waiting: list[asyncio.Event] = []
+        self._may_be_fragmented = True
+        """Whether something may have been removed since the last defragmentation."""
+        self._shrinking = asyncio.Lock()
+        store.on_compacted = self._wanted.set
+
+    async def removed(self) -> None:
+        """Wait until everything that is compacted by now has been removed."""
+        removed = asyncio.Event()
+        self._waiting.append(removed)
+        self._wanted.set()
+        await removed.wait()
+
+    async def shrink(self, cancelled: Callable[[], bool]) -> None:
+        """Remove what is compacted, and return all free space to the disk. Raises `StorageError`."""
+        async with self._shrinking:
+            await self.removed()
+            if not cancelled():  # otherwise a client that retries would pile up pauses
+                await self._store.rewrite()
+                await asyncio.sleep(LOOK_SECONDS / 10)  # the waiting writes go before the next copy
+
+    async def run(self) -> None:
+        """Reclaim space whenever there is something to do. Runs until cancelled."""
+        while True:
+            self._wanted.clear()
+            try:
+                await self._remove()
+                if self._may_be_fragmented and self._room.over_quota:
+                    await self._defragment()
+            except StorageError as error:
+                _log.warning("cannot reclaim space yet: %s", error)
+                await asyncio.sleep(LOOK_SECONDS)
+            try:
+                async with asyncio.timeout(LOOK_SECONDS):
+                    await self._wanted.wait()
+            except TimeoutError:
+                pass
+
+    async def _remove(self) -> None:
+        while self._store.removal_due:
+            self._may_be_fragmented = True
+            await self._step(self._store.remove_compacted)
+        waiting, self._waiting = self._waiting, []
+        for removed in waiting:
+            removed.set()
+
+    async def _defragment(self) -> None:
+        place: ResumePoint | None = ResumePoint()
+        self._may_be_fragmented = False
+        while place is not None:
+            await self._remove()  # newly compacted history takes precedence
+            place = await self._step(partial(self._store.defragment, place))
+
+    async def _step(self, work: Callable[[], Result]) -> Result:
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        result = work()
+        share = 1 if self._shrinking.locked() else SHARE  # a client waits, by default for five seconds
+        await asyncio.sleep(max((share - 1) * (clock() - began), PAUSE_SECONDS))
+        return result

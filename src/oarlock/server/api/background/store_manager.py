@@ -1,0 +1,103 @@
+"""Looks after a member's store from one opening to the next: in a server, and in the simulator."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+from oarlock.errors import LOST_DATA, DataDirError, DiskFailure, DiskFull, Stopped, StorageError, UsageError
+from oarlock.node import rules
+from oarlock.node.ports import Halt, Reopen
+from oarlock.node.rules import Cause, Remedy
+from oarlock.node.suspicion import Suspected, Suspicion
+from oarlock.runtime import Runtime
+from oarlock.server.api.background.corruption_handler import CorruptionHandler
+from oarlock.server.api.background.store_check import StoreCheck
+from oarlock.server.kv import Store
+from oarlock.server.kv.errors import StoreDamaged
+from oarlock.storage import DataDir
+
+_log = logging.getLogger("oarlock.etcd")
+S = TypeVar("S", bound=Store)
+
+
+def _destroy(directory: DataDir) -> None:
+    if not directory.store_discarded:
+        directory.check_store_can_be_rebuilt()
+    Store.destroy(directory.kv_dir)
+
+
+class StoreManager:
+    """Opens one member's store, has it compared with the others, and decides what its failures mean."""
+
+    def __init__(self) -> None:
+        self._opened: tuple[DataDir, Store] | None = None
+        self._had_data = False
+        self._after: StorageError | None = None
+        """The error for which the member was last closed, until a majority has confirmed its store."""
+        self._healing: CorruptionHandler | None = None
+        self._failed_entry = 0
+        self._must_rebuild = False
+
+    def open(self, directory: DataDir, open_store: Callable[[Path], S]) -> S:
+        """Open the store. If it cannot be read, it is deleted, and rebuilt from the snapshot and the log."""
+        if self._must_rebuild:
+            _destroy(directory)
+            self._must_rebuild = False
+        try:
+            store = open_store(directory.kv_dir)
+        except DataDirError as error:
+            _log.warning("%s; rebuilding it from the log", error)
+            _destroy(directory)
+            store = open_store(directory.kv_dir)
+        self._opened, self._had_data = (directory, store), store.applied_index > 0
+        return store
+
+    def watch(self, store: Store, runtime: Runtime, timeout: float) -> StoreCheck:
+        """Return the comparison of the open store with those of the other members, for the caller to run."""
+        # Data on the disk may have been damaged since it was written.
+        runtime.doubt_state(self._had_data or self._after is not None)
+        self._healing = healing = CorruptionHandler(
+            store, runtime, runtime.leave, after=self._after, timeout=timeout
+        )
+        loop = asyncio.get_running_loop()
+
+        def damaged(error: Exception) -> None:
+            loop.call_soon_threadsafe(healing.damaged, error)
+
+        store.on_damage = damaged
+        return StoreCheck(store, runtime, runtime, healing)
+
+    async def diagnose(self, error: BaseException) -> BaseException:
+        """Return what an error means: see `oarlock.node.ports.Application`. The store is still open."""
+        opened, self._opened = self._opened, None
+        if self._healing is not None:
+            self._after, self._healing = self._healing.after, None
+        if isinstance(error, LOST_DATA):
+            self._after = error
+            return error
+        if opened is None or isinstance(error, DiskFull | UsageError | Stopped):
+            return error
+        directory, store = opened
+        directory.doubt_store(f"{type(error).__name__}: {error}")  # or each start would repeat the error
+        entry, rebuilt = store.failed_entry, isinstance(self._after, StoreDamaged)
+        if isinstance(error, DiskFailure) or not (entry or isinstance(error, StoreDamaged)):
+            return error
+        damaged = not entry or (rebuilt and not await asyncio.to_thread(store.is_readable))
+        remedy = rules.remedy(rebuilt=rebuilt, damaged=damaged, entry=entry, failed_before=self._failed_entry)
+        what = f"entry {entry} cannot be applied: {type(error).__name__}: {error}" if entry else str(error)
+        if remedy is Remedy.HALT:
+            return Halt(
+                f"{what}. That has happened twice, also with a rebuilt store, so it is a bug. This member "
+                "keeps its data, and continues when it is started with a release that can apply the entry. "
+                "Please report this. If the others have applied it, see `oarlock member replace --help`"
+            )
+        if remedy is Remedy.REPLACE:
+            reason = f"{what}, although the store was rebuilt from the snapshot and log"
+            self._after = Suspected(Suspicion(reason, cause=Cause.DIVERGED))
+            return self._after
+        self._after, self._failed_entry, self._must_rebuild = StoreDamaged(what), entry, True
+        return Reopen(f"{what}. This member rebuilds its store from its snapshot and log")

@@ -1,0 +1,222 @@
+"""The Cluster service: lists the members, and changes them.
+
+A client can send a change to any member, but the leader decides about it. Unlike in etcd, a new voter first
+joins as a learner, and the leader promotes it automatically once it has caught up (Raft dissertation, 4.2.1).
+So a new member does not count for the quorum while it still lacks data.
+
+The method `/oarlock.Cluster/Change` does not exist in etcd. It can make several changes at once (by joint
+consensus), turn a voter into a learner, and set which members are preferred as leader. See `ChangeRequest`
+for its parameters.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Sequence
+from urllib.parse import urlsplit
+
+import msgspec
+from google.protobuf.message import Message
+from msgspec.structs import replace
+
+from oarlock.errors import DECODE_ERRORS, ChangeReason, ChangeRefused
+from oarlock.raft.membership import PRIORITY_MAX
+from oarlock.raft.types import Change, Configuration, Member
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Call, RpcError, Server, StatusCode
+from oarlock.server.api.errors import BAD_MEMBER_URLS, MEMBER_NOT_FOUND, TOO_MANY_LEARNERS
+from oarlock.server.api.handlers import awaited, parsed
+from oarlock.server.api.ids import member_id
+from oarlock.server.api.service_base import Service, ServiceContext
+
+_LOOK_SECONDS = 0.02
+
+
+class ChangeRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of `/oarlock.Cluster/Change`, as JSON. The answer is etcd's `MemberListResponse`.
+
+    Members are named by their IDs in hexadecimal. Either the whole request is carried out, or nothing.
+    """
+
+    promote: tuple[str, ...] = ()
+    """Learners that become voters."""
+    demote: tuple[str, ...] = ()
+    """Voters that become learners."""
+    remove: tuple[str, ...] = ()
+    priorities: dict[str, int] = {}
+    """Member → its new priority, from 0 to a million."""
+
+
+_decode_change = msgspec.json.Decoder(ChangeRequest).decode
+
+
+class ClusterService(Service):
+    """Serves `etcdserverpb.Cluster` for one member: listing and changing the members."""
+
+    def __init__(self, parts: ServiceContext) -> None:
+        super().__init__(parts)
+        self._addresses_expected_until = 0.0
+        """Until when member lists wait for client addresses; 0: none has waited yet."""
+
+    def register(self, server: Server) -> None:
+        server.add_unary("/etcdserverpb.Cluster/MemberList", awaited(self.member_list))
+        server.add_unary("/etcdserverpb.Cluster/MemberAdd", awaited(self.member_add))
+        server.add_unary("/etcdserverpb.Cluster/MemberRemove", awaited(self.member_remove))
+        server.add_unary("/etcdserverpb.Cluster/MemberUpdate", awaited(self.member_update))
+        server.add_unary("/etcdserverpb.Cluster/MemberPromote", awaited(self.member_promote))
+        server.add_unary("/oarlock.Cluster/Change", awaited(self.change))
+
+    # ---- Listing the members
+
+    async def member_list(self, call: Call, message: bytes) -> Message:
+        if parsed(rpc_pb2.MemberListRequest, message).linearizable:
+            await self._replica.barrier(self._limits.timeout)
+        while self._addresses_are_missing():  # noqa: ASYNC110  # nothing tells when they are complete
+            await asyncio.sleep(_LOOK_SECONDS)
+        return self._list(self._replica.configuration)
+
+    def _addresses_are_missing(self) -> bool:
+        """Whether founding members have yet to announce their client addresses, which takes a leader.
+
+        Clients that ask for the members right after the cluster's start would otherwise miss some for good. A
+        member that is down announces nothing, so lists wait for this only once, and only briefly.
+        """
+        replica = self._replica
+        if not replica.leader_id or all(
+            member.client_urls or not member.name for member in replica.configuration.members
+        ):
+            return False
+        now = time.monotonic()
+        self._addresses_expected_until = self._addresses_expected_until or now + self._limits.leaderless
+        return now < self._addresses_expected_until
+
+    def _list(self, configuration: Configuration) -> Message:
+        return rpc_pb2.MemberListResponse(header=self._header(), members=_members(configuration))
+
+    def _header(self) -> rpc_pb2.ResponseHeader:
+        """A header without a revision: etcd omits it in this service."""
+        return self._headers.message(0)
+
+    # ---- Changes
+
+    async def member_add(self, call: Call, message: bytes) -> Message:
+        request = parsed(rpc_pb2.MemberAddRequest, message)
+        urls = _checked(request.peerURLs)
+        before = self._replica.configuration
+        if len(before.learners) >= self._limits.learners_max:
+            raise RpcError(*TOO_MANY_LEARNERS)
+        member = Member(_new_id(urls, before), "", urls)
+        after = await self._make(Change(add=(member,), learners=request.isLearner))
+        # As in etcd, this shows what was requested. The list shows what the member is at present.
+        added = rpc_pb2.Member(ID=member.id, peerURLs=member.peer_urls, isLearner=request.isLearner)
+        return rpc_pb2.MemberAddResponse(header=self._header(), member=added, members=_members(after))
+
+    async def member_remove(self, call: Call, message: bytes) -> Message:
+        request = parsed(rpc_pb2.MemberRemoveRequest, message)
+        after = await self._make(Change(remove=(request.ID,)))
+        return rpc_pb2.MemberRemoveResponse(header=self._header(), members=_members(after))
+
+    async def member_promote(self, call: Call, message: bytes) -> Message:
+        request = parsed(rpc_pb2.MemberPromoteRequest, message)
+        after = await self._make(Change(promote=(request.ID,)))
+        return rpc_pb2.MemberPromoteResponse(header=self._header(), members=_members(after))
+
+    async def member_update(self, call: Call, message: bytes) -> Message:
+        request = parsed(rpc_pb2.MemberUpdateRequest, message)
+        urls = _checked(request.peerURLs)
+        after = await self._update(Change(), {request.ID: {"peer_urls": urls}})
+        return rpc_pb2.MemberUpdateResponse(header=self._header(), members=_members(after))
+
+    async def change(self, call: Call, message: bytes) -> Message:
+        """Make several changes at once: see `ChangeRequest`."""
+        try:
+            request = _decode_change(message)
+            change = Change(
+                promote=_ids(request.promote), demote=_ids(request.demote), remove=_ids(request.remove)
+            )
+            priorities = {_id(text): value for text, value in request.priorities.items()}
+        except DECODE_ERRORS as error:
+            raise RpcError(StatusCode.INVALID_ARGUMENT, f"not a change of the membership: {error}") from None
+        for priority in priorities.values():
+            if not 0 <= priority <= PRIORITY_MAX:
+                text = f"priority {priority} is not in 0 … {PRIORITY_MAX}"
+                raise RpcError(StatusCode.INVALID_ARGUMENT, text)
+        if priorities:
+            after = await self._update(change, {key: {"priority": n} for key, n in priorities.items()})
+        else:
+            after = await self._make(change)
+        return self._list(after)
+
+    async def _update(self, change: Change, updates: dict[int, dict[str, object]]) -> Configuration:
+        """Make a change that also updates fields of members, and keeps their other fields."""
+        deadline = asyncio.get_running_loop().time() + self._limits.timeout
+        while True:
+            await self._replica.barrier(self._limits.timeout)
+            index, configuration = self._replica.configuration_index, self._replica.configuration
+            updated = []
+            for node_id, fields in updates.items():
+                member = configuration.member(node_id)
+                if member is None:
+                    raise RpcError(*MEMBER_NOT_FOUND)
+                updated.append(replace(member, **fields))
+            try:
+                return await self._make(replace(change, update=tuple(updated), expected_index=index))
+            except ChangeRefused as refused:
+                # Another update came first (a member announced its addresses, for example): try again.
+                late = asyncio.get_running_loop().time() > deadline
+                if refused.reason is not ChangeReason.OUTDATED or late:
+                    raise
+
+    async def _make(self, change: Change) -> Configuration:
+        return await self._replica.change_membership(change, self._limits.timeout)
+
+
+def _members(configuration: Configuration) -> list[rpc_pb2.Member]:
+    return [
+        rpc_pb2.Member(
+            ID=member.id,
+            name=member.name,
+            peerURLs=member.peer_urls,
+            clientURLs=member.client_urls,
+            isLearner=member.id in configuration.learners,
+        )
+        for member in sorted(configuration.members, key=lambda member: member.id)
+    ]
+
+
+def _checked(urls: Sequence[str]) -> tuple[str, ...]:
+    """Validate the peer URLs of a request. They go into the log, so an unusable one must not get there."""
+    if not urls:
+        raise RpcError(*BAD_MEMBER_URLS)
+    for url in urls:
+        try:
+            parts = urlsplit(url)
+            host, port = parts.hostname, parts.port
+            (host or "").encode("idna")  # fails if the name cannot be looked up
+        except ValueError:
+            raise RpcError(*BAD_MEMBER_URLS) from None
+        plain = parts.scheme in ("http", "https") and url.isprintable()
+        if not (plain and host and port) or url != f"{parts.scheme}://{parts.netloc}" or "@" in url:
+            raise RpcError(*BAD_MEMBER_URLS)
+    return tuple(sorted(set(urls)))
+
+
+def _new_id(urls: tuple[str, ...], configuration: Configuration) -> int:
+    """A member ID that was never used, derived from the addresses and the time as in etcd."""
+    added_at = int(time.time())
+    taken = {*configuration.ids, *configuration.removed}
+    while (node_id := member_id(urls, "", added_at)) in taken or not node_id:
+        added_at += 1
+    return node_id
+
+
+def _ids(texts: tuple[str, ...]) -> tuple[int, ...]:
+    return tuple(sorted({_id(text) for text in texts}))
+
+
+def _id(text: str) -> int:
+    if not re.fullmatch("[0-9a-fA-F]{1,16}", text):
+        raise ValueError(f"{text[:40]!r} is not a member ID in hexadecimal")
+    return int(text, 16)

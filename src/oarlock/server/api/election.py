@@ -1,0 +1,119 @@
+"""The Election service: elects one leader among many candidates, and tells others who it is.
+
+An election is a lock (see `oarlock.server.api.lock`) whose holder publishes a value. `Campaign` returns the
+key of the new leader, and the revision that created the key. `Proclaim` and `Resign` require both, as proof
+that the caller has won the election.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import NoReturn
+
+from oarlock.rpc.etcd_pb import election_pb2, rpc_pb2
+from oarlock.rpc.grpc import RpcError, Server, ServerStream, StatusCode
+from oarlock.server.api.handlers import parsed
+from oarlock.server.api.header import Headers
+from oarlock.server.api.lock import WaitQueues, created, leaving, single, while_served
+from oarlock.server.api.watching.internal_watch import Subscription
+from oarlock.server.api.watching.watcher_group import WatchFilter
+from oarlock.server.kv import Compacted
+from oarlock.server.kv.protobuf import field
+
+
+class ElectionService:
+    """Serves `v3electionpb.Election` for one member: elections between clients."""
+
+    def __init__(self, lines: WaitQueues, headers: Headers) -> None:
+        self._lines = lines
+        self._headers = headers
+
+    def register(self, server: Server) -> None:
+        server.add_stream("/v3electionpb.Election/Campaign", single(self.campaign))
+        server.add_stream("/v3electionpb.Election/Proclaim", single(self.proclaim))
+        server.add_stream("/v3electionpb.Election/Leader", single(self.leader))
+        server.add_stream("/v3electionpb.Election/Observe", self.observe)
+        server.add_stream("/v3electionpb.Election/Resign", single(self.resign))
+
+    async def campaign(self, call: ServerStream, message: bytes) -> bytes:
+        request = parsed(election_pb2.CampaignRequest, message)
+        place = await self._lines.stand(call, request.name, request.lease, request.value)
+        leader = election_pb2.LeaderKey(name=request.name, key=place.key, rev=place.token, lease=place.lease)
+        if place.value != request.value:
+            await self._proclaim(call, leader, request.value)
+        if not await self._lines.turn(call, request.name, place):
+            _refuse("election: not leader")
+        response = election_pb2.CampaignResponse(leader=leader)
+        return self._headers.encode(place.revision) + response.SerializeToString()
+
+    async def proclaim(self, call: ServerStream, message: bytes) -> bytes:
+        request = parsed(election_pb2.ProclaimRequest, message)
+        _check_leader(request)
+        return self._headers.encode(await self._proclaim(call, request.leader, request.value))
+
+    async def _proclaim(self, call: ServerStream, leader: election_pb2.LeaderKey, value: bytes) -> int:
+        """Set the leader's value. Returns the revision."""
+        lease_id = await self._lines.lease(call, leader.lease)
+        request = rpc_pb2.TxnRequest(compare=[created(leader.key, leader.rev)])
+        put = rpc_pb2.PutRequest(key=leader.key, value=value, lease=lease_id)
+        request.success.add().request_put.CopyFrom(put)
+        response = await self._lines.txn(call, request)
+        if not response.succeeded:
+            _refuse("election: not leader")
+        return response.header.revision
+
+    async def resign(self, call: ServerStream, message: bytes) -> bytes:
+        """Give up leadership. It also succeeds for a client that no longer leads, as in etcd."""
+        request = parsed(election_pb2.ResignRequest, message)
+        _check_leader(request)
+        response = await self._lines.txn(call, leaving(request.leader.key, request.leader.rev))
+        return self._headers.encode(response.header.revision)
+
+    async def leader(self, call: ServerStream, message: bytes) -> bytes:
+        found = await self._lines.first(call, parsed(election_pb2.LeaderRequest, message).name)
+        if not found.kvs:
+            _refuse("election: no leader")
+        return self._told(found.header.revision, found.kvs[0].SerializeToString())
+
+    async def observe(self, stream: ServerStream) -> None:
+        """Send every leader from now on, and again whenever it proclaims a new value.
+
+        A short-lived leader or value may be skipped; the current one never is.
+        """
+        name = parsed(election_pb2.LeaderRequest, await stream.receive() or b"").name
+        await self._lines.first(stream, name)  # brings this member up to date with what was decided before
+        while True:
+            with suppress(Compacted):  # then read again
+                await while_served(stream, self._follow(stream, name))
+
+    async def _follow(self, stream: ServerStream, name: bytes) -> None:
+        """Report one leader: wait for it if there is none, and return when it has gone."""
+        found = await self._lines.first(stream, name, here=True)
+        revision = found.header.revision
+        if found.kvs:
+            key, pair = found.kvs[0].key, found.kvs[0].SerializeToString()
+        else:
+            anybody = WatchFilter(name + b"/", name + b"0", deletes=False)
+            with Subscription(self._lines.hub, anybody, revision + 1) as candidates:
+                change = await anext(candidates)
+            key, pair, revision = change.key, change.record, change.revision
+        await stream.send(self._told(revision, pair))
+        with Subscription(self._lines.hub, WatchFilter(key), revision + 1) as changes:
+            async for change in changes:
+                if change.deleted:
+                    return
+                await stream.send(self._told(change.revision, change.record))
+
+    def _told(self, revision: int, pair: bytes) -> bytes:
+        """An encoded `LeaderResponse`."""
+        return self._headers.encode(revision) + field(b"\x12", pair)
+
+
+def _check_leader(request: election_pb2.ProclaimRequest | election_pb2.ResignRequest) -> None:
+    if not request.HasField("leader"):
+        _refuse('"leader" field must be provided')
+
+
+def _refuse(text: str) -> NoReturn:
+    """Fail with a text that etcd's clients compare."""
+    raise RpcError(StatusCode.UNKNOWN, text)

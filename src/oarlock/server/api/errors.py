@@ -1,0 +1,175 @@
+"""Maps Oarlock's errors to gRPC codes and to the error texts that etcd's clients expect.
+
+Clients decide by these texts whether they may retry: "no leader" and "too many requests" mean that nothing
+was done. After "timed out", the outcome is unknown.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+from oarlock import errors
+from oarlock.errors import ChangeReason
+from oarlock.rpc.grpc import RpcError, StatusCode
+from oarlock.server import kv
+from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
+
+_log = logging.getLogger("oarlock.etcd")
+
+Status = tuple[StatusCode, str]
+
+MALFORMED: Status = (StatusCode.INTERNAL, "grpc: error unmarshalling request")
+REQUEST_TOO_LARGE: Status = (StatusCode.INVALID_ARGUMENT, "etcdserver: request is too large")
+NO_SPACE: Status = (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
+NO_LEADER: Status = (StatusCode.UNAVAILABLE, "etcdserver: no leader")
+TOO_MANY_REQUESTS: Status = (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
+TIMED_OUT: Status = (StatusCode.UNAVAILABLE, "etcdserver: request timed out")
+LOST_WITH_LEADER: Status = (
+    StatusCode.UNAVAILABLE,
+    "etcdserver: request timed out, possibly due to previous leader failure",
+)
+ANSWER_TOO_LARGE: Status = (
+    StatusCode.RESOURCE_EXHAUSTED,
+    "etcdserver: the answer is too large: ask for less at a time",
+)
+"""Not etcd's: etcd sends up to 2 GiB, or runs out of memory."""
+CORRUPT: Status = (StatusCode.DATA_LOSS, "etcdserver: corrupt cluster")
+LEASE_TTL_TOO_LARGE: Status = (StatusCode.OUT_OF_RANGE, "etcdserver: too large lease TTL")
+MEMBER_NOT_FOUND: Status = (StatusCode.NOT_FOUND, "etcdserver: member not found")
+PEER_URL_EXISTS: Status = (StatusCode.FAILED_PRECONDITION, "etcdserver: Peer URLs already exists")
+BAD_MEMBER_URLS: Status = (StatusCode.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
+NOT_A_LEARNER: Status = (StatusCode.FAILED_PRECONDITION, "etcdserver: can only promote a learner member")
+LEARNER_NOT_READY: Status = (
+    StatusCode.FAILED_PRECONDITION,
+    "etcdserver: can only promote a learner member which is in sync with leader",
+)
+TOO_MANY_LEARNERS: Status = (
+    StatusCode.FAILED_PRECONDITION,
+    "etcdserver: too many learner members in cluster",
+)
+UNHEALTHY: Status = (StatusCode.UNAVAILABLE, "etcdserver: unhealthy cluster")
+NOT_ENOUGH_MEMBERS: Status = (
+    StatusCode.UNKNOWN,  # etcd's source says FAILED_PRECONDITION, but this is what it sends
+    "etcdserver: re-configuration failed due to not enough started members",
+)
+NOT_LEADER: Status = (StatusCode.FAILED_PRECONDITION, "etcdserver: not leader")
+BAD_TRANSFEREE: Status = (StatusCode.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
+TRANSFER_TIMED_OUT: Status = (
+    StatusCode.UNKNOWN,
+    "etcdserver: request timed out, leader transfer took too long",
+)
+CHANGE_IN_PROGRESS: Status = (
+    StatusCode.UNAVAILABLE,
+    "etcdserver: another change of the membership is in progress",
+)
+"""Not etcd's: there, the second change waits and times out."""
+
+_CHANGE_REFUSED: dict[ChangeReason, Status] = {
+    ChangeReason.IN_PROGRESS: CHANGE_IN_PROGRESS,
+    ChangeReason.NOT_FOUND: MEMBER_NOT_FOUND,
+    ChangeReason.ALREADY_THERE: PEER_URL_EXISTS,
+    ChangeReason.WAS_REMOVED: MEMBER_NOT_FOUND,
+    ChangeReason.NOT_A_LEARNER: NOT_A_LEARNER,
+    ChangeReason.NOT_CAUGHT_UP: LEARNER_NOT_READY,
+    ChangeReason.NO_QUORUM: UNHEALTHY,
+    ChangeReason.LAST_VOTER: NOT_ENOUGH_MEMBERS,
+    ChangeReason.NO_TARGET: BAD_TRANSFEREE,
+    ChangeReason.ABORTED: TRANSFER_TIMED_OUT,
+}
+"""Only Oarlock's own methods can cause the other reasons: those errors keep their own messages."""
+
+_AUTH_REFUSED: dict[AuthReason, Status] = {
+    AuthReason.NO_ROOT_USER: (StatusCode.FAILED_PRECONDITION, "etcdserver: root user does not exist"),
+    AuthReason.NO_ROOT_ROLE: (
+        StatusCode.FAILED_PRECONDITION,
+        "etcdserver: root user does not have root role",
+    ),
+    AuthReason.NOT_ENABLED: (StatusCode.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"),
+    AuthReason.USER_EXISTS: (StatusCode.FAILED_PRECONDITION, "etcdserver: user name already exists"),
+    AuthReason.USER_EMPTY: (StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty"),
+    AuthReason.USER_NOT_FOUND: (StatusCode.FAILED_PRECONDITION, "etcdserver: user name not found"),
+    AuthReason.ROLE_EXISTS: (StatusCode.FAILED_PRECONDITION, "etcdserver: role name already exists"),
+    AuthReason.ROLE_EMPTY: (StatusCode.INVALID_ARGUMENT, "etcdserver: role name is empty"),
+    AuthReason.ROLE_NOT_FOUND: (StatusCode.FAILED_PRECONDITION, "etcdserver: role name not found"),
+    AuthReason.ROLE_NOT_GRANTED: (
+        StatusCode.FAILED_PRECONDITION,
+        "etcdserver: role is not granted to the user",
+    ),
+    AuthReason.PERMISSION_MISSING: (StatusCode.INVALID_ARGUMENT, "etcdserver: permission not given"),
+    AuthReason.PERMISSION_NOT_GRANTED: (
+        StatusCode.FAILED_PRECONDITION,
+        "etcdserver: permission is not granted to the role",
+    ),
+    AuthReason.WRONG_PASSWORD: (
+        StatusCode.INVALID_ARGUMENT,
+        "etcdserver: authentication failed, invalid user ID or password",
+    ),
+    AuthReason.NO_PASSWORD: (
+        StatusCode.UNKNOWN,
+        "auth: authentication failed, password was given for no password user",
+    ),
+    AuthReason.DENIED: (StatusCode.PERMISSION_DENIED, "etcdserver: permission denied"),
+    AuthReason.OLD_REVISION: (StatusCode.INVALID_ARGUMENT, "etcdserver: revision of auth store is old"),
+    AuthReason.INVALID_TOKEN: (StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token"),
+    AuthReason.PROTECTED: (StatusCode.INVALID_ARGUMENT, "etcdserver: invalid auth management"),
+}
+"""etcd's clients log in again when they read "invalid auth token" or "revision of auth store is old"."""
+
+_TABLE: dict[type[BaseException], Status] = {
+    kv.KeyNotProvided: (StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided"),
+    kv.KeyNotFound: (StatusCode.INVALID_ARGUMENT, "etcdserver: key not found"),
+    kv.ValueProvided: (StatusCode.INVALID_ARGUMENT, "etcdserver: value is provided"),
+    kv.LeaseProvided: (StatusCode.INVALID_ARGUMENT, "etcdserver: lease is provided"),
+    kv.TooManyOperations: (
+        StatusCode.INVALID_ARGUMENT,
+        "etcdserver: too many operations in txn request",
+    ),
+    kv.DuplicateKey: (StatusCode.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request"),
+    kv.InvalidSortOption: (StatusCode.INVALID_ARGUMENT, "etcdserver: invalid sort option"),
+    kv.LeaseExists: (StatusCode.FAILED_PRECONDITION, "etcdserver: lease already exists"),
+    kv.LeaseNotFound: (StatusCode.NOT_FOUND, "etcdserver: requested lease not found"),
+    kv.FutureRevision: (
+        StatusCode.OUT_OF_RANGE,
+        "etcdserver: mvcc: required revision is a future revision",
+    ),
+    kv.NoSpace: NO_SPACE,
+    kv.TooManyKeys: ANSWER_TOO_LARGE,
+    kv.Corrupt: CORRUPT,
+    kv.Compacted: (StatusCode.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"),
+    errors.NotLeader: NO_LEADER,
+    errors.Busy: TOO_MANY_REQUESTS,
+    errors.NoRoom: NO_SPACE,
+    errors.RequestTimeout: TIMED_OUT,
+    errors.OutcomeUnknown: LOST_WITH_LEADER,
+    errors.Stopped: (StatusCode.UNAVAILABLE, "etcdserver: server stopped"),
+    errors.DiskFull: NO_SPACE,
+}
+
+
+def status_of(error: BaseException) -> Status:
+    """The code and text for `error`: its own, those of its class or nearest base class, or else UNKNOWN."""
+    if isinstance(error, RpcError):
+        return error.code, error.message
+    if isinstance(error, errors.ChangeRefused):
+        own = (StatusCode.FAILED_PRECONDITION, f"etcdserver: {error}")
+        return _CHANGE_REFUSED.get(error.reason, own)
+    if isinstance(error, AuthRefused):
+        return _AUTH_REFUSED[error.reason]
+    for kind in type(error).__mro__:
+        if kind in _TABLE:
+            return _TABLE[kind]
+    return StatusCode.UNKNOWN, f"etcdserver: {error}"
+
+
+def not_encoded(error: Exception, method: str) -> Status:
+    """Log why a response cannot be encoded, and return the status that the client gets instead."""
+    _log.error("%s: cannot encode the response", method, exc_info=error)
+    return StatusCode.INTERNAL, "etcdserver: the request was executed, but its response cannot be encoded"
+
+
+def failure(result: Any, error: BaseException | None) -> BaseException:
+    """The exception of a failed command: `error`, or the one that the store returned as its result."""
+    if error is not None:
+        return error
+    return result if isinstance(result, BaseException) else TypeError(f"unexpected result {result!r}")

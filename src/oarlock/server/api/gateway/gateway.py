@@ -1,0 +1,146 @@
+"""The JSON gateway: serves the etcd v3 API as POSTs with JSON, for clients without gRPC, such as curl.
+
+The gateway turns a request into the call object that handlers expect, and calls the gRPC server's handler. So
+it serves every method that the gRPC server has.
+
+::
+
+    paths           maps paths to methods
+    json_messages   converts messages to and from JSON
+    calls           the call objects, which turn a handler's answers into HTTP responses
+"""
+
+from __future__ import annotations
+
+from functools import cache, partial
+from typing import Final
+
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
+
+from oarlock.rpc.etcd_pb.pool import POOL
+from oarlock.rpc.grpc import RpcError, Server, StatusCode, UnaryHandler
+from oarlock.rpc.grpc.call_context import status_of_failure
+from oarlock.rpc.grpc.framing import check_prefix
+from oarlock.rpc.grpc.server_calls import StreamingCall
+from oarlock.rpc.http2.exchange import Exchange
+from oarlock.server.api.errors import Status
+from oarlock.server.api.gateway.calls import (
+    METADATA,
+    GatewayCall,
+    GatewayStream,
+    GatewayWait,
+    Sender,
+    SocketStream,
+    refuse,
+    refuse_stream,
+)
+from oarlock.server.api.gateway.json_messages import fill, values
+from oarlock.server.api.gateway.paths import PATHS
+from oarlock.server.api.gateway.websocket import SocketExchange, open_websocket, wants_websocket
+from oarlock.server.api.scheduling.worker import Worker
+
+_PREFIXES: Final = ("/v3/", "/v3beta/")
+_SMALL_BYTES: Final = 4096
+"""Size of a body up to which decoding it is less work than checking the caller first."""
+_TEXT: Final = [("Content-Type", "text/plain; charset=utf-8")]
+
+
+class Gateway:
+    """Answers ``POST /v3/…`` by calling the handlers of a gRPC server."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._worker = Worker()
+
+    def __call__(self, exchange: Exchange) -> None:
+        path = exchange.target.partition("?")[0]
+        prefix = next((prefix for prefix in _PREFIXES if path.startswith(prefix)), path)
+        names = PATHS.get(path.removeprefix(prefix))
+        if names is None:
+            exchange.respond(404, _TEXT, b"Not Found\n")
+        elif wants_websocket(exchange):
+            open_websocket(exchange, self, 2 * self._server.max_message_bytes)
+        elif exchange.method != "POST":
+            exchange.respond(405, [("Allow", "POST"), *_TEXT], b"Method Not Allowed\n")
+        else:
+            self._call(exchange, *names)
+
+    def _call(self, exchange: Exchange, service: str, name: str) -> None:
+        method = f"/{service}/{name}"
+        if method not in self._server.tallies:
+            return refuse(exchange, StatusCode.UNIMPLEMENTED, f"unknown method {name} for service {service}")
+        kind, handler = self._server.handler(method, lambda name: _said(exchange, name))
+        descriptor = _describe(service, name)
+        response = GetMessageClass(descriptor.output_type)
+        read = partial(_read, exchange.body, descriptor, self._server.max_message_bytes)
+
+        def call(messages: list[bytes] | Status) -> None:
+            if isinstance(messages, tuple):
+                return refuse(exchange, *messages)
+            try:
+                if isinstance(exchange, SocketExchange) and descriptor.client_streaming:
+                    more = partial(_read, method=descriptor, limit=self._server.max_message_bytes)
+                    SocketStream(self._server, exchange, method, response, handler, messages, more)
+                elif kind is StreamingCall:
+                    wait = GatewayStream if descriptor.server_streaming else GatewayWait
+                    wait(self._server, exchange, method, response, handler, messages)
+                else:
+                    unary = GatewayCall(self._worker, self._server, exchange, method, response)
+                    _enter(handler, unary, messages[0])
+            except RpcError as error:
+                refuse(exchange, error.code, error.message)
+
+        sender = Sender(exchange, method, refuse_stream if descriptor.server_streaming else refuse)
+        go_on = partial(sender.convert, self._worker, len(exchange.body), read, call)
+        if len(exchange.body) <= _SMALL_BYTES:
+            return go_on()  # the gate checks the caller once the body is decoded
+        self._server.admit(sender, go_on)
+
+
+def _said(exchange: Exchange, name: bytes) -> bytes:
+    """The metadata of this name, from the HTTP headers."""
+    return exchange.header(METADATA + name.decode()).encode("latin-1")
+
+
+@cache
+def _describe(service: str, name: str) -> MethodDescriptor:
+    return POOL.FindServiceByName(service).methods_by_name[name]
+
+
+def _read(body: bytes, method: MethodDescriptor, limit: int) -> list[bytes] | Status:
+    """Decode the messages of a request; returns an error if none can be read.
+
+    One message is enough unless the client streams, and a missing body is an empty message. In a client's
+    stream, everything from the first unreadable message on is ignored, as in etcd.
+    """
+    kind = GetMessageClass(method.input_type)
+    messages: list[bytes] = []
+    try:
+        for value in values(body):
+            messages.append(_message(kind, value, limit))
+            if not method.client_streaming:
+                break
+    except RpcError as error:
+        if not messages:
+            return StatusCode.UNKNOWN if method.client_streaming else error.code, error.message
+    return messages if messages or method.client_streaming else [b""]
+
+
+def _message(kind: type[Message], value: object, limit: int) -> bytes:
+    message = kind()
+    try:
+        fill(message, value)
+    except RecursionError:
+        raise RpcError(StatusCode.INVALID_ARGUMENT, "exceeded max depth") from None
+    data = message.SerializeToString()
+    check_prefix(0, len(data), limit)
+    return data
+
+
+def _enter(handler: UnaryHandler, call: GatewayCall, message: bytes) -> None:
+    try:
+        handler(call, message)
+    except Exception as error:
+        call.fail(*status_of_failure(error, call.method))

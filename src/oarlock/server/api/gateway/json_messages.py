@@ -1,0 +1,323 @@
+"""Converts messages to and from JSON, in the same form as etcd's gateway.
+
+Field names are those of the .proto files; requests may also use camelCase. 64-bit integers are strings, bytes
+are base64, enums are names, and fields with default values are omitted. Clients compare error texts, so the
+common errors have the same texts as in etcd.
+
+The protobuf library's own JSON codec is not used: it accepts more than etcd, has other error texts, and takes
+five times as long.
+"""
+
+from __future__ import annotations
+
+import binascii
+import json
+import re
+from collections.abc import Callable, Iterator
+from functools import cache, partial
+from typing import Any, Final
+
+import msgspec
+from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.message import DecodeError, Message
+from google.protobuf.message_factory import GetMessageClass
+from google.protobuf.unknown_fields import UnknownFieldSet
+
+from oarlock.rpc.grpc import RpcError, StatusCode
+from oarlock.server.kv.protobuf import varint
+
+_SPACE: Final = re.compile(r"[ \t\r\n]*")
+_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
+_VALUES_MAX: Final = 100_000
+"""Limit of the JSON values in one body: 30 ms of work. The largest transaction has half as many. Without a
+limit, 4 MiB of "[]," would block the event loop for a second, and take 100 MB."""
+_MESSAGE_VALUES: Final = 10
+"""Number of values that each top-level value counts as, because it becomes a separate message."""
+_URL_SAFE: Final = str.maketrans("-_", "+/", " \t\r\n\v\f")
+"""Maps the URL-safe base64 alphabet to the standard one, and removes white space from wrapped lines."""
+_DIGITS_MAX: Final = 20
+"""The longest 64-bit integer, with its sign."""
+_INTEGERS: Final = {
+    FieldDescriptor.TYPE_INT32: ("int32", -(1 << 31), (1 << 31) - 1),
+    FieldDescriptor.TYPE_UINT32: ("uint32", 0, (1 << 32) - 1),
+    FieldDescriptor.TYPE_INT64: ("int64", -(1 << 63), (1 << 63) - 1),
+    FieldDescriptor.TYPE_UINT64: ("uint64", 0, (1 << 64) - 1),
+}
+"""Field type → Go's name, smallest and largest value, for the types that occur in etcd's messages."""
+
+
+# ---- Writing
+
+
+def encode(message: Message) -> bytes:
+    """The message as JSON."""
+    return encode_plain(_plain(message))
+
+
+def transcode(kind: type[Message], data: bytes) -> bytes:
+    """An encoded message as JSON, however deeply it is nested."""
+    return encode_plain(_plain_of(kind, data))
+
+
+def _plain_of(kind: type[Message], data: bytes) -> dict[str, Any]:
+    try:
+        return _plain(kind.FromString(data))
+    except DecodeError:
+        pass  # protobuf decodes 100 levels, and each transaction takes two: decode this level by itself
+    plain: dict[str, Any] = {}
+    fields: Any = UnknownFieldSet(Empty.FromString(data))
+    for each in fields:
+        field: Any = kind.DESCRIPTOR.fields_by_number[each.field_number]
+        if field.message_type is None:  # a transaction's only other field is a boolean
+            plain |= _plain(kind.FromString(varint(each.field_number << 3) + varint(each.data)))
+        elif field.is_repeated:
+            plain.setdefault(field.name, []).append(_plain_of(GetMessageClass(field.message_type), each.data))
+        else:
+            plain[field.name] = _plain_of(GetMessageClass(field.message_type), each.data)
+    return plain
+
+
+def encode_plain(value: Any) -> bytes:
+    """Dictionaries, lists and strings as JSON, escaped as in Go: safe inside HTML."""
+    data = msgspec.json.encode(value)
+    for character, escaped in ((b"<", b"\\u003c"), (b">", b"\\u003e"), (b"&", b"\\u0026")):
+        data = data.replace(character, escaped)  # these characters only occur inside strings
+    return data
+
+
+def _plain(message: Message) -> dict[str, Any]:
+    plain = {}
+    for field, value in message.ListFields():
+        name, convert, repeated = _writer(field)
+        if convert is not None:
+            value = (
+                [msgspec.Raw(msgspec.json.encode(convert(item))) for item in value]
+                if repeated
+                else convert(value)
+            )
+        elif repeated:
+            value = list(value)
+        plain[name] = value
+    return plain
+
+
+@cache
+def _writer(field: FieldDescriptor) -> tuple[str, Callable[[Any], Any] | None, bool]:
+    """A field's name, the conversion of its values if they need one, and whether it is repeated."""
+    convert: Callable[[Any], Any] | None = None
+    if field.type == FieldDescriptor.TYPE_MESSAGE:
+        convert = _plain
+    elif field.enum_type is not None:
+        names = {value.number: value.name for value in field.enum_type.values}
+        convert = lambda number: names.get(number, number)  # noqa: E731
+    elif field.type in (FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64):
+        convert = str
+    return field.name, convert, field.is_repeated
+
+
+# ---- Reading
+
+
+class _Number(str):
+    """A number in JSON, kept as text: large numbers must not lose digits, and errors quote them."""
+
+    __slots__ = ()
+
+
+def _refused(text: str) -> RpcError:
+    return RpcError(StatusCode.INVALID_ARGUMENT, text)
+
+
+def _unexpected(rest: str, where: str) -> RpcError:
+    """The error for an unexpected character, in Go's words."""
+    shown = "\\'" if rest[0] == "'" else rest[0]
+    return _refused(f"invalid character '{shown}' {where}")
+
+
+def _constant(name: str) -> None:
+    raise _unexpected(name, "looking for beginning of value")
+
+
+_scan = json.JSONDecoder(
+    parse_int=_Number,
+    parse_float=_Number,
+    parse_constant=_constant,
+    strict=False,  # strings may contain line ends: `base64` wraps its lines, and shells keep the breaks
+).raw_decode
+
+
+def values(body: bytes) -> Iterator[Any]:
+    """Yield the JSON values in a request's body, which follow one another.
+
+    Raises:
+        RpcError: INVALID_ARGUMENT, the next value is malformed.
+    """
+    if sum(map(body.count, (b",", b"[", b"{"))) > _VALUES_MAX:
+        raise _refused("too many values in the request")
+    text = body.decode(json.detect_encoding(body), "replace")  # files may begin with a byte-order mark
+    position = _skip_space(text, 0)
+    found = 0
+    while position < len(text):
+        found += _MESSAGE_VALUES
+        if found > _VALUES_MAX:
+            raise _refused("too many values in the request")
+        try:
+            value, position = _scan(text, position)
+        except json.JSONDecodeError as error:
+            raise _complaint(error) from None
+        except RecursionError:
+            raise _refused("exceeded max depth") from None
+        yield value
+        position = _skip_space(text, position)
+
+
+def _skip_space(text: str, position: int) -> int:
+    match = _SPACE.match(text, position)
+    return position if match is None else match.end()
+
+
+def _complaint(error: json.JSONDecodeError) -> RpcError:
+    rest = error.doc[error.pos :].lstrip()
+    if not rest or error.msg.startswith("Unterminated"):
+        return _refused("unexpected EOF")
+    where = {
+        "Expecting property name enclosed in double quotes": "looking for beginning of object key string",
+        "Expecting ':' delimiter": "after object key",
+        "Expecting ',' delimiter": "after object key:value pair",
+    }.get(error.msg, "looking for beginning of value")
+    return _unexpected(rest, where)
+
+
+def fill(message: Message, value: Any) -> None:
+    """Set the fields of `message` from a JSON value. Unknown names are ignored.
+
+    Raises:
+        RpcError: INVALID_ARGUMENT, a value does not fit its field.
+    """
+    if value is None:
+        return
+    if type(value) is not dict:
+        raise _mismatch(value, "map[string]json.RawMessage")
+    readers = _readers(message.DESCRIPTOR)
+    for name, item in value.items():
+        reader, preferred = readers.get(name, (None, name))
+        if reader is not None and item is not None and (name == preferred or preferred not in value):
+            reader(message, item)
+
+
+@cache
+def _readers(kind: Descriptor) -> dict[str, tuple[Callable[[Message, Any], None], str]]:
+    """Both spellings of each field's name → the function that sets it, and the preferred spelling."""
+    return {
+        name: (partial(_read_field, field.name, field.is_repeated, _converter(field)), field.json_name)
+        for field in kind.fields
+        for name in (field.name, field.json_name)
+    }
+
+
+def _read_field(
+    name: str, repeated: bool, convert: Callable[[Any], Any] | None, message: Message, value: Any
+) -> None:
+    if repeated and type(value) is not list:
+        raise _mismatch(value, "[]json.RawMessage")
+    if convert is None:
+        into = getattr(message, name)
+        if repeated:
+            for item in value:
+                fill(into.add(), item)
+        else:
+            into.SetInParent()
+            fill(into, value)
+    elif repeated:
+        getattr(message, name).extend([convert(item) for item in value])
+    else:
+        setattr(message, name, convert(value))
+
+
+def _converter(field: FieldDescriptor) -> Callable[[Any], Any] | None:
+    """The function that converts a JSON value for this field; None for messages."""
+    if field.type == FieldDescriptor.TYPE_MESSAGE:
+        return None
+    if field.enum_type is not None:
+        numbers = {value.name: value.number for value in field.enum_type.values}
+        return partial(_enum, numbers, field.enum_type.full_name)
+    if field.type in _INTEGERS:
+        return partial(_integer, *_INTEGERS[field.type])
+    return {
+        FieldDescriptor.TYPE_BOOL: _boolean,
+        FieldDescriptor.TYPE_BYTES: _bytes,
+        FieldDescriptor.TYPE_STRING: _text,
+    }[field.type]
+
+
+def _enum(numbers: dict[str, int], name: str, value: Any) -> int:
+    if type(value) is not str:
+        return _integer(*_INTEGERS[FieldDescriptor.TYPE_INT32], value)
+    if value not in numbers:
+        shown = json.dumps(json.dumps(value[:100], ensure_ascii=False), ensure_ascii=False)
+        raise _refused(f"unknown value {shown} for enum {name}")
+    return numbers[value]
+
+
+def _integer(kind: str, low: int, high: int, value: Any) -> int:
+    """Read an integer, which may be written as a number or as a string."""
+    if type(value) is str:
+        value = value.strip(" \t\r\n")
+        if not _NUMBER.fullmatch(value):
+            if not value:
+                raise _refused("unexpected end of JSON input")
+            raise _unexpected(value, "looking for beginning of value")
+    elif type(value) is not _Number:
+        raise _mismatch(value, kind)
+    try:
+        number = int(value[: _DIGITS_MAX + 1])
+    except ValueError:
+        number = high + 1
+    if not low <= number <= high or len(value) > _DIGITS_MAX:
+        raise _refused(f"json: cannot unmarshal number {value[:100]} into Go value of type {kind}")
+    return number
+
+
+def _boolean(value: Any) -> bool:
+    if type(value) is not bool:
+        raise _mismatch(value, "bool")
+    return value
+
+
+def _text(value: Any) -> str:
+    if type(value) is not str:
+        raise _mismatch(value, "string")
+    if value.isascii():
+        return value
+    return value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")  # replaces lone surrogates
+
+
+def _bytes(value: Any) -> bytes:
+    if type(value) is not str:
+        raise _mismatch(value, "[]uint8")
+    text = value.translate(_URL_SAFE)
+    try:
+        return binascii.a2b_base64(text if "=" in text else text + "=" * (-len(text) % 4), strict_mode=True)
+    except ValueError:
+        wrong = _first_wrong(value.replace("\r", "").replace("\n", ""))
+        raise _refused(f"illegal base64 data at input byte {wrong}") from None
+
+
+def _first_wrong(text: str) -> int:
+    """Where Go stops reading `text` as base64; an incomplete group of four counts from its start."""
+    good = re.match("[A-Za-z0-9+/]*", text)
+    end = 0 if good is None else good.end()
+    if end == len(text):
+        return end - end % 4
+    if text[end] != "=" or end % 4 < 2:
+        return end
+    if end % 4 == 3 or end + 1 == len(text):
+        return end + 1
+    return end + 2 if text[end + 1] == "=" else end
+
+
+def _mismatch(value: Any, wanted: str) -> RpcError:
+    kinds = {bool: "bool", str: "string", _Number: "number", list: "array", dict: "object"}
+    found = kinds.get(type(value), "null")
+    return _refused(f"json: cannot unmarshal {found} into Go value of type {wanted}")

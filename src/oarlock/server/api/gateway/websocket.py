@@ -1,0 +1,170 @@
+"""Calls through WebSockets, for web pages, which cannot send a request while they read its answer.
+
+One WebSocket is one call, as in etcd. Each message of the client is a request in JSON, and each message of
+the server is a line of the answer. A token comes as the subprotocols ``Bearer`` and TOKEN, because a web page
+cannot set headers.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from oarlock.rpc.http2 import websocket as ws
+from oarlock.rpc.http2.exchange import Exchange, Handler, Headers
+
+_KEY: Final = re.compile("[A-Za-z0-9+/]{22}==")
+_MESSAGE_OVERHEAD: Final = 100
+"""Memory for a waiting message, in addition to its payload."""
+LATER_BYTES: Final = 64 << 10
+"""Largest message after the first one. These are converted on the event loop."""
+
+
+def wants_websocket(exchange: Exchange) -> bool:
+    """Whether a client asks to continue as a WebSocket."""
+    options = exchange.header("connection").lower()
+    upgrades = exchange.header("upgrade").lower() == "websocket" and "upgrade" in options
+    return upgrades and exchange.method == "GET"
+
+
+def open_websocket(exchange: Exchange, handler: Handler, max_message: int) -> None:
+    """Accept a WebSocket, and pass its call to `handler` once the first request has arrived."""
+    key = exchange.header("sec-websocket-key")
+    if exchange.header("sec-websocket-version") != "13":
+        return exchange.respond(426, [("Sec-WebSocket-Version", "13")], b"only version 13 is supported\n")
+    if not _KEY.fullmatch(key):
+        return exchange.respond(400, (), b"this is not a WebSocket handshake\n")
+    headers = [("Upgrade", "websocket"), ("Sec-WebSocket-Accept", ws.accept_key(key))]
+    if "Bearer" in map(str.strip, exchange.header("sec-websocket-protocol").split(",")):
+        headers.append(("Sec-WebSocket-Protocol", "Bearer"))
+    SocketExchange(exchange, handler, max_message, headers)
+
+
+class SocketExchange(Exchange):
+    """The call of one WebSocket, which looks like a POST to its handler.
+
+    Attributes:
+        on_message: called when another message has arrived, for `next_message`.
+    """
+
+    def __init__(self, http: Exchange, handler: Handler, max_message: int, headers: Headers) -> None:
+        super().__init__("POST", http.target, _with_token(http), b"", http.peer)
+        self.on_message: Callable[[], None] = _nothing
+        self._http = http
+        self._handler = handler
+        self._max_waiting = max_message
+        self._reader = ws.FrameReader(max_message)
+        self._waiting: deque[bytes] = deque()
+        self._waiting_bytes = self._held = 0
+        self._line: list[bytes] = []
+        """The parts of the line that is being sent."""
+        http.on_gone = self.leave
+        http.on_writable = lambda: self.on_writable()
+        self._write = http.switch(headers, self._receive)
+
+    def next_message(self) -> bytes | None:
+        """Return the next message after the first one, if it has arrived."""
+        if not self._waiting:
+            return None
+        message = self._waiting.popleft()
+        self._waiting_bytes -= len(message) + _MESSAGE_OVERHEAD
+        self._account()
+        return message
+
+    def _receive(self, data: bytes) -> None:
+        try:
+            for kind, payload in self._reader.read(data):
+                if self._http.over:
+                    return
+                if kind == ws.CLOSE:
+                    self._close(ws.close_code(payload))
+                elif kind == ws.PING and self._http.writable:  # otherwise the client does not read
+                    self._write(ws.frame_head(ws.PONG, len(payload)) + payload)
+                elif kind in (ws.TEXT, ws.BINARY) and payload.strip():
+                    self._take(payload)
+        except ws.Violation as violation:
+            self._close(violation.code, violation.reason)
+        self._account()
+
+    def _take(self, message: bytes) -> None:
+        if not self._http.streaming:
+            self._http.streaming = True
+            self._reader.max_message = LATER_BYTES
+            self.body = message
+            self._handler(self)
+            return
+        self._waiting.append(message)
+        self._waiting_bytes += len(message) + _MESSAGE_OVERHEAD
+        if self._waiting_bytes > self._max_waiting:
+            raise ws.Violation(ws.TOO_LARGE, "too many requests wait")
+        self.on_message()
+
+    def _account(self) -> None:
+        """Count what waits towards the client's memory limit."""
+        held = self._reader.held + self._waiting_bytes
+        self._http.hold(held - self._held)
+        self._held = held
+
+    def _close(self, code: int, reason: str = "") -> None:
+        """End the call, because the client has closed the WebSocket or has to be cut off."""
+        self.leave()
+        self._end(code, reason)
+
+    def _end(self, code: int, reason: str = "") -> None:
+        if not self._http.over:
+            self._write(ws.close_frame(code, reason))
+            self._http.end()
+
+    # ---- What the handler uses
+
+    def _finish(self) -> None:
+        super()._finish()
+        self.on_message = _nothing
+
+    @property
+    def writable(self) -> bool:
+        return self._http.writable
+
+    @property
+    def crowded(self) -> bool:
+        return self._http.crowded
+
+    def hold(self, change: int) -> None:
+        self._http.hold(change)
+
+    def _send_head(self, status: int, headers: Headers, length: int | None) -> None:
+        """Do nothing: a WebSocket has no status. The body says what is wrong."""
+
+    def _send(self, data: bytes, *, end: bool) -> None:
+        """Send each line as one message."""
+        if data:
+            self._line.append(data)
+        if self._line and (end or data.endswith(b"\n")):
+            parts: list[bytes | memoryview] = [*self._line]
+            if self._line[-1].endswith(b"\n"):
+                # Not copied, because many watchers may share a large part.
+                parts[-1] = memoryview(self._line[-1])[:-1]
+            self._line = []
+            self._write(ws.frame_head(ws.TEXT, sum(map(len, parts))))
+            for part in parts:
+                self._write(part)
+        if end:
+            self._end(ws.NORMAL)
+
+    def _break_off(self) -> None:
+        self._end(1011, "internal error")
+
+
+def _with_token(http: Exchange) -> Headers:
+    """Return the headers, with the token among the subprotocols as Authorization."""
+    _, bearer, token = http.header("sec-websocket-protocol").partition("Bearer,")
+    if not bearer:
+        return http.headers
+    others = [(name, value) for name, value in http.headers if name != "authorization"]
+    return [*others, ("authorization", f"Bearer {token.strip()}")]
+
+
+def _nothing() -> None:
+    """Do nothing: no handler waits for messages."""

@@ -1,0 +1,98 @@
+"""Helpers for gRPC handlers: decode requests, answer calls from coroutines, and end streams."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from oarlock.rpc.grpc import Call, RpcError, StatusCode, UnaryHandler
+from oarlock.server.api.errors import MALFORMED, Status, not_encoded, status_of
+
+Request = TypeVar("Request", bound=Message)
+
+
+def parsed(kind: type[Request], message: bytes) -> Request:
+    """Decode the request in `message`. Raises `RpcError` if it is malformed."""
+    try:
+        return kind.FromString(message)
+    except DecodeError:
+        raise RpcError(*MALFORMED) from None
+
+
+def reply_with(call: Call, encode: Callable[..., bytes], *arguments: Any) -> None:
+    """Reply with `encode(*arguments)`, or with an error if that fails: in a callback, nobody else would."""
+    try:
+        message = encode(*arguments)
+    except Exception as error:
+        return call.fail(*not_encoded(error, call.method))
+    call.reply(message)
+
+
+def awaited(answer: Callable[[Call, bytes], Coroutine[Any, Any, Message | bytes]]) -> UnaryHandler:
+    """A unary handler that replies with what `answer(call, message)` returns, or fails with what it raises.
+
+    The coroutine goes on if the client disconnects: what it has begun may be decided already.
+    """
+    tasks: dict[asyncio.Task[Message | bytes], None] = {}  # the event loop does not keep tasks alive
+
+    def start(call: Call, message: bytes) -> None:
+        task = asyncio.get_running_loop().create_task(answer(call, message))
+        tasks[task] = None
+        task.add_done_callback(partial(finish, call))
+
+    def finish(call: Call, task: asyncio.Task[Message | bytes]) -> None:
+        tasks.pop(task)
+        if task.cancelled():
+            return call.fail(StatusCode.CANCELLED, "the server stops")
+        if (error := task.exception()) is not None:
+            return call.fail(*status_of(error))
+        response = task.result()
+        if isinstance(response, bytes):
+            call.reply(response)
+        else:
+            reply_with(call, response.SerializeToString)
+
+    return start
+
+
+class OpenStreams:
+    """Open streams that the member can end all at once, when it can no longer serve them.
+
+    Args:
+        reason: the error that the clients of these streams get.
+    """
+
+    def __init__(self, reason: Status) -> None:
+        self._reason = reason
+        self._tasks: dict[asyncio.Task[object] | None, bool] = {}
+        """Tasks that serve a stream, and whether `end` was called meanwhile."""
+
+    def __bool__(self) -> bool:
+        """Whether such a stream is open."""
+        return bool(self._tasks)
+
+    @contextmanager
+    def one(self) -> Iterator[None]:
+        """Surrounds the handler of one stream. Raises `RpcError` if `end` is called meanwhile."""
+        task = asyncio.current_task()
+        self._tasks[task] = False
+        try:
+            yield
+        except asyncio.CancelledError:
+            if self._tasks[task] and task is not None and not task.uncancel():
+                raise RpcError(*self._reason) from None
+            raise
+        finally:
+            del self._tasks[task]
+
+    def end(self) -> None:
+        """End all open streams."""
+        for task, ended in self._tasks.items():
+            if task is not None and not ended:
+                self._tasks[task] = True
+                task.cancel()

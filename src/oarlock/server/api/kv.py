@@ -1,0 +1,262 @@
+"""The KV service: reads and writes keys with Range, Put, DeleteRange and Txn.
+
+Writes go into the log as the bytes that arrived. All code here uses callbacks, because a task or a future per
+request would cost more than the request itself. The service's other method, Compact, is in
+`oarlock.server.api.background.compaction`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar
+
+from google.protobuf.message import DecodeError
+
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Call, Server, StatusCode
+from oarlock.server.api.errors import MALFORMED, NO_SPACE, REQUEST_TOO_LARGE, failure, status_of
+from oarlock.server.api.handlers import parsed, reply_with
+from oarlock.server.api.large_reads import LargeReads
+from oarlock.server.api.responses import (
+    SUCCEEDED,
+    encode_delete,
+    encode_get,
+    encode_put,
+    encode_range,
+    encode_txn,
+    inner_head,
+)
+from oarlock.server.api.scheduling.admission import AdmissionControl
+from oarlock.server.api.scheduling.read_scheduler import ReadScheduler
+from oarlock.server.api.service_base import Service, ServiceContext
+from oarlock.server.kv import (
+    DELETE_RANGE,
+    PUT,
+    TXN,
+    DeleteResult,
+    KvError,
+    PutResult,
+    RangeResult,
+    TooManyKeys,
+    TxnResult,
+)
+from oarlock.server.kv.apply.txn_rules import decode_txn
+from oarlock.server.kv.apply.writer import check_put
+from oarlock.server.kv.auth.rights import Access
+from oarlock.server.kv.budget import ReadBudget
+from oarlock.server.kv.protobuf import field
+from oarlock.server.kv.requests import Put, Transaction, decode_put, plain_get, plain_get_in_txn
+
+_RangeRequest = rpc_pb2.RangeRequest.FromString
+_READS = {rpc_pb2.RangeRequest}
+"""All that a reading transaction has. As in etcd, a nested transaction always counts as a write."""
+Request = TypeVar("Request")
+Result = TypeVar("Result", RangeResult, TxnResult)
+
+DECODED_BYTES = 64 << 10
+"""Requests up to this size keep their decoded form until they are applied. Larger ones are decoded again:
+that costs little compared with copying them, and a request that waits for a quorum is not held in memory
+twice."""
+SMALL_BYTES = 64 << 10
+"""A pair up to this size is returned at once, however many reads this iteration of the loop has had."""
+TINY_BYTES = 1 << 10
+"""A pair up to this size is returned however much its client has yet to read: thousands of them are small."""
+INLINE_KEYS = 10_000
+"""Keys that a range may visit on the event loop: some 5 ms. Longer ranges are read in a worker thread."""
+INLINE_BYTES = 4 << 20
+"""Bytes that such a range may return: some 10 ms."""
+BUSY_INLINE_BYTES = 256 << 10
+"""Limit while a worker thread is busy, because each large value then waits for the interpreter lock."""
+
+
+class KvService(Service):
+    """Serves `etcdserverpb.KV` for one member: reading and writing keys."""
+
+    def __init__(self, parts: ServiceContext) -> None:
+        super().__init__(parts)
+        self._admission = AdmissionControl(self._store, self._replica, self._limits.timeout)
+        self._turns = ReadScheduler()
+        self._large = LargeReads(parts)
+
+    def register(self, server: Server) -> None:
+        server.add_unary("/etcdserverpb.KV/Range", self.range)
+        server.add_stream("/etcdserverpb.KV/RangeStream", self._large.range_stream)
+        server.add_unary("/etcdserverpb.KV/Put", self.put)
+        server.add_unary("/etcdserverpb.KV/DeleteRange", self.delete_range)
+        server.add_unary("/etcdserverpb.KV/Txn", self.txn)
+
+    # ---- Put
+
+    def put(self, call: Call, message: bytes) -> None:
+        try:
+            request = decode_put(message)
+        except DecodeError:
+            return call.fail(*MALFORMED)
+        reads = request.prev_kv or request.ignore_value or request.ignore_lease
+        if not request.key or reads:
+            try:
+                check_put(request)
+            except KvError as error:
+                return call.fail(*status_of(error))
+        if len(message) > self._limits.request_bytes:
+            return call.fail(*REQUEST_TOO_LARGE)
+        if not self._room.for_more(len(message)):
+            return call.fail(*NO_SPACE)
+        decoded = request if len(message) <= DECODED_BYTES else None
+        command = PUT + message
+        if self._store.auth is not None:
+            command = self._gate.signed(call, command)
+        done = partial(self._put_done, call)
+        if reads:  # it may read a pair as large as a request, so it counts as expensive
+            return self._admission.propose(call, request, command, done, decoded)
+        self._replica.propose(command, done, decoded, self._limits.timeout)
+
+    def _put_done(self, call: Call, result: Any, error: BaseException | None) -> None:
+        if type(result) is PutResult:
+            call.reply(encode_put(self._headers.encode(result.revision), result))
+        else:
+            call.fail(*status_of(failure(result, error)))
+
+    # ---- DeleteRange
+
+    def delete_range(self, call: Call, message: bytes) -> None:
+        request = parsed(rpc_pb2.DeleteRangeRequest, message)
+        if len(message) > self._limits.request_bytes:
+            return call.fail(*REQUEST_TOO_LARGE)
+        if not request.key:
+            return call.fail(StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided")
+        if not self._room.for_deletion():
+            return call.fail(*NO_SPACE)
+        command = self._gate.signed(call, DELETE_RANGE + message)
+        self._admission.propose(call, request, command, partial(self._delete_done, call), request)
+
+    def _delete_done(self, call: Call, result: Any, error: BaseException | None) -> None:
+        if type(result) is not DeleteResult:
+            return call.fail(*status_of(failure(result, error)))
+        reply_with(call, encode_delete, self._headers.encode(result.revision), result)
+
+    # ---- Range
+
+    def range(self, call: Call, message: bytes) -> None:
+        if get := plain_get(message):
+            key, serializable = get
+            if serializable:
+                return self._answer_get(call, key, None)
+            return self._replica.read_barrier(partial(self._answer_get, call, key), self._limits.timeout)
+        try:
+            request = _RangeRequest(message)
+        except DecodeError:
+            return call.fail(*MALFORMED)
+        if not request.key:
+            return call.fail(StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided")
+        if request.serializable:
+            self._answer_range(call, request, None)
+        else:
+            done = partial(self._answer_range, call, request)
+            self._replica.read_barrier(done, self._limits.timeout)
+
+    def _answer_get(self, call: Call, key: bytes, error: BaseException | None) -> None:
+        if error is not None:
+            return call.fail(*status_of(error))
+        if self._store.auth is not None and not self._gate.allows(call, lambda access: access.read(key)):
+            return
+        pair = self._store.get(key)
+        if pair is None or len(pair) <= TINY_BYTES or (len(pair) <= SMALL_BYTES and call.writable):
+            self._reply_get(call, pair)
+        elif self._turns.has_time(call):
+            self._turns.take(call, partial(self._reply_get, call, pair))
+        else:  # it is read again when it is the client's turn: many waiting pairs would fill the memory
+            self._answer_range(call, rpc_pb2.RangeRequest(key=key), None)
+
+    def _reply_get(self, call: Call, pair: bytes | None) -> None:
+        head = self._headers.encode(self._store.revision)
+        call.reply(encode_get(head, pair))
+
+    def _answer_range(self, call: Call, request: rpc_pb2.RangeRequest, error: BaseException | None) -> None:
+        if error is not None:
+            return call.fail(*status_of(error))
+        store = self._store
+        read = partial(
+            self._read, call, request, Access.range, store.range, store.range_in_thread, encode_range
+        )
+        self._turns.take(call, read)
+
+    def _read(
+        self,
+        call: Call,
+        request: Request,
+        check: Callable[[Access, Request], None],
+        read: Callable[[Request, int, int], Result],
+        read_in_thread: Callable[[Request, ReadBudget | None], Result],
+        encode: Callable[[bytes, Result], bytes],
+    ) -> None:
+        """Read now, or in a worker thread if heartbeats and other clients would have to wait."""
+        if self._store.auth is not None and not self._gate.allows(
+            call, lambda access: check(access, request)
+        ):
+            return
+        try:
+            found = read(request, INLINE_KEYS, BUSY_INLINE_BYTES if self._large.busy else INLINE_BYTES)
+        except KvError as refusal:
+            call.fail(*status_of(refusal))
+        except TooManyKeys:
+            self._large.answer(call, partial(read_in_thread, request), lambda access: check(access, request))
+        else:
+            call.reply(encode(self._headers.encode(found.revision), found))
+
+    # ---- Txn
+
+    def txn(self, call: Call, message: bytes) -> None:
+        if get := plain_get_in_txn(message):
+            key, serializable = get
+            if serializable:
+                return self._answer_txn_get(call, key, None)
+            return self._replica.read_barrier(partial(self._answer_txn_get, call, key), self._limits.timeout)
+        try:
+            request = decode_txn(message, self._limits.txn_operations)
+        except DecodeError:
+            return call.fail(*MALFORMED)
+        except KvError as error:
+            return call.fail(*status_of(error))
+        kinds = request.kinds()
+        if kinds <= _READS:
+            chosen = [*request.success, *request.failure]
+            if chosen and all(wanted.serializable for wanted in chosen):
+                return self._answer_txn(call, request, None)
+            done = partial(self._answer_txn, call, request)
+            return self._replica.read_barrier(done, self._limits.timeout)
+        if len(message) > self._limits.request_bytes:
+            return call.fail(*REQUEST_TOO_LARGE)
+        if Put in kinds and not self._room.for_more(len(message)):
+            return call.fail(*NO_SPACE)
+        decoded = request if len(message) <= DECODED_BYTES else None
+        command = self._gate.signed(call, TXN + message)
+        self._admission.propose(call, request, command, partial(self._txn_done, call), decoded)
+
+    def _txn_done(self, call: Call, result: Any, error: BaseException | None) -> None:
+        if type(result) is TxnResult:
+            reply_with(call, encode_txn, self._headers.encode(result.revision), result)
+        else:
+            call.fail(*status_of(failure(result, error)))
+
+    def _answer_txn_get(self, call: Call, key: bytes, error: BaseException | None) -> None:
+        """Answer a transaction that reads one key: at once if its pair is small, otherwise like any other."""
+        store = self._store
+        if error is None and store.auth is None:
+            pair = store.get(key)
+            if pair is None or len(pair) <= TINY_BYTES:
+                store.count_txn_get()
+                found = field(b"\x0a", encode_get(inner_head(store.revision), pair))
+                return call.reply(self._headers.encode(store.revision) + SUCCEEDED + field(b"\x1a", found))
+        self._answer_txn(call, Transaction((), [rpc_pb2.RangeRequest(key=key)], ()), error)
+
+    def _answer_txn(self, call: Call, request: Transaction, error: BaseException | None) -> None:
+        """Answer a transaction that only reads."""
+        if error is not None:
+            return call.fail(*status_of(error))
+        store = self._store
+        read = partial(
+            self._read, call, request, Access.txn, store.read_txn, store.read_txn_in_thread, encode_txn
+        )
+        self._turns.take(call, read)

@@ -1,0 +1,165 @@
+"""Answers reads that are too large for the event loop, with bounded memory.
+
+A worker thread finds the pairs, adds up their sizes, and loads the first ones. The others are loaded as the
+client reads them. A page is not shortened below gRPC's limit, because not every client looks at `more`:
+`etcdctl get --limit` would print fewer keys without a word.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import chain, groupby
+from typing import cast
+
+from oarlock.errors import OarlockError
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Call, RpcError, ServerStream
+from oarlock.rpc.grpc.server_calls import UnaryCall
+from oarlock.server.api.errors import status_of
+from oarlock.server.api.gateway.calls import GatewayCall
+from oarlock.server.api.handlers import parsed
+from oarlock.server.api.header import Headers
+from oarlock.server.api.responses import encode_in_parts, encode_pairs, encode_range
+from oarlock.server.api.scheduling.worker import Worker
+from oarlock.server.api.service_base import Service, ServiceContext
+from oarlock.server.kv import RangeResult, TooManyKeys, TxnResult
+from oarlock.server.kv.auth.rights import Access
+from oarlock.server.kv.budget import ReadBudget
+from oarlock.server.kv.protobuf import field
+from oarlock.server.kv.results import LazyPairs
+
+READ_THREADS = 2
+"""With one, everybody would wait for a read that takes seconds. More would not finish earlier, because they
+need the interpreter lock, and would hold more unfinished answers in memory."""
+LOADED_BYTES = 16 << 20
+"""Pairs of one response that are loaded at once. The next large read of a connection waits for as many."""
+RESPONSE_BYTES = (2 << 30) - (1 << 20)
+"""Pairs of one response: gRPC's clients accept less than 2 GiB."""
+KEEP_SECONDS = 60.0
+"""How long a read delays the removal of compacted history. A slower one fails if it needs that."""
+PART_BYTES = 1 << 20
+"""Size at which `RangeStream` sends a part: clients accept 4 MiB by default, and a pair may have 1.5 MiB."""
+
+Read = Callable[[ReadBudget | None], RangeResult | TxnResult]
+
+
+class LargeReads(Service):
+    """Serves the large reads of one member's KV service, and `RangeStream`, which etcd has since 3.7."""
+
+    def __init__(self, parts: ServiceContext) -> None:
+        super().__init__(parts)
+        self._worker = Worker(READ_THREADS)
+        self._tasks: set[asyncio.Task[None]] = set()  # the event loop does not keep tasks alive
+
+    @property
+    def busy(self) -> bool:
+        """Whether a thread is reading."""
+        return self._worker.busy
+
+    def answer(self, call: Call, read: Read, check: Callable[[Access], None]) -> None:
+        """Answer a call with the result of `read`, which runs in a worker thread."""
+        task = asyncio.get_running_loop().create_task(self._answer(call, read, check))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _answer(self, call: Call, read: Read, check: Callable[[Access], None]) -> None:
+        def work() -> list[bytes | LazyPairs]:
+            try:
+                found = read(
+                    ReadBudget(LOADED_BYTES, RESPONSE_BYTES) if isinstance(call, UnaryCall) else None
+                )
+            except TooManyKeys:
+                # Only now: the gateway converts parts on the event loop, but whole messages in a thread.
+                if not (
+                    isinstance(call, GatewayCall) and call.takes_parts and call.method.endswith("/Range")
+                ):
+                    raise
+                found = read(ReadBudget(0, RESPONSE_BYTES))
+            # `Headers` caches the last header, so the event loop's instance must not be used in this thread.
+            parts = encode_in_parts(Headers(self._replica).encode(found.revision), found)
+            return list(_joined(parts))
+
+        try:
+            with self._keeping_history():
+                parts = await self._worker.run(call, work)
+                if not self._gate.allows(call, check):  # the caller's rights may have changed meanwhile
+                    return
+                if len(parts) == 1 and isinstance(parts[0], bytes):
+                    call.reply(parts[0])
+                elif isinstance(call, UnaryCall | GatewayCall):
+                    held = sum(
+                        len(part.entries if isinstance(part, LazyPairs) else part) for part in parts[1:]
+                    )
+                    await call.reply_in_parts(sum(map(len, parts)), self._loaded(parts), held)
+        except Exception as error:
+            call.fail(*status_of(error))
+
+    def _loaded(self, parts: list[bytes | LazyPairs]) -> Iterator[bytes]:
+        """Yield the bytes of a response, and let go of each part that is sent."""
+        while parts:
+            if isinstance(parts[0], LazyPairs):
+                yield from map(encode_pairs, self._store.read_on(parts[0]))
+            else:
+                yield parts[0]
+            del parts[0]
+
+    @contextmanager
+    def _keeping_history(self) -> Iterator[None]:
+        with ExitStack() as keeping:
+            keeping.enter_context(self._store.keeping_history())
+            timer = asyncio.get_running_loop().call_later(KEEP_SECONDS, keeping.close)
+            try:
+                yield
+            finally:
+                timer.cancel()
+
+    async def range_stream(self, stream: ServerStream) -> None:
+        """Send a range of any size in small messages. As in etcd, only the last has header and count."""
+        request = parsed(rpc_pb2.RangeRequest, await stream.receive() or b"")
+        try:
+            if not request.serializable:
+                await self._replica.barrier(self._limits.timeout)
+            self._check(stream, request)
+            with self._keeping_history():
+                read = partial(self._store.range_in_thread, request, ReadBudget(PART_BYTES, math.inf))
+                found = await self._worker.run(stream, read)
+                self._check(stream, request)  # the caller's rights may have changed meanwhile
+                rest = chain.from_iterable(self._store.read_on(found.unread)) if found.unread else ()
+                await self._send(stream, found, chain(found.kvs, rest))
+        except OarlockError as error:
+            raise RpcError(*status_of(error)) from None
+
+    def _check(self, stream: ServerStream, request: rpc_pb2.RangeRequest) -> None:
+        access = self._gate.access(stream)
+        if access is not None:
+            access.range(request)
+
+    async def _send(self, stream: ServerStream, found: RangeResult, pairs: Iterable[bytes]) -> None:
+        part: list[bytes] = []
+        size = 0
+        for pair in pairs:
+            if size >= PART_BYTES:
+                stream.write(field(b"\x0a", encode_pairs(part)))
+                if (
+                    found.unread
+                ):  # otherwise all is in memory, and counts against the client once it is queued
+                    await stream.drain()
+                await asyncio.sleep(0)  # a fast reader must not keep the event loop to itself
+                part, size = [], 0
+            part.append(pair)
+            size += len(pair)
+        last = RangeResult(found.revision, part, found.more, found.count)
+        stream.write(field(b"\x0a", encode_range(self._headers.encode(found.revision), last)))
+
+
+def _joined(parts: list[bytes | LazyPairs]) -> Iterator[bytes | LazyPairs]:
+    """Join neighbouring bytes."""
+    for kind, run in groupby(parts, type):
+        if kind is bytes:
+            yield b"".join(cast(Iterator[bytes], run))
+        else:
+            yield from run

@@ -1,0 +1,327 @@
+"""The Lease service: grants, renews, revokes and looks up leases, and revokes those that have expired.
+
+Every member serves every call. Changes go through the log; `oarlock.server.kv.apply.leases` explains how the
+members agree on when a lease expires. With `--unlogged-renewals`, the leader keeps most renewals to itself
+(`oarlock.server.api.unlogged_renewals`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+import msgspec
+from google.protobuf.message import DecodeError, Message
+
+from oarlock.errors import RequestError
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Call, RpcError, Server, ServerCall, ServerStream
+from oarlock.server.api.errors import LEASE_TTL_TOO_LARGE, NO_SPACE, failure, status_of
+from oarlock.server.api.handlers import awaited, parsed
+from oarlock.server.api.header import Headers
+from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.scheduling.worker import Worker
+from oarlock.server.api.service_base import Service, ServiceContext
+from oarlock.server.api.unlogged_renewals import (
+    BATCH_MAX,
+    EXPIRE_MAX,
+    LOOK_SECONDS,
+    NO_LEASE,
+    STAMP_SECONDS,
+    UnloggedRenewals,
+)
+from oarlock.server.kv import (
+    LEASE_EXPIRE,
+    LEASE_GRANT,
+    LEASE_KEEP_ALIVE,
+    LEASE_REVOKE,
+    DeleteResult,
+    Expire,
+    KeepAlive,
+    LeaseResult,
+)
+from oarlock.server.kv.lease_table import Leases
+from oarlock.server.kv.protobuf import UINT64, varint
+from oarlock.server.kv.store import Store
+
+_log = logging.getLogger("oarlock.etcd")
+
+TTL_MAX = 9_000_000_000
+"""The longest TTL, in seconds; as in etcd."""
+UNANSWERED_MAX = 10_000
+"""Unanswered renewals of one client. While there are more, the server reads no further requests from it."""
+GATHER_SECONDS = 0.005
+"""How long the first renewal waits for others. Clients do not notice such a delay."""
+TIMEOUT_SECONDS = 2.5
+"""Timeout of a renewal. It ends before the shortest leases expire, so that their clients can still ask
+another member, and usually outlasts an election."""
+
+_REQUEST_BYTES = 11
+"""The largest request for a renewal that has nothing but an ID."""
+
+Result = TypeVar("Result")
+OnRenewed = Callable[[int, int, LeaseResult | BaseException], None]
+"""Receives the lease's ID, its TTL in seconds (0: it does not exist), and the result of the whole command, or
+the error in its place."""
+
+
+class LeaseService(Service):
+    """Serves `etcdserverpb.Lease` for one member, and revokes expired leases while that member leads."""
+
+    def __init__(self, parts: ServiceContext) -> None:
+        super().__init__(parts)
+        self._unlogged: UnloggedRenewals | None = None
+        if self._limits.unlogged_renewals:
+            self._unlogged = UnloggedRenewals(self._store, self._replica, self._limits.timeout)
+        self._renewals = Renewals(self._store, self._replica, self._unlogged)
+        self._worker = Worker()
+
+    def register(self, server: Server) -> None:
+        server.add_unary("/etcdserverpb.Lease/LeaseGrant", awaited(self.grant))
+        server.add_unary("/etcdserverpb.Lease/LeaseRevoke", awaited(self.revoke))
+        server.add_stream("/etcdserverpb.Lease/LeaseKeepAlive", self.keep_alive, self._renew_without_task)
+        server.add_unary("/etcdserverpb.Lease/LeaseTimeToLive", awaited(self.time_to_live))
+        server.add_unary("/etcdserverpb.Lease/LeaseLeases", awaited(self.leases))
+
+    # ---- Granting and revoking
+
+    async def grant(self, call: ServerCall, message: bytes) -> rpc_pb2.LeaseGrantResponse:
+        request = parsed(rpc_pb2.LeaseGrantRequest, message)
+        if not self._room.for_more(len(message)):
+            raise RpcError(*NO_SPACE)
+        if request.TTL > TTL_MAX:
+            raise RpcError(*LEASE_TTL_TOO_LARGE)
+        request.TTL = max(request.TTL, self._limits.lease_ttl_min)
+        request.ID = request.ID or new_lease_id()
+        result: LeaseResult = await self._submit(LEASE_GRANT + request.SerializeToString(), request)
+        header = self._headers.message(result.revision)
+        return rpc_pb2.LeaseGrantResponse(header=header, ID=request.ID, TTL=result.ttls[0])
+
+    async def revoke(self, call: Call, message: bytes) -> Message:
+        request = parsed(rpc_pb2.LeaseRevokeRequest, message)
+        result: DeleteResult = await self._submit(self._gate.signed(call, LEASE_REVOKE + message), request)
+        return rpc_pb2.LeaseRevokeResponse(header=self._headers.message(result.revision))
+
+    async def _submit(self, command: bytes, request: Any) -> Any:
+        return await self._replica.submit(command, request, self._limits.timeout)
+
+    # ---- Renewing
+
+    async def keep_alive(self, stream: ServerStream) -> None:
+        """Renew leases. Requests are pipelined, because one client may keep thousands of leases alive."""
+        client: _Client = stream.begun or _Client(stream, self._headers)
+        if client.problem is not None:
+            raise RpcError(*status_of(client.problem))
+        client.handler = asyncio.current_task()
+        try:
+            async for message in stream.messages():
+                client.unanswered += 1
+                self._renewals.add(parsed(rpc_pb2.LeaseKeepAliveRequest, message).ID, client.renewed)
+                await stream.drain()
+                if client.unanswered >= UNANSWERED_MAX:
+                    await client.all_answered()
+            await client.all_answered()
+        except asyncio.CancelledError:
+            if client.problem is None:
+                raise
+            raise RpcError(*status_of(client.problem)) from None
+
+    def _renew_without_task(self, stream: ServerStream, message: bytes) -> bool:
+        """Make a renewal, if the caller's rights need no check. Return whether it is made or has begun."""
+        if self._store.auth is not None:
+            return False  # the caller's rights have to be checked first
+        client: _Client = stream.begun or _Client(stream, self._headers)
+        if message != client.request:
+            try:
+                client.requested_id = rpc_pb2.LeaseKeepAliveRequest.FromString(message).ID
+            except DecodeError:
+                return False
+            client.request = message if len(message) <= _REQUEST_BYTES else None
+        stream.begun = client
+        client.unanswered += 1
+        self._renewals.add(client.requested_id, client.renewed)
+        return True
+
+    # ---- Looking up
+
+    async def time_to_live(self, call: Call, message: bytes) -> bytes:
+        """Report a lease's remaining time, and its keys if requested.
+
+        The remaining time is measured with a command, because only the log defines the cluster's clock. Every
+        client may see the times; only the keys need rights.
+        """
+        request = parsed(rpc_pb2.LeaseTimeToLiveRequest, message)
+        now = await self._now()
+        lease, keys = self._store.leases.get(request.ID), list[bytes]()
+        if lease is not None and request.keys:
+            access = self._gate.access(call)
+            if access is not None:
+                access.lease_keys(request.ID)
+            keys = await self._in_thread(call, lambda leases: leases.keys(request.ID))
+        response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
+        if lease is not None:
+            deadline = lease.deadline if self._unlogged is None else self._unlogged.deadline(lease)
+            response.TTL = max(deadline - now, 0) // 1000
+            response.grantedTTL = lease.ttl
+            response.keys.extend(keys)
+        return self._headers.encode(self._store.revision) + response.SerializeToString()
+
+    async def leases(self, call: Call, message: bytes) -> bytes:
+        """List all leases, sorted by expiry."""
+        parsed(rpc_pb2.LeaseLeasesRequest, message)
+        await self._replica.barrier(self._limits.timeout)
+        return self._headers.encode(self._store.revision) + await self._in_thread(call, _encode_all)
+
+    async def _in_thread(self, call: Call, read: Callable[[Leases], Result]) -> Result:
+        """Read in a worker thread what grows with the number of leases or keys."""
+        return await self._worker.run(call, lambda: self._store.leases_in_thread(read))
+
+    async def _now(self) -> int:
+        """The cluster's clock. This member has then applied everything from before the call."""
+        nothing = KeepAlive((NO_LEASE,))
+        command = LEASE_KEEP_ALIVE + msgspec.msgpack.encode(nothing)
+        result: LeaseResult = await self._submit(command, nothing)
+        return result.time
+
+    # ---- Expiry
+
+    async def expire(self) -> None:
+        """Revoke expired leases while this member leads. Runs until cancelled."""
+        if self._unlogged is not None:
+            await self._unlogged.run()
+        replica, told_at = self._replica, 0
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            try:
+                while replica.leader_id == replica.node_id:
+                    now = replica.cluster_time
+                    due = self._store.leases.due(now, EXPIRE_MAX)
+                    if not due and (now - told_at < 1000 * STAMP_SECONDS or not self._store.leases.any()):
+                        break
+                    command = LEASE_EXPIRE + msgspec.msgpack.encode(Expire(tuple(due)))
+                    await replica.submit(command, timeout=self._limits.timeout)
+                    told_at = now
+            except RequestError as error:
+                _log.debug("could not revoke the expired leases yet: %s", error)
+
+
+class Renewals:
+    """Collects lease renewals of all clients for a few milliseconds, and makes them together.
+
+    Args:
+        unlogged: makes those that need not be logged. None: all of them are logged.
+    """
+
+    def __init__(self, store: Store, replica: ReplicaPort, unlogged: UnloggedRenewals | None) -> None:
+        self._store = store
+        self._replica = replica
+        self._unlogged = unlogged
+        self._waiting: list[tuple[int, OnRenewed]] = []
+
+    def add(self, lease_id: int, on_done: OnRenewed) -> None:
+        """Renew a lease."""
+        waiting = self._waiting
+        waiting.append((lease_id, on_done))
+        if len(waiting) == 1:
+            asyncio.get_running_loop().call_later(GATHER_SECONDS, self._send, waiting)
+        elif len(waiting) == BATCH_MAX:
+            self._send(waiting)
+
+    def _send(self, waiting: list[tuple[int, OnRenewed]]) -> None:
+        if waiting is not self._waiting:
+            return  # the batch was full, and sent earlier
+        self._waiting = []
+        if self._unlogged is None:
+            self._log(waiting)
+        else:
+            lease_ids = [lease_id for lease_id, _ in waiting]
+            self._unlogged.renew(lease_ids, partial(self._renewed, waiting), TIMEOUT_SECONDS)
+
+    def _renewed(
+        self,
+        waiting: list[tuple[int, OnRenewed]],
+        ttls: Sequence[int | None],
+        error: BaseException | None,
+    ) -> None:
+        """Answer the renewals that were made without the log, and log the others."""
+        if error is not None:
+            return self._done(waiting, None, error)
+        result = LeaseResult(self._store.revision, self._replica.cluster_time, ())
+        to_log: list[tuple[int, OnRenewed]] = []
+        for (lease_id, on_done), ttl in zip(waiting, ttls, strict=True):
+            if ttl is None:
+                to_log.append((lease_id, on_done))
+            else:
+                on_done(lease_id, ttl, result)
+        if to_log:
+            self._log(to_log)
+
+    def _log(self, waiting: list[tuple[int, OnRenewed]]) -> None:
+        request = KeepAlive(tuple([lease_id for lease_id, _ in waiting]))
+        command = LEASE_KEEP_ALIVE + msgspec.msgpack.encode(request)
+        self._replica.propose(command, partial(self._done, waiting), request, TIMEOUT_SECONDS)
+
+    def _done(self, waiting: list[tuple[int, OnRenewed]], result: Any, error: BaseException | None) -> None:
+        if type(result) is LeaseResult:
+            for (lease_id, on_done), ttl in zip(waiting, result.ttls, strict=True):
+                on_done(lease_id, ttl, result)
+        else:
+            problem = failure(result, error)
+            for lease_id, on_done in waiting:
+                on_done(lease_id, 0, problem)
+
+
+class _Client:
+    """One client's stream of lease renewals, with the number of renewals that are not answered yet."""
+
+    def __init__(self, stream: ServerStream, headers: Headers) -> None:
+        self._stream = stream
+        self._headers = headers
+        self.handler: asyncio.Task[Any] | None = None
+        """The task that serves the stream, once there is one."""
+        self._idle: asyncio.Future[None] | None = None
+        self.unanswered = 0
+        self.request: bytes | None = None
+        """The last request, which asked for `requested_id`: most clients renew only one lease."""
+        self.requested_id = 0
+        self._lease_id, self._ttl, self._fields = 0, 0, b""
+        """The last answer: its lease, its TTL, and both as fields."""
+        self.problem: BaseException | None = None
+        """The error for which this class ended the stream, if it did."""
+
+    def renewed(self, lease_id: int, ttl: int, outcome: LeaseResult | BaseException) -> None:
+        self.unanswered -= 1
+        if isinstance(outcome, LeaseResult):
+            if lease_id != self._lease_id or ttl != self._ttl:
+                self._lease_id, self._ttl = lease_id, ttl
+                self._fields = b"\x10" + varint(lease_id & UINT64) if lease_id else b""
+                self._fields += b"\x18" + varint(ttl) if ttl else b""
+            self._stream.write(self._headers.encode(outcome.revision) + self._fields)
+        elif self.problem is None:
+            self.problem = outcome
+            if self.handler is None:
+                self._stream.start()
+            else:
+                self.handler.cancel()
+        if not self.unanswered and self._idle is not None and not self._idle.done():
+            self._idle.set_result(None)
+
+    async def all_answered(self) -> None:
+        while self.unanswered:
+            self._idle = asyncio.get_running_loop().create_future()
+            await self._idle
+
+
+def new_lease_id() -> int:
+    """An unused ID. The proposer chooses it, because applying a command must not involve chance."""
+    return random.randrange(1, 1 << 63)
+
+
+def _encode_all(leases: Leases) -> bytes:
+    """An encoded `LeaseLeasesResponse` without its header."""
+    found = [rpc_pb2.LeaseStatus(ID=lease.id) for lease in leases.all()]
+    return rpc_pb2.LeaseLeasesResponse(leases=found).SerializeToString()

@@ -1,0 +1,295 @@
+"""The Lock service, and the waiting lines that locks and elections have in common.
+
+The keys and rules are those of `oarlock.client`, `etcdctl lock` and etcd's Go package `concurrency`, so all
+of them share the same locks. A client that wants the lock `name` puts the key `name/<lease in hexadecimal>`,
+attached to that lease. The client with the oldest key holds the lock. Each other client waits until the key
+just before its own is deleted, so a release wakes only one of them.
+
+The fencing token is the create revision of the holder's key, so each new holder has a higher token.
+
+While a client waits, this member watches its local store, which may lag behind. So, before the client is told
+that it holds the lock, a linearizable read confirms that the client's key still exists.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from typing import Any, TypeVar
+
+import msgspec
+from google.protobuf.message import Message
+
+from oarlock.errors import OarlockError
+from oarlock.rpc.etcd_pb import lock_pb2, rpc_pb2
+from oarlock.rpc.grpc import (
+    RpcError,
+    Server,
+    ServerCall,
+    ServerStream,
+    StatusCode,
+    StreamHandler,
+    UnaryHandler,
+)
+from oarlock.server.api.errors import status_of
+from oarlock.server.api.handlers import parsed
+from oarlock.server.api.header import Headers
+from oarlock.server.api.kv import KvService
+from oarlock.server.api.lease import LeaseService
+from oarlock.server.api.watching.events import Change
+from oarlock.server.api.watching.hub import WatchHub
+from oarlock.server.api.watching.internal_watch import Subscription
+from oarlock.server.api.watching.watcher_group import WatchFilter
+from oarlock.server.kv import Compacted
+
+SESSION_SECONDS = 60
+"""TTL of the lease that is created for a client without one; as in etcd."""
+
+Result = TypeVar("Result")
+Response = TypeVar("Response", bound=Message)
+
+_Compare = rpc_pb2.Compare
+_Range = rpc_pb2.RangeRequest
+
+
+class Waiter(msgspec.Struct, frozen=True):
+    """A client's place in the waiting line for a lock or an election."""
+
+    key: bytes
+    lease: int
+    token: int
+    """The key's create revision. Keys with smaller ones come first."""
+    value: bytes
+    revision: int
+    """The store's revision when the place was taken, or found to be taken."""
+
+
+class WaitQueues:
+    """The waiting lines for locks and elections: clients enter, wait for their turn, and leave.
+
+    Each method takes the client's gRPC call as `call`, and reads and writes keys with that client's rights.
+    """
+
+    def __init__(self, hub: WatchHub, kv: KvService, leases: LeaseService) -> None:
+        self.hub = hub
+        self._kv = kv
+        self._leases = leases
+
+    async def txn(self, call: ServerStream, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
+        return await _ask(call, self._kv.txn, request, rpc_pb2.TxnResponse)
+
+    async def range(self, call: ServerStream, request: _Range) -> rpc_pb2.RangeResponse:
+        return await _ask(call, self._kv.range, request, rpc_pb2.RangeResponse)
+
+    async def delete(self, call: ServerStream, key: bytes) -> rpc_pb2.DeleteRangeResponse:
+        request = rpc_pb2.DeleteRangeRequest(key=key)
+        return await _ask(call, self._kv.delete_range, request, rpc_pb2.DeleteRangeResponse)
+
+    async def lease(self, call: ServerStream, lease_id: int) -> int:
+        """`lease_id`, or the ID of a new lease for 0."""
+        if lease_id:
+            return lease_id
+        request = rpc_pb2.LeaseGrantRequest(TTL=SESSION_SECONDS)
+        return (await self._leases.grant(call, request.SerializeToString())).ID
+
+    async def stand(self, call: ServerStream, name: bytes, lease_id: int, value: bytes = b"") -> Waiter:
+        """Take a place. A client that already has one on this lease keeps it, with its value."""
+        lease_id = await self.lease(call, lease_id)
+        key = b"%b/%x" % (name, lease_id)
+        request = rpc_pb2.TxnRequest(compare=[created(key, 0)])
+        request.success.add().request_put.CopyFrom(rpc_pb2.PutRequest(key=key, value=value, lease=lease_id))
+        request.failure.add().request_range.key = key
+        response = await self.txn(call, request)
+        revision = response.header.revision
+        if response.succeeded:
+            return Waiter(key, lease_id, revision, value, revision)
+        pair = response.responses[0].response_range.kvs[0]
+        return Waiter(key, lease_id, pair.create_revision, pair.value, revision)
+
+    async def turn(self, call: ServerStream, name: bytes, place: Waiter) -> int:
+        """Wait until `place` is the first. If the wait is interrupted, the place is given up.
+
+        Returns:
+            a revision at which it is the first, or 0 if its key has gone, usually because its lease expired.
+        """
+        try:
+            return await self._wait(call, name, place)
+        except BaseException:
+            self._leave(call, place)
+            raise
+
+    async def _wait(self, call: ServerStream, name: bytes, place: Waiter) -> int:
+        waited = False
+        while True:
+            before = await self.range(call, _line(name, _Range.DESCEND, place.token - 1))
+            if not before.kvs:
+                break
+            waited = True
+            # The local store may lag behind, but once an older key is deleted there, the key never returns.
+            with suppress(Compacted):  # then read again
+                await while_served(call, self._deletion(before.kvs[0].key, before.header.revision + 1))
+        if not waited:
+            return place.revision
+        mine = await self.range(call, _Range(key=place.key))
+        return mine.header.revision if [pair.create_revision for pair in mine.kvs] == [place.token] else 0
+
+    def _leave(self, call: ServerStream, place: Waiter) -> None:
+        """Give up the place, without waiting for the result. If that fails, the place goes with its lease."""
+        inner = _InnerCall(call)
+        inner.answer.add_done_callback(lambda answer: answer.exception())
+        with suppress(RpcError):
+            self._kv.txn(inner, leaving(place.key, place.token).SerializeToString())
+
+    async def _deletion(self, key: bytes, revision: int) -> Change:
+        """Wait until `key` is deleted, at `revision` or later."""
+        with Subscription(self.hub, WatchFilter(key, puts=False), revision) as changes:
+            return await anext(changes)
+
+    async def first(self, call: ServerStream, name: bytes, here: bool = False) -> rpc_pb2.RangeResponse:
+        """The first key in line, if there is any; with `here`, from local data, which may be stale."""
+        return await self.range(call, _line(name, _Range.ASCEND, here=here))
+
+
+class LockService:
+    """Serves `v3lockpb.Lock` for one member: locks between clients."""
+
+    def __init__(self, lines: WaitQueues, headers: Headers) -> None:
+        self._lines = lines
+        self._headers = headers
+
+    def register(self, server: Server) -> None:
+        server.add_stream("/v3lockpb.Lock/Lock", single(self.lock))
+        server.add_stream("/v3lockpb.Lock/Unlock", single(self.unlock))
+
+    async def lock(self, call: ServerStream, message: bytes) -> bytes:
+        request = parsed(lock_pb2.LockRequest, message)
+        place = await self._lines.stand(call, request.name, request.lease)
+        revision = await self._lines.turn(call, request.name, place)
+        if not revision:
+            raise RpcError(StatusCode.UNKNOWN, "mutex: session is expired")
+        return self._headers.encode(revision) + lock_pb2.LockResponse(key=place.key).SerializeToString()
+
+    async def unlock(self, call: ServerStream, message: bytes) -> bytes:
+        key = parsed(lock_pb2.UnlockRequest, message).key
+        response = await self._lines.delete(call, key)
+        return self._headers.encode(response.header.revision)
+
+
+def created(key: bytes, revision: int) -> _Compare:
+    """A compare: whether `key` was created at `revision`; 0: whether it does not exist."""
+    return _Compare(key=key, target=_Compare.CREATE, create_revision=revision)
+
+
+def leaving(key: bytes, token: int) -> rpc_pb2.TxnRequest:
+    """A request that deletes `key` if it still has this token."""
+    request = rpc_pb2.TxnRequest(compare=[created(key, token)])
+    request.success.add().request_delete_range.key = key
+    return request
+
+
+def _line(name: bytes, order: _Range.SortOrder.ValueType, latest: int = 0, here: bool = True) -> _Range:
+    """A request for the first key in line, in `order`, that was created at `latest` or before (0: ever)."""
+    return _Range(
+        key=name + b"/",
+        range_end=name + b"0",
+        sort_order=order,
+        sort_target=_Range.CREATE,
+        max_create_revision=latest,
+        limit=1,
+        serializable=here,
+    )
+
+
+def single(answer: Callable[[ServerStream, bytes], Awaitable[bytes]]) -> StreamHandler:
+    """A handler for a unary method that may take hours. It is cancelled if the client disconnects."""
+
+    async def serve(stream: ServerStream) -> None:
+        message = await stream.receive()
+        if message is None:
+            raise RpcError(StatusCode.INTERNAL, "a unary call takes exactly one message")
+        try:
+            stream.write(await answer(stream, message))
+        except OarlockError as error:
+            code, text = status_of(error)
+            # As in etcd, these services fail with UNKNOWN, except where the client may retry.
+            raise RpcError(code if code is StatusCode.UNAVAILABLE else StatusCode.UNKNOWN, text) from None
+
+    return serve
+
+
+async def while_served(call: ServerStream, work: Coroutine[Any, Any, Result]) -> Result:
+    """Returns the result of `work`. Raises `RpcError` (UNAVAILABLE) if the server stops first."""
+    working, leaving = asyncio.ensure_future(work), asyncio.ensure_future(call.wait_closed())
+    try:
+        await asyncio.wait((working, leaving), return_when=asyncio.FIRST_COMPLETED)
+        if not working.done():
+            leaving.result()
+        return await working
+    finally:
+        working.cancel()
+        leaving.cancel()
+        await asyncio.gather(working, leaving, return_exceptions=True)
+
+
+class _InnerCall:
+    """A call to another service of this member on behalf of a client. Implements `oarlock.rpc.grpc.Call`.
+
+    The other service treats it like a direct call from the client, so the same limits and rights apply.
+
+    Attributes:
+        answer: a future for the encoded response. It raises `RpcError` if the call fails.
+    """
+
+    def __init__(self, outer: ServerCall) -> None:
+        self._outer = outer
+        self.answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+
+    @property
+    def method(self) -> str:
+        return self._outer.method
+
+    @property
+    def metadata(self) -> Sequence[tuple[str, str | bytes]]:
+        return self._outer.metadata
+
+    def header(self, name: str) -> str | None:
+        return self._outer.header(name)
+
+    @property
+    def peer(self) -> str:
+        return self._outer.peer
+
+    @property
+    def certificate_name(self) -> str:
+        return self._outer.certificate_name
+
+    @property
+    def deadline(self) -> float | None:
+        return self._outer.deadline
+
+    @property
+    def cancelled(self) -> bool:
+        return self.answer.cancelled()
+
+    @property
+    def writable(self) -> bool:
+        """Always true: the receiver is in this process."""
+        return True
+
+    def reply(self, message: bytes) -> None:
+        if not self.answer.done():
+            self.answer.set_result(message)
+
+    def fail(self, code: StatusCode, message: str) -> None:
+        if not self.answer.done():
+            self.answer.set_exception(RpcError(code, message))
+
+
+async def _ask(
+    outer: ServerCall, handler: UnaryHandler, request: Message, response: type[Response]
+) -> Response:
+    """Returns the response of another service's `handler`. Raises `RpcError`."""
+    call = _InnerCall(outer)
+    handler(call, request.SerializeToString())
+    return response.FromString(await call.answer)

@@ -1,0 +1,158 @@
+"""Admission control: limits the expensive writes that are in the log and not applied yet.
+
+Every member applies every write, and cannot answer clients while it does so. So an expensive write
+(`oarlock.server.kv.apply.costly_writes`) enters the log only when enough of the earlier ones have been
+applied. Clients with waiting writes take turns, however many writes each of them has. Small writes do not
+wait here.
+
+Estimating the work of a large write can take nearly as long as the write itself. So there is a thread that
+only makes such estimates.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from oarlock.errors import Busy
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Call
+from oarlock.server.api.errors import REQUEST_TOO_LARGE, TIMED_OUT, status_of
+from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.scheduling.fair_queue import FairQueue
+from oarlock.server.kv import Store, TooManyKeys
+from oarlock.server.kv.apply.costly_writes import Write, is_trivial
+from oarlock.server.kv.commands import decode
+
+UNDER_WAY_MAX = 0.25
+"""Limit of the work that is in the log and not applied yet; at the limit, the next expensive write waits.
+A single write may be 1, so the total never exceeds 1.25: members may have to apply that in one go."""
+SMALL = 1 / 4096
+"""Writes with less work than this are not counted: 60 keys, or 32 KiB of pairs. Receiving them costs more."""
+ON_LOOP = 1 / 256
+"""Work up to here is estimated on the event loop: that takes some 2 ms, which is not worth a thread."""
+WAITING_BYTES_MAX = 64 << 20
+"""Limit of the commands that wait: half of what the log takes."""
+WAITING_BYTES_MIN = 8 << 10
+"""The least that a waiting command counts for, so that at most 8,192 of them wait."""
+
+OnDone = Callable[[Any, BaseException | None], None]
+
+
+class _Waiting(msgspec.Struct):
+    call: Call
+    command: bytes
+    on_done: OnDone
+    decoded: Write | None
+    """The decoded command, for `ReplicaPort.propose`. None if the write found others waiting: decoding may
+    make it twenty times as large."""
+    work: float | None
+    """None: it has yet to be estimated."""
+    always: bool
+    """Whether the write is accepted however much work it is."""
+    until: float
+    """When the write times out, in `loop.time()`."""
+
+
+class AdmissionControl:
+    """Delays a member's expensive writes while the log contains too many that are not applied yet.
+
+    Args:
+        timeout: seconds that a write may wait before it enters the log. It then has the same time again
+            to be applied.
+    """
+
+    def __init__(self, store: Store, replica: ReplicaPort, timeout: float) -> None:
+        self._store = store
+        self._replica = replica
+        self._timeout = timeout
+        # All expensive writes wait for this thread, so it must not be busy with large reads.
+        self._thread = ThreadPoolExecutor(1, "oarlock-admission")
+        self._waiting = FairQueue[_Waiting](WAITING_BYTES_MAX)
+        self._estimating = False
+        """Whether a write is being estimated in the thread."""
+        self._work_in_log = 0.0
+
+    def propose(
+        self, call: Call, write: Write, command: bytes, on_done: OnDone, decoded: Write | None
+    ) -> None:
+        """Replicate `command`, the encoded `write`, as `ReplicaPort.propose` does, possibly after a wait.
+
+        `call` fails if the write is too much work, or if the queue is full and this client fills most of it.
+        """
+        if is_trivial(write) or self._work_up_to(SMALL, write) is not None:
+            # The replica limits how many commands wait.
+            return self._replica.propose(command, on_done, decoded, self._timeout)
+        work = None
+        if self._waiting:
+            decoded = None  # not estimated until its turn comes: thousands may wait
+        else:
+            work = self._work_up_to(ON_LOOP, write)
+        # A client must be able to delete whatever is stored.
+        always = isinstance(write, rpc_pb2.DeleteRangeRequest) and not write.prev_kv
+        until = asyncio.get_running_loop().time() + self._timeout
+        waiting = _Waiting(call, command, on_done, decoded, work, always, until)
+        for refused in self._waiting.add(call.peer, waiting, max(len(command), WAITING_BYTES_MIN)):
+            refused.call.fail(*status_of(Busy("too much work waits already: retry later")))
+        self._next()
+
+    def _work_up_to(self, at_most: float, write: Write) -> float | None:
+        """The work of `write`, or None if it is more than `at_most`."""
+        try:
+            return self._store.work_of(write, at_most)
+        except TooManyKeys:
+            return None
+
+    def _next(self) -> None:
+        while not self._estimating and self._work_in_log < UNDER_WAY_MAX:
+            waiting = self._waiting.take()
+            if waiting is None:
+                return
+            if waiting.call.cancelled:
+                continue
+            if waiting.until < asyncio.get_running_loop().time():
+                # Without a quorum, writes in the log use up their whole timeout; each waiting one would, too.
+                waiting.call.fail(*TIMED_OUT)
+            elif waiting.work is not None:
+                self._begin(waiting, waiting.work)
+            else:
+                self._estimating = True
+                work = asyncio.get_running_loop().run_in_executor(self._thread, self._estimate, waiting)
+                work.add_done_callback(partial(self._estimated, waiting))
+
+    def _estimate(self, waiting: _Waiting) -> float | None:
+        """Estimate the work, in the thread. None: it is too much."""
+        try:
+            write = decode(waiting.command) if waiting.decoded is None else waiting.decoded
+            return self._store.work_in_thread(write)
+        except TooManyKeys:
+            return 1.0 if waiting.always else None
+
+    def _estimated(self, waiting: _Waiting, work: asyncio.Future[float | None]) -> None:
+        if work.cancelled():
+            return  # the event loop is shutting down
+        self._estimating = False
+        error = work.exception()
+        if error is not None:
+            waiting.call.fail(*status_of(error))
+        elif (found := work.result()) is None:
+            waiting.call.fail(*REQUEST_TOO_LARGE)
+        elif not waiting.call.cancelled:
+            self._begin(waiting, found)
+        self._next()
+
+    def _begin(self, waiting: _Waiting, work: float) -> None:
+        self._work_in_log += work
+        on_done = partial(self._done, waiting.on_done, work)
+        self._replica.propose(waiting.command, on_done, waiting.decoded, self._timeout)
+
+    def _done(self, on_done: OnDone, work: float, result: Any, error: BaseException | None) -> None:
+        self._work_in_log -= work
+        if self._waiting:
+            asyncio.get_running_loop().call_soon(self._next)
+        on_done(result, error)

@@ -1,0 +1,83 @@
+"""A queue that serves clients in turn, however much each of them asks for.
+
+The clients' addresses take turns, and so do the connections from one address. So a client cannot get ahead of
+other addresses by opening many connections. When the queue is full, the client that takes most space in it
+loses its latest request.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable
+from math import inf
+from typing import Generic, TypeVar
+
+Item = TypeVar("Item")
+
+
+class FairQueue(Generic[Item]):
+    """The requests of all clients that wait for one resource, such as a worker thread.
+
+    Args:
+        size_max: limit of the total size of the waiting requests. Each request has size 1, unless
+            `add` gets another size.
+
+    Attributes:
+        sizes: the total size of the waiting requests of each address, and of each connection.
+    """
+
+    def __init__(self, size_max: float = inf) -> None:
+        self._left = size_max
+        self._waiting: dict[str, dict[str, deque[tuple[Item, int]]]] = {}
+        """Address → connection → requests. The next to be served come first; no entry is empty."""
+        self.sizes: Counter[str] = Counter()
+
+    def __bool__(self) -> bool:
+        """Whether a request is waiting."""
+        return bool(self._waiting)
+
+    def add(self, peer: str, item: Item, size: int = 1) -> list[Item]:
+        """Add `item`; returns the items that have to leave for it: usually none, possibly `item` itself.
+
+        Args:
+            peer: the client's connection, as in `oarlock.rpc.grpc.Call.peer`.
+        """
+        address = peer.rpartition(":")[0]
+        self._waiting.setdefault(address, {}).setdefault(peer, deque()).append((item, size))
+        self._count(address, peer, size)
+        refused = []
+        while self._left < 0:
+            # Among equals, the latest to arrive loses.
+            address = max(reversed(self._waiting), key=self.sizes.__getitem__)
+            connections = self._waiting[address]
+            peer = max(reversed(connections), key=self.sizes.__getitem__)
+            item, size = connections[peer].pop()
+            self._count(address, peer, -size)
+            refused.append(item)
+        return refused
+
+    def take(self, is_ready: Callable[[Item], bool] = lambda item: True) -> Item | None:
+        """Remove and return the next request; None if there is none.
+
+        Args:
+            is_ready: whether a request can be served now. If not, its connection misses this turn.
+        """
+        for _ in range(len(self._waiting)):
+            address, connections = next(iter(self._waiting.items()))
+            self._waiting[address] = self._waiting.pop(address)  # to the end
+            for _ in range(len(connections)):
+                peer, items = next(iter(connections.items()))
+                connections[peer] = connections.pop(peer)
+                if is_ready(items[0][0]):
+                    item, size = items.popleft()
+                    self._count(address, peer, -size)
+                    return item
+        return None
+
+    def _count(self, address: str, peer: str, size: int) -> None:
+        """Add `size`, which may be negative, to the totals. Addresses and connections without requests go."""
+        self._left -= size
+        for name, lines in ((peer, self._waiting[address]), (address, self._waiting)):
+            self.sizes[name] += size
+            if not self.sizes[name]:
+                del self.sizes[name], lines[name]

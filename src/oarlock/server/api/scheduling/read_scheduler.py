@@ -1,0 +1,74 @@
+"""Schedules reads on the event loop, a few milliseconds at a time, so that clients take turns.
+
+A single read is short, but one client may request thousands of them at once. So reads that do not fit into
+one iteration of the event loop wait for the next. A client that is slow to receive its answers has to wait,
+because further answers would fill the memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from time import perf_counter
+
+from oarlock.rpc.grpc import Call
+from oarlock.rpc.grpc.call_context import status_of_failure
+from oarlock.server.api.scheduling.fair_queue import FairQueue
+
+TURN_SECONDS = 0.010
+"""Time for reads in one iteration of the event loop. A read that starts within it is finished."""
+READER_SECONDS = 0.010
+"""Time between checks whether clients have read on, when everything that waits depends on that."""
+
+Read = Callable[[], None]
+
+
+class ReadScheduler:
+    """Answers reads on the event loop, a few milliseconds at a time, so that clients take turns."""
+
+    def __init__(self) -> None:
+        self._waiting = FairQueue[tuple[Call, Read]]()
+        self._spent = 0.0
+        """Seconds spent on reads in this iteration."""
+        self._next_iteration: asyncio.Handle | None = None
+        self._later: asyncio.TimerHandle | None = None
+
+    def has_time(self, call: Call) -> bool:
+        """Return whether `take` would answer this call at once."""
+        return self._spent < TURN_SECONDS and call.writable and call.peer not in self._waiting.sizes
+
+    def take(self, call: Call, read: Read) -> None:
+        """Answer `call` with `read`: now, if there is time, or when it is the client's turn."""
+        if self.has_time(call):
+            self._answer(call, read)
+        else:
+            self._waiting.add(call.peer, (call, read))
+        if self._next_iteration is None:
+            self._next_iteration = asyncio.get_running_loop().call_soon(self._run_iteration)
+
+    def _answer(self, call: Call, read: Read) -> None:
+        began = perf_counter()
+        try:
+            read()
+        except Exception as error:
+            call.fail(*status_of_failure(error, call.method))
+        self._spent += perf_counter() - began
+
+    def _run_iteration(self) -> None:
+        self._next_iteration = None
+        self._spent = 0.0
+        while self._spent < TURN_SECONDS and (taken := self._waiting.take(_is_ready)) is not None:
+            if not taken[0].cancelled:
+                self._answer(*taken)
+        if self._later is not None:
+            self._later.cancel()
+            self._later = None
+        loop = asyncio.get_running_loop()
+        if self._spent >= TURN_SECONDS:
+            self._next_iteration = loop.call_soon(self._run_iteration)
+        elif self._waiting:
+            self._later = loop.call_later(READER_SECONDS, self._run_iteration)
+
+
+def _is_ready(waiting: tuple[Call, Read]) -> bool:
+    return waiting[0].writable or waiting[0].cancelled

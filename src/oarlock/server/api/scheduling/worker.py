@@ -1,0 +1,106 @@
+"""Runs expensive jobs in worker threads, so that the event loop can serve others meanwhile.
+
+Each kind of job has its own `Worker`. So a login does not wait for a large read or a hash of the whole
+history, which may take minutes. Clients take turns (`fair_queue`), and each connection has at most one job in
+progress, so that it cannot occupy several threads. A job is skipped if its client has gone. It waits if its
+client is slow to receive earlier answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from oarlock.errors import Busy
+from oarlock.rpc.grpc import RpcError, StatusCode
+from oarlock.server.api.scheduling.fair_queue import FairQueue
+from oarlock.server.api.scheduling.read_scheduler import READER_SECONDS
+
+WAITING_MAX = 256
+"""Jobs that may wait. Each may hold a request of the largest allowed size."""
+
+Result = TypeVar("Result")
+
+
+class Client(Protocol):
+    """The client of a job: its address, and whether it still waits and reads its answers."""
+
+    @property
+    def peer(self) -> str: ...
+    @property
+    def cancelled(self) -> bool: ...
+    @property
+    def writable(self) -> bool: ...
+
+
+_Job = tuple[Client, Callable[[], Any], asyncio.Future[Any]]
+
+
+class Worker:
+    """Runs one kind of expensive job in worker threads, for which clients take turns."""
+
+    def __init__(self, threads: int = 1) -> None:
+        self._threads = threads
+        self._pool = ThreadPoolExecutor(threads, "oarlock-worker")
+        self._waiting = FairQueue[_Job](WAITING_MAX)
+        self._running: set[str] = set()
+        """Connections with a job in progress."""
+        self._later: asyncio.TimerHandle | None = None
+
+    @property
+    def busy(self) -> bool:
+        """Whether a job is in progress."""
+        return bool(self._running)
+
+    def run(self, client: Client, job: Callable[[], Result]) -> asyncio.Future[Result]:
+        """Run `job` in a worker thread. The future gets what it returns or raises.
+
+        It may also get `Busy`, if too many jobs wait and this client has most of them, or `RpcError`
+        (CANCELLED), if the client has gone.
+        """
+        answer: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        for _, _, refused in self._waiting.add(client.peer, (client, job, answer)):
+            _fail(refused, Busy("too many expensive requests wait already: retry later"))
+        self._start_jobs()
+        return answer
+
+    def _start_jobs(self) -> None:
+        loop = asyncio.get_running_loop()
+        while len(self._running) < self._threads and (taken := self._waiting.take(self._is_ready)):
+            client, job, answer = taken
+            if client.cancelled:
+                _fail(answer, RpcError(StatusCode.CANCELLED, "the client has gone"))
+            elif not answer.done():
+                self._running.add(client.peer)
+                work = loop.run_in_executor(self._pool, job)
+                work.add_done_callback(partial(self._finished, client.peer, answer))
+        if self._later is None and self._waiting and len(self._running) < self._threads:
+            self._later = loop.call_later(READER_SECONDS, self._look_again)
+
+    def _is_ready(self, job: _Job) -> bool:
+        client = job[0]
+        return client.cancelled or (client.writable and client.peer not in self._running)
+
+    def _look_again(self) -> None:
+        """Check whether clients have read their answers."""
+        self._later = None
+        self._start_jobs()
+
+    def _finished(self, peer: str, answer: asyncio.Future[Any], work: asyncio.Future[Any]) -> None:
+        self._running.remove(peer)
+        if work.cancelled():
+            return  # the event loop is shutting down
+        if (error := work.exception()) is not None:
+            _fail(answer, error)
+        elif not answer.done():
+            answer.set_result(work.result())
+        # Only after the client has been answered is it known whether it can take another answer.
+        asyncio.get_running_loop().call_soon(self._start_jobs)
+
+
+def _fail(answer: asyncio.Future[Any], error: BaseException) -> None:
+    if not answer.done():
+        answer.set_exception(error)

@@ -1,0 +1,30 @@
+"""The base class of the etcd services, with the parts of the member that all of them use."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from oarlock.server.api.access.authorizer import Authorizer
+from oarlock.server.api.background.quota import Quota
+from oarlock.server.api.header import Headers
+from oarlock.server.api.limits import Limits
+from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.kv import Store
+
+
+class ServiceContext(NamedTuple):
+    """The parts of a member that all its etcd services share, such as the store and the replica."""
+
+    store: Store
+    replica: ReplicaPort
+    headers: Headers
+    limits: Limits
+    room: Quota
+    gate: Authorizer
+
+
+class Service:
+    """The base class of a member's etcd services."""
+
+    def __init__(self, parts: ServiceContext) -> None:
+        self._store, self._replica, self._headers, self._limits, self._room, self._gate = parts

@@ -1,0 +1,131 @@
+"""Registers all etcd services of one member on a gRPC server."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+import msgspec
+
+from oarlock.errors import UsageError
+from oarlock.rpc.grpc import Server
+from oarlock.server.api.access.authenticator import Authenticator, SimpleTokens, TokenKind
+from oarlock.server.api.access.authorizer import Authorizer
+from oarlock.server.api.access.passwords import Passwords
+from oarlock.server.api.auth import AuthService
+from oarlock.server.api.background.backup import Backups
+from oarlock.server.api.background.compaction import CompactionService
+from oarlock.server.api.background.corruption_check import CorruptionCheck
+from oarlock.server.api.background.quota import Quota
+from oarlock.server.api.background.reclaim import SpaceReclaimer
+from oarlock.server.api.background.store_check import StoreCheck
+from oarlock.server.api.cluster import ClusterService
+from oarlock.server.api.election import ElectionService
+from oarlock.server.api.header import Headers
+from oarlock.server.api.health import HealthService
+from oarlock.server.api.kv import KvService
+from oarlock.server.api.lease import LeaseService
+from oarlock.server.api.limits import Limits
+from oarlock.server.api.lock import LockService, WaitQueues
+from oarlock.server.api.maintenance import MaintenanceService
+from oarlock.server.api.ports import Disk, ReplicaPort
+from oarlock.server.api.service_base import ServiceContext
+from oarlock.server.api.watch import WatchService
+from oarlock.server.api.watching.hub import WatchHub
+from oarlock.server.api.watching.leadership import LeaderWatch
+from oarlock.server.kv import Store
+
+Upkeep = Callable[[], Coroutine[Any, Any, None]]
+
+
+class AuthSettings(msgspec.Struct, frozen=True):
+    """How clients authenticate once access control is enabled."""
+
+    tokens: str
+    """`simple`, or `jwt,` with options: see `oarlock.server.api.access.jwt_tokens`. etcd's --auth-token."""
+    token_seconds: float
+    """Seconds for which a simple token stays valid after its last use: etcd's --auth-token-ttl."""
+    password_cost: int
+    """etcd's --bcrypt-cost."""
+
+
+def register_services(
+    server: Server,
+    store: Store,
+    replica: ReplicaPort,
+    limits: Limits,
+    auth: AuthSettings,
+    log: Disk | None = None,
+    hub: WatchHub | None = None,
+    comparison: CorruptionCheck | None = None,
+    store_check: StoreCheck | None = None,
+) -> Upkeep:
+    """Serve the etcd v3 API of this member on `server`.
+
+    Args:
+        log: the storage of the replica's log; puts are refused while it has no space.
+        hub: tells watchers about changes. Pass one to keep access to it.
+        comparison: checks this member's data for corruption. Pass one to keep access to it.
+        store_check: compares this member's data with the others' all the time. None: that is not done.
+
+    Returns:
+        the member's background work, to be run as a task while it serves.
+
+    Raises:
+        UsageError: the token settings in `auth` are invalid.
+    """
+    hub = hub or WatchHub(store)
+    comparison = comparison or CorruptionCheck(store, replica, limits.compare_seconds, limits.timeout)
+    room = Quota(store, replica, limits.quota_bytes, limits.timeout, store if log is None else log)
+    gate = Authorizer(store, replica, Authenticator(_tokens(auth, store, replica, limits)), limits.timeout)
+    comparison.on_corrupt.append(gate.close_keys)
+    if store_check is not None:
+        store_check.healing.on_leave.append(gate.close_keys)
+    parts = ServiceContext(store, replica, Headers(replica), limits, room, gate)
+    kv, leases = KvService(parts), LeaseService(parts)
+    lines = WaitQueues(hub, kv, leases)
+    sweeper = SpaceReclaimer(store, room)
+    compaction = CompactionService(parts, sweeper)
+    kv.register(server)
+    leases.register(server)
+    compaction.register(server)
+    AuthService(parts, Passwords(auth.password_cost)).register(server)
+    Backups(store, replica).register(server)
+    ClusterService(parts).register(server)
+    ElectionService(lines, parts.headers).register(server)
+    LockService(lines, parts.headers).register(server)
+    MaintenanceService(parts).register(server)
+    WatchService(hub, parts.headers, limits, gate).register(server)
+    server.put_in_front(gate.unary, gate.stream)
+    server.admit = gate.admit
+    LeaderWatch(replica, limits.leaderless).register(server)
+    HealthService().register(server)  # after the gate, so not checked by it: probes have no login
+
+    async def upkeep() -> None:
+        async with asyncio.TaskGroup() as chores:
+            chores.create_task(room.watch())
+            chores.create_task(sweeper.run())
+            chores.create_task(comparison.look())
+            if store_check is not None:
+                chores.create_task(store_check.run())
+            if limits.compare_seconds:
+                chores.create_task(comparison.tell())
+            chores.create_task(leases.expire())
+            if limits.keep_seconds:
+                chores.create_task(compaction.keep_period())
+            if limits.keep_revisions:
+                chores.create_task(compaction.keep_revisions())
+
+    return upkeep
+
+
+def _tokens(auth: AuthSettings, store: Store, replica: ReplicaPort, limits: Limits) -> TokenKind:
+    kind, _, options = auth.tokens.partition(",")
+    if kind == "jwt":
+        from oarlock.server.api.access.jwt_tokens import JwtTokens  # loads slowly, and few members need it
+
+        return JwtTokens(store, options)
+    if kind != "simple" or options:
+        raise UsageError(f"--auth-token: {auth.tokens!r} is neither simple nor jwt with its options")
+    return SimpleTokens(store, replica, auth.token_seconds, limits.timeout)

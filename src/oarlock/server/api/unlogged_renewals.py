@@ -1,0 +1,221 @@
+"""Renews leases in the memory of the leader, without the log (`--unlogged-renewals`).
+
+The leader answers a renewal as it answers a linearizable read: a quorum confirms, in a round that begins
+after the renewal arrived, that this member still leads. So the log has each lease's deadline as of its last
+*logged* renewal, and only the leader knows the later ones. These rules prevent that a lease ends too early:
+
+- **Full time.** A leader begins its term by logging the time. Whatever earlier leaders have renewed, they did
+  that before. So each lease has its full TTL from then on.
+- **One term.** A lease only ends by a command in the log, and only the leader that decided it logs this
+  command, in the term in which it decided.
+- **No overtaking.** While such a command is in progress, renewals of its leases are logged, and so follow it.
+- **The log's time.** The leader compares deadlines with the time of an entry in the log. Its own clock may
+  have counted a pause in which the cluster had no leader.
+- **Everybody knows.** Any member may lead next. If one of them does not follow these rules or is not
+  connected, the leader logs all deadlines that only it knows, and all further renewals.
+
+`docs/internals/leases.md` explains why these rules are enough.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from heapq import heappop, heappush
+
+import msgspec
+
+from oarlock.errors import RequestError
+from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.kv import LEASE_EXPIRE, LEASE_KEEP_ALIVE, Expire, KeepAlive, LeaseResult, Store
+from oarlock.server.kv.lease_table import BEGINNING, Lease
+
+_log = logging.getLogger("oarlock.etcd")
+
+LOOK_SECONDS = 0.25
+"""Time between checks for expired leases: how long a lease may outlive its TTL."""
+EXPIRE_MAX = 200
+"""Expired leases in one command: some 5 ms of work for each member."""
+BATCH_MAX = 10_000
+"""Leases that are renewed or looked at together: some 10 ms of work."""
+STAMP_SECONDS = 10.0
+"""How often the time is logged, at least, while there are leases. A starting member knows no later time: if
+all members restarted, each lease would live that much longer."""
+NO_LEASE = 0
+"""Renewing it changes nothing, and tells the time."""
+_FOREVER = (1 << 64) - 1
+
+OnRenewed = Callable[[Sequence[int | None], BaseException | None], None]
+"""Receives the TTL of each lease in seconds, or an error. 0: there is no such lease; None: this renewal has
+to be logged."""
+
+
+class UnloggedRenewals:
+    """The leases of one member while it leads: renews them in memory, and ends those that have expired.
+
+    Args:
+        timeout: seconds until a command times out.
+    """
+
+    def __init__(self, store: Store, replica: ReplicaPort, timeout: float) -> None:
+        self._store = store
+        self._replica = replica
+        self._timeout = timeout
+        self._term = 0
+        """The latest term in which this member has led and logged the time."""
+        self._since = 0
+        """That time, in ms on the cluster's clock."""
+        self._renewed: dict[int, int] = {}
+        """Lease → the time of its last renewal in memory."""
+        self._ending: frozenset[int] = frozenset()
+        """Leases that a command in progress may end."""
+        self._all_logged = False
+        """Whether the log has every deadline."""
+        self._timetable: list[tuple[int, int]] = []
+        """A heap of leases, each with a time before which it cannot expire. The others have not come up in
+        the store's table `due` yet."""
+        self._filed = BEGINNING
+        """The last entry that was taken over from that table."""
+        self._logged_at = 0
+        """When this member last logged the time, in ms."""
+
+    # ---- Renewing
+
+    def renew(self, lease_ids: Sequence[int], on_done: OnRenewed, timeout: float) -> None:
+        """Renew leases, as far as they need not be logged. `on_done` is called exactly once."""
+        term = self._term_here()
+        if term:
+            self._replica.read_barrier(partial(self._confirmed, term, lease_ids, on_done), timeout)
+        else:
+            on_done([None] * len(lease_ids), None)
+
+    @property
+    def _leads(self) -> bool:
+        """Whether this member leads, and has begun to renew leases in this term."""
+        return self._replica.leader_id == self._replica.node_id and self._replica.term == self._term
+
+    def _term_here(self) -> int:
+        """The term in which this member may renew leases in memory now; 0: none."""
+        return self._term if self._leads and self._replica.all_renew_unlogged else 0
+
+    def _confirmed(
+        self, term: int, lease_ids: Sequence[int], on_done: OnRenewed, error: BaseException | None
+    ) -> None:
+        """Renew leases after a quorum has confirmed this member, in `term` unless it has ended meanwhile."""
+        if error is not None:
+            on_done((), error)
+        elif self._term_here() != term:
+            on_done([None] * len(lease_ids), None)
+        else:
+            self._all_logged = False
+            on_done(self._renew(lease_ids), None)
+
+    def _renew(self, lease_ids: Sequence[int]) -> list[int | None]:
+        leases, renewed, now = self._store.leases, self._renewed, self._replica.cluster_time
+        ttls: list[int | None] = [*leases.ttls(lease_ids)]
+        for position, lease_id in enumerate(lease_ids):
+            if lease_id in self._ending:
+                ttls[position] = None
+            elif ttls[position]:
+                if lease_id not in renewed and (lease := leases.get(lease_id)) is not None:
+                    heappush(self._timetable, (lease.deadline, lease_id))
+                renewed[lease_id] = now
+        return ttls
+
+    def deadline(self, lease: Lease) -> int:
+        """When a lease expires, as far as this member knows: the leader knows the latest renewals."""
+        return self._deadline(lease) if self._leads else lease.deadline
+
+    # ---- Expiry
+
+    async def run(self) -> None:
+        """End expired leases while this member leads. Runs until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            try:
+                if self._replica.leader_id == self._replica.node_id:
+                    await self._look(self._replica.term)
+            except RequestError as error:
+                _log.debug("could not end the expired leases yet: %s", error)
+
+    async def _look(self, term: int) -> None:
+        if term != self._term:
+            self._begin(term, await self._now(term))
+        if not self._all_logged and not self._replica.all_renew_unlogged:
+            await self._log_deadlines(term)
+        while self._may_have_expired(self._replica.cluster_time):
+            now = await self._now(term)
+            # What this member logged before is applied by now, so no other lease is ending.
+            expired = self._expired(now, EXPIRE_MAX)
+            self._ending = frozenset(expired)
+            if not expired:
+                break
+            await self._log(LEASE_EXPIRE, Expire(tuple(expired)), term)
+        old = self._replica.cluster_time - self._logged_at >= 1000 * STAMP_SECONDS
+        if old and self._store.leases.any():
+            await self._now(term)
+
+    def _begin(self, term: int, now: int) -> None:
+        """Begin a term, whose time was logged for the first time."""
+        self._term, self._since = term, now
+        self._renewed, self._ending, self._all_logged = {}, frozenset(), False
+        self._timetable, self._filed = [], BEGINNING
+
+    def _deadline(self, lease: Lease) -> int:
+        """When a lease expires, on the leader."""
+        return max(lease.deadline, self._renewed.get(lease.id, self._since) + 1000 * lease.ttl)
+
+    def _may_have_expired(self, time: int) -> bool:
+        """Whether a lease may have expired at `time`, which need not be exact."""
+        return bool(self._expired(time, 1) or self._store.leases.filed(self._filed, time, 1))
+
+    def _expired(self, time: int, at_most: int) -> list[int]:
+        """Leases that have expired at `time`. They stay in the timetable until they are gone."""
+        leases, timetable = self._store.leases, self._timetable
+        expired: list[int] = []
+        while timetable and timetable[0][0] <= time and len(expired) < at_most:
+            _, lease_id = heappop(timetable)
+            lease = leases.get(lease_id)
+            if lease is None:
+                self._renewed.pop(lease_id, None)
+            elif (deadline := self._deadline(lease)) > time:
+                heappush(timetable, (deadline, lease_id))
+            else:
+                expired.append(lease_id)
+        for lease_id in expired:
+            heappush(timetable, (time, lease_id))
+        return expired
+
+    # ---- Logging
+
+    async def _now(self, term: int) -> int:
+        """Log the time, and return it."""
+        result = await self._log(LEASE_KEEP_ALIVE, KeepAlive((NO_LEASE,)), term)
+        self._logged_at = result.time
+        for place in self._store.leases.filed(self._filed, result.time, BATCH_MAX):
+            heappush(self._timetable, place)
+            self._filed = place
+        return result.time
+
+    async def _log_deadlines(self, term: int) -> None:
+        """Renew all leases in the log whose deadline there is too early."""
+        self._all_logged = True
+        place = BEGINNING
+        while some := self._store.leases.filed(place, _FOREVER, BATCH_MAX):
+            place = some[-1]
+            leases, now = self._store.leases, self._replica.cluster_time
+            found = [lease for _, lease_id in some if (lease := leases.get(lease_id)) is not None]
+            late = tuple([lease.id for lease in found if lease.deadline < self._deadline(lease) > now])
+            try:
+                if late:
+                    await self._log(LEASE_KEEP_ALIVE, KeepAlive(late), term)
+            except RequestError:
+                self._all_logged = False
+                raise
+
+    async def _log(self, kind: bytes, request: KeepAlive | Expire, term: int) -> LeaseResult:
+        command = kind + msgspec.msgpack.encode(request)
+        result: LeaseResult = await self._replica.submit(command, request, self._timeout, term)
+        return result

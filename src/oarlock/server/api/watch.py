@@ -1,0 +1,256 @@
+"""The Watch service, which tells clients about changes of keys.
+
+`oarlock.server.api.watching.hub` delivers the changes. This module handles requests and encodes responses. An
+event is encoded only once for all watches with the same keys and options.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Server, ServerStream
+from oarlock.server.api.access.authorizer import Authorizer
+from oarlock.server.api.handlers import parsed
+from oarlock.server.api.header import Headers
+from oarlock.server.api.limits import Limits
+from oarlock.server.api.watching.events import Batch
+from oarlock.server.api.watching.hub import WatchHub
+from oarlock.server.api.watching.watcher_group import NO_END, Watcher, WatchFilter
+from oarlock.server.kv.protobuf import varint
+
+DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
+EMPTY_RANGE = "mvcc: watcher range is empty"
+COMPACTED = "etcdserver: mvcc: required revision has been compacted"
+"""Cancel reasons of etcd."""
+
+TOO_MANY = "too many watches on this member"
+"""A cancel reason that etcd does not have."""
+
+WATCHES_BYTES_MAX = 256 << 20
+"""Memory for the watches of all clients: enough for some 200,000 with keys of usual length."""
+_WATCH_BYTES = 1024
+"""Memory that a watch takes in addition to its keys."""
+
+ALL_WATCHES = -1
+"""The watch ID of a response that concerns every watch of the stream, or none that exists."""
+
+_WATCH_ID = b"\x10"
+_FRAGMENT = b"\x38\x01"
+_Response = rpc_pb2.WatchResponse
+_Filter = rpc_pb2.WatchCreateRequest.FilterType
+
+
+class WatchService:
+    """Serves `etcdserverpb.Watch` for one member: streams of changes to keys."""
+
+    def __init__(self, hub: WatchHub, headers: Headers, limits: Limits, gate: Authorizer) -> None:
+        self.hub = hub
+        self.gate = gate
+        self.headers = headers
+        self.limits = limits
+        self.held = 0
+        """Bytes taken by the watches of all clients."""
+
+    def register(self, server: Server) -> None:
+        server.add_stream("/etcdserverpb.Watch/Watch", self.watch)
+
+    async def watch(self, stream: ServerStream) -> None:
+        client = _Client(self, stream)
+        try:
+            async for message in stream.messages():
+                client.handle(parsed(rpc_pb2.WatchRequest, message))
+                await stream.drain()
+            await stream.wait_closed()  # the client sends no more requests, but still wants events
+        finally:
+            client.leave()
+
+
+class _Watch(Watcher):
+    """A client's watch on a key or range.
+
+    Attributes:
+        quiet: whether no event was sent since the last check for idle watches.
+    """
+
+    __slots__ = ("_client", "_fragment", "_id", "id", "progress_notify", "quiet")
+
+    def __init__(
+        self, client: _Client, watch_id: int, interest: WatchFilter, request: rpc_pb2.WatchCreateRequest
+    ) -> None:
+        super().__init__(interest, request.start_revision, client)
+        self._client = client
+        self._fragment = request.fragment
+        self._id = _WATCH_ID + varint(watch_id & (1 << 64) - 1) if watch_id else b""
+        self.id = watch_id
+        self.progress_notify = request.progress_notify
+        self.quiet = True
+
+    @property
+    def size(self) -> int:
+        """Bytes that the watch takes."""
+        return _WATCH_BYTES + 2 * (len(self.interest.key) + len(self.interest.range_end))
+
+    def tell(self, batch: Batch) -> None:
+        self.quiet = False
+        client = self._client
+        head = client.headers.encode(batch.revision) + self._id
+        events = batch.events()
+        if not self._fragment or len(events) <= client.fragment_bytes:
+            return client.stream.write(head, events)
+        for part, last in _fragments(batch.each_event(), client.fragment_bytes):
+            client.stream.write(head if last else head + _FRAGMENT, part)
+
+    def compacted(self, revision: int) -> None:
+        # As in etcd, this header has no revision.
+        self._client.respond(0, _Response(watch_id=self.id, canceled=True, compact_revision=revision))
+
+
+class _Client:
+    """One stream of the Watch service, and the watches that its client has created on it."""
+
+    def __init__(self, service: WatchService, stream: ServerStream) -> None:
+        self.headers = service.headers
+        self.stream = stream
+        self._handler = asyncio.current_task()
+        self.fragment_bytes = service.limits.request_bytes
+        self._service = service
+        self._hub = service.hub
+        self._watches: dict[int, _Watch] = {}
+        self._next_id = 0
+        self._progress_due = False
+        # A random interval for each stream: after a restart of the member, many clients connect at once.
+        self._interval = service.limits.progress_interval * random.uniform(1.0, 1.1)
+        self._timer: asyncio.TimerHandle | None = None
+
+    def handle(self, request: rpc_pb2.WatchRequest) -> None:
+        kind = request.WhichOneof("request_union")
+        if kind == "create_request":
+            self._create(request.create_request)
+        elif kind == "cancel_request":
+            self._cancel(request.cancel_request.watch_id)
+        elif kind == "progress_request":
+            self._progress_due = True
+            self._tell_progress()
+
+    def respond(self, revision: int, response: rpc_pb2.WatchResponse) -> None:
+        response.header.CopyFrom(self.headers.message(revision))
+        self.stream.write(response.SerializeToString())
+
+    def leave(self) -> None:
+        """Remove the stream's watches after the client has gone."""
+        if self._timer is not None:
+            self._timer.cancel()
+        for watch in self._watches.values():
+            self._remove(watch)
+
+    def _remove(self, watch: _Watch) -> None:
+        self._service.held -= watch.size
+        self._hub.remove(watch)
+
+    # ---- Requests
+
+    def _create(self, request: rpc_pb2.WatchCreateRequest) -> None:
+        revision = self._hub.store.revision
+        interest = WatchFilter(
+            request.key or b"\0",
+            request.range_end,
+            request.prev_kv,
+            puts=_Filter.NOPUT not in request.filters,
+            deletes=_Filter.NODELETE not in request.filters,
+        )
+        refused = _Response(watch_id=ALL_WATCHES, created=True, canceled=True)
+        if request.start_revision < 0:
+            refused.cancel_reason = COMPACTED
+        elif denial := self._service.gate.denial(self.stream, interest.key, interest.range_end):
+            refused.cancel_reason = denial
+        else:
+            refused.cancel_reason = self._refusal(request.watch_id, interest)
+        if refused.cancel_reason:
+            return self.respond(revision, refused)
+        request.start_revision = request.start_revision or revision + 1
+        watch_id = request.watch_id or self._free_id()
+        watch = self._watches[watch_id] = _Watch(self, watch_id, interest, request)
+        self.respond(revision, _Response(watch_id=watch_id, created=True))
+        self._service.held += watch.size
+        self._hub.add(watch)
+        if watch.progress_notify and self._timer is None:
+            self._schedule_notices()
+
+    def _refusal(self, watch_id: int, interest: WatchFilter) -> str:
+        """Why such a watch is refused; empty if it is not."""
+        if interest.range_end not in (b"", NO_END) and interest.key >= interest.range_end:
+            return EMPTY_RANGE
+        if watch_id and watch_id in self._watches:
+            return DUPLICATE_ID
+        if self._service.held > WATCHES_BYTES_MAX:
+            return TOO_MANY
+        return ""
+
+    def _free_id(self) -> int:
+        while self._next_id in self._watches:
+            self._next_id += 1
+        self._next_id += 1
+        return self._next_id - 1
+
+    def _cancel(self, watch_id: int) -> None:
+        watch = self._watches.pop(watch_id, None)
+        if watch is not None:
+            self._remove(watch)
+            self.respond(self._hub.store.revision, _Response(watch_id=watch_id, canceled=True))
+
+    # ---- Progress
+
+    def _tell_progress(self) -> None:
+        """Answer a progress request once all watches of the stream know every change up to that revision.
+
+        As in etcd, there is no answer if a watch starts later: its client would go back in time.
+        """
+        if self._progress_due and not self._hub.is_behind(self):
+            self._progress_due = False
+            revision = self._hub.revision
+            if all(watch.next_revision <= revision + 1 for watch in self._watches.values()):
+                self.respond(revision, _Response(watch_id=ALL_WATCHES))
+
+    def _schedule_notices(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(self._interval, self._notify)
+
+    def _notify(self) -> None:
+        """Send progress notifications to the watches that want them and have been idle."""
+        self._schedule_notices()
+        for watch in self._watches.values():
+            if watch.progress_notify:
+                if watch.quiet and self.writable and self._hub.is_told(watch):
+                    self.respond(self._hub.revision, _Response(watch_id=watch.id))
+                watch.quiet = True
+
+    # ---- Called by the hub
+
+    @property
+    def writable(self) -> bool:
+        return self.stream.writable
+
+    async def drain(self) -> None:
+        await self.stream.drain()
+
+    def caught_up(self) -> None:
+        self._tell_progress()
+
+    def broken(self, error: Exception) -> None:
+        self._progress_due = False
+        if self._handler is not None:
+            self._handler.cancel()
+
+
+def _fragments(events: list[bytes], size: int) -> list[tuple[bytes, bool]]:
+    """Join `events` into parts of up to `size` bytes or one event; each with whether it is the last."""
+    parts: list[list[bytes]] = [[]]
+    room = size
+    for event in events:
+        if parts[-1] and len(event) > room:
+            parts.append([])
+            room = size
+        parts[-1].append(event)
+        room -= len(event)
+    return [(b"".join(part), part is parts[-1]) for part in parts]

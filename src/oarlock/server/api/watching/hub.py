@@ -1,0 +1,118 @@
+"""The hub: delivers every change of a store to its watchers, soon after the change was applied.
+
+Most watchers are up to date: they *follow*, and get new changes together, once per iteration of the event
+loop (`oarlock.server.api.watching.watcher_group`). The others are *behind*: they started at a past revision,
+or their client reads more slowly than changes happen. They get past changes from the store's history until
+they have caught up (`oarlock.server.api.watching.unsynced`).
+
+The Lock and Election services wait for keys with `oarlock.server.api.watching.internal_watch`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+from oarlock.server.api.watching.unsynced import PIECE_BYTES, PIECE_COUNT, UnsyncedWatchers
+from oarlock.server.api.watching.watcher_group import Watcher, WatcherGroup, WatchSink
+from oarlock.server.kv import Store
+from oarlock.server.kv.history import News, revision_of
+
+
+class WatchHub:
+    """Delivers the changes of a store to its watchers. Each store has one hub."""
+
+    def __init__(self, store: Store) -> None:
+        self.store = store
+        self._followers = WatcherGroup(store)
+        self._revision = store.revision
+        self._news: News = []
+        """Changes after `_revision`: applied, but not reported yet."""
+        self._scheduled = False
+        self._stragglers = UnsyncedWatchers(store, lambda: self.revision, self.add)
+
+    @property
+    def revision(self) -> int:
+        """The revision up to which all followers have been told everything."""
+        return self._revision if self._followers else self.store.revision
+
+    def count(self) -> tuple[int, int]:
+        """The number of watchers, and how many of them are behind."""
+        behind = len(self._stragglers)
+        return len(self._followers) + behind, behind
+
+    def add(self, watcher: Watcher) -> None:
+        """Tell `watcher` about everything from its `next_revision` on, past or future."""
+        if watcher.next_revision <= self.revision:
+            return self._stragglers.add(watcher)
+        if not self._followers:
+            self._revision = self.store.revision
+            self.store.observer = self
+        self._followers.add(watcher)
+
+    def remove(self, watcher: Watcher) -> None:
+        """Stop telling `watcher`. Idempotent."""
+        if watcher in self._followers:
+            self._leave(watcher)
+        else:
+            self._stragglers.remove(watcher)
+
+    def is_behind(self, outlet: WatchSink) -> bool:
+        """Whether a watcher of `outlet` has yet to be told about an applied change."""
+        self._tell()
+        return outlet in self._stragglers
+
+    def is_told(self, watcher: Watcher) -> bool:
+        """Whether `watcher` has started, and has been told about every applied change."""
+        self._tell()
+        return watcher in self._followers and watcher.next_revision <= self.revision + 1
+
+    def changed(self, news: News) -> None:
+        """The store has applied a batch. Its clients are answered first, then the watchers are told."""
+        self._news += news
+        if not self._scheduled:
+            self._scheduled = True
+            asyncio.get_running_loop().call_soon(self._tell_scheduled)
+
+    def replaced(self) -> None:
+        """A snapshot was installed: followers must be told from history what happened in between."""
+        self._tell()
+        told, self._revision = self._revision, self.store.revision
+        for watcher in tuple(self._followers):
+            watcher.next_revision = max(watcher.next_revision, told + 1)
+            if watcher.next_revision <= self._revision:
+                self._leave(watcher)
+                self._stragglers.add(watcher)
+
+    def _tell_scheduled(self) -> None:
+        self._scheduled = False
+        self._tell()
+
+    def _tell(self) -> None:
+        news, self._news = self._news, []
+        for piece in _pieces(news):
+            for watcher in self._followers.tell(piece):
+                self._leave(watcher)
+                self._stragglers.add(watcher)
+            self._revision = revision_of(piece[-1][0])[0]
+
+    def _leave(self, watcher: Watcher) -> None:
+        self._followers.remove(watcher)
+        if not self._followers:
+            self.store.observer = None
+            self._news = []
+
+
+def _pieces(news: News) -> Iterator[News]:
+    """Split `news` into pieces of whole revisions, so that no response becomes too large."""
+    if len(news) <= PIECE_COUNT and sum([len(record) for _, record in news]) <= PIECE_BYTES:
+        if news:
+            yield news
+        return
+    start = size = 0
+    for at, (revision, record) in enumerate(news):
+        if (at - start >= PIECE_COUNT or size > PIECE_BYTES) and revision[:8] != news[at - 1][0][:8]:
+            yield news[start:at]
+            start, size = at, 0
+        size += len(record)
+    yield news[start:]

@@ -1,0 +1,94 @@
+"""Watches on keys for code in this process, such as the Lock and Election services."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from types import TracebackType
+
+from oarlock.server.api.watching.events import Batch, Change
+from oarlock.server.api.watching.hub import WatchHub
+from oarlock.server.api.watching.watcher_group import Watcher, WatchFilter
+from oarlock.server.kv import Compacted
+
+QUEUE_MAX = 1000
+"""Changes queued for a slow reader. Later ones are read from the history when the reader is ready."""
+
+
+class Subscription(Watcher):
+    """An asynchronous iterator over the changes of some keys. Each change comes once, in order.
+
+    Wait until a key is gone::
+
+        with Subscription(hub, Interest(key, puts=False), revision) as changes:
+            await anext(changes)
+
+    Args:
+        revision: the first revision whose changes are reported; 0 stands for the next one. To miss nothing
+            after a read, pass the revision of the read plus 1.
+    """
+
+    __slots__ = ("_end", "_hub", "_news", "_queue", "_room")
+
+    def __init__(self, hub: WatchHub, interest: WatchFilter, revision: int = 0) -> None:
+        super().__init__(interest, revision or hub.store.revision + 1, self)
+        self._hub = hub
+        self._queue: deque[Change] = deque()
+        self._news = asyncio.Event()
+        self._room = asyncio.Event()
+        self._end: Exception | None = None
+
+    def __enter__(self) -> Subscription:
+        self._hub.add(self)
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        self._hub.remove(self)
+        self._queue.clear()
+        self._room.set()
+
+    def __aiter__(self) -> Subscription:
+        return self
+
+    async def __anext__(self) -> Change:
+        """The next change. Raises `Compacted` if it is no longer in the history."""
+        while not self._queue:
+            if self._end is not None:
+                raise self._end
+            self._news.clear()
+            await self._news.wait()
+        change = self._queue.popleft()
+        if self.writable:
+            self._room.set()
+        return change
+
+    # ---- Called by the hub
+
+    @property
+    def writable(self) -> bool:
+        return len(self._queue) < QUEUE_MAX
+
+    async def drain(self) -> None:
+        while not self.writable:
+            self._room.clear()
+            await self._room.wait()
+
+    def caught_up(self) -> None:
+        pass
+
+    def broken(self, error: Exception) -> None:
+        self._end = error
+        self._news.set()
+
+    def tell(self, batch: Batch) -> None:
+        self._queue += batch.changes
+        self._news.set()
+
+    def compacted(self, revision: int) -> None:
+        self._end = Compacted(self.next_revision, revision)
+        self._news.set()

@@ -1,0 +1,73 @@
+"""Ends calls that require a leader while this member has none.
+
+A member that is cut off from the others still serves watches, but they get no more events. A client that
+wants to notice this sends the metadata `hasleader: true` (in Go: `WithRequireLeader`). While the member knows
+no leader, it refuses new calls with this metadata. After some time without a leader, it also ends the open
+streams that have this metadata. The client can then continue on another member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from oarlock.rpc.grpc import Call, RpcError, Server, ServerStream, StreamHandler, UnaryHandler
+from oarlock.server.api.errors import NO_LEADER
+from oarlock.server.api.handlers import OpenStreams
+from oarlock.server.api.ports import ReplicaPort
+
+LOOKS = 3
+"""Checks in a row without a leader after which streams end: a short election should not end them."""
+
+
+class LeaderWatch:
+    """Refuses or ends calls that require a leader, while this member knows none.
+
+    The periodic check for a leader runs only while streams that require one are open.
+
+    Args:
+        patience: seconds without a leader until streams end.
+    """
+
+    def __init__(self, replica: ReplicaPort, patience: float) -> None:
+        self._replica = replica
+        self._pause = patience / LOOKS
+        self._streams = OpenStreams(NO_LEADER)
+        self._missed = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def register(self, server: Server) -> None:
+        server.put_in_front_of_some("hasleader", "true", self._unary, self._stream)
+
+    def _unary(self, method: str, handler: UnaryHandler) -> UnaryHandler:
+        def enter(call: Call, message: bytes) -> None:
+            if not self._replica.leader_id:
+                return call.fail(*NO_LEADER)
+            handler(call, message)
+
+        return enter
+
+    def _stream(self, method: str, handler: StreamHandler) -> StreamHandler:
+        async def enter(stream: ServerStream) -> None:
+            if not self._replica.leader_id:
+                raise RpcError(*NO_LEADER)
+            if self._timer is None:
+                self._missed = 0
+                self._schedule()
+            try:
+                with self._streams.one():
+                    await handler(stream)
+            finally:
+                if not self._streams and self._timer is not None:
+                    self._timer.cancel()
+                    self._timer = None
+
+        return enter
+
+    def _schedule(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(self._pause, self._look)
+
+    def _look(self) -> None:
+        self._schedule()
+        self._missed = 0 if self._replica.leader_id else self._missed + 1
+        if self._missed >= LOOKS:
+            self._streams.end()

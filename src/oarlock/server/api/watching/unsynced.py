@@ -1,0 +1,174 @@
+"""Sends past changes to watchers that have fallen behind, until they are up to date again.
+
+The store's history is read piece by piece, as fast as a watcher's client accepts it. So nothing piles up in
+memory for a slow client, and the client still gets every change in order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from itertools import islice
+
+from oarlock.rpc.grpc import RpcError
+from oarlock.server.api.watching.watcher_group import Watcher, WatcherGroup, WatchSink
+from oarlock.server.kv import Store
+
+_log = logging.getLogger("oarlock.etcd")
+
+PIECE_COUNT = 1000
+"""Records that are read or told at once: one to four milliseconds of work."""
+PIECE_BYTES = 1 << 20
+"""Limit of their size: the events for one watch have to fit into one response."""
+
+
+class UnsyncedWatchers:
+    """The watchers that have fallen behind, which get their changes from the store's history.
+
+    One task reads the history piece by piece, and delivers each piece to all watchers that lack its changes.
+    So a thousand watchers that continue from nearly the same revision cost little more than one. If a client
+    reads slowly, its watchers get the next piece later.
+
+    Args:
+        followed_revision: returns the revision that the up-to-date watchers have reached.
+        follow: called with each watcher that has caught up.
+    """
+
+    def __init__(
+        self, store: Store, followed_revision: Callable[[], int], follow: Callable[[Watcher], None]
+    ) -> None:
+        self._store = store
+        self._followed_revision = followed_revision
+        self._follow = follow
+        self._line: dict[Watcher, None] = {}
+        """Watchers in line, the one that has waited longest first."""
+        self._keys = WatcherGroup(store)
+        self._ranges = WatcherGroup(store)
+        """Watchers of ranges. They are separate because their history is found in another way."""
+        self._blocked: dict[WatchSink, dict[Watcher, None]] = {}
+        self._counts: dict[WatchSink, int] = {}
+        """Outlet → number of its watchers that are behind."""
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._working = False
+
+    def __len__(self) -> int:
+        """The number of watchers that are behind."""
+        return sum(self._counts.values())
+
+    def __contains__(self, outlet: WatchSink) -> bool:
+        return outlet in self._counts
+
+    def add(self, watcher: Watcher) -> None:
+        outlet = watcher.outlet
+        self._counts[outlet] = self._counts.get(outlet, 0) + 1
+        if outlet.writable:
+            self._line_up(watcher)
+        else:
+            self._block(watcher)
+
+    def remove(self, watcher: Watcher) -> None:
+        """Remove `watcher`. Idempotent."""
+        blocked = self._blocked.get(watcher.outlet, {})
+        if watcher in self._line:
+            self._leave_line(watcher)
+        elif watcher in blocked:
+            del blocked[watcher]
+            if not blocked:
+                del self._blocked[watcher.outlet]
+        else:
+            return
+        self._discount(watcher.outlet)
+
+    def _discount(self, outlet: WatchSink) -> None:
+        """Count one watcher less for `outlet`."""
+        self._counts[outlet] -= 1
+        if not self._counts[outlet]:
+            del self._counts[outlet]
+            outlet.caught_up()
+
+    # ---- Waiting for clients
+
+    def _block(self, watcher: Watcher) -> None:
+        outlet = watcher.outlet
+        if outlet not in self._blocked:
+            self._blocked[outlet] = {}
+            self._run(self._wait_for(outlet))
+        self._blocked[outlet][watcher] = None
+
+    async def _wait_for(self, outlet: WatchSink) -> None:
+        try:
+            await outlet.drain()
+        except RpcError:
+            return  # the client has gone, and its handler removes its watchers
+        for watcher in self._blocked.pop(outlet, ()):
+            self._line_up(watcher)
+
+    # ---- Reading
+
+    def _line_up(self, watcher: Watcher) -> None:
+        self._line[watcher] = None
+        self._audience_of(watcher).add(watcher)
+        if not self._working:
+            self._working = True
+            self._run(self._work())
+
+    def _leave_line(self, watcher: Watcher) -> None:
+        del self._line[watcher]
+        self._audience_of(watcher).remove(watcher)
+
+    def _audience_of(self, watcher: Watcher) -> WatcherGroup:
+        return self._ranges if watcher.interest.range_end else self._keys
+
+    async def _work(self) -> None:
+        # Not in a thread: it would need the interpreter lock all the same, and the store's file cannot grow
+        # while a thread reads it.
+        while self._line:
+            first = next(iter(self._line))
+            try:
+                self._read_on(first)
+            except Exception as error:
+                _log.exception("cannot read the history that a watcher has missed")
+                first.outlet.broken(error)
+                self.remove(first)
+            await asyncio.sleep(0)
+        self._working = False
+
+    def _read_on(self, first: Watcher) -> None:
+        """Read the next piece of history for `first`, and tell it to all watchers that it concerns."""
+        start, stop = first.next_revision, self._followed_revision()
+        if start < self._store.compact_revision:
+            first.compacted(self._store.compact_revision)
+            return self.remove(first)
+        audience = self._audience_of(first)
+        if audience is self._ranges:
+            news, end = self._store.history(start, stop, PIECE_COUNT, PIECE_BYTES)
+            read_for = list(audience)
+        else:
+            # The index leads directly to a key's changes, however old they are: nothing else has to be read.
+            next_few = islice(self._line, PIECE_COUNT)
+            keys = {watcher.interest.key for watcher in next_few if not watcher.interest.range_end}
+            news, end = self._store.history_of(keys, start, stop, PIECE_COUNT, PIECE_BYTES)
+            read_for = [watcher for watcher in audience if watcher.interest.key in keys]
+        for watcher in audience.tell(news, start):
+            self._leave_line(watcher)
+            self._block(watcher)
+        for watcher in read_for:
+            if watcher in self._line and start <= watcher.next_revision <= end:
+                watcher.next_revision = end + 1
+                self._move_on(watcher, caught_up=end == stop)
+
+    def _move_on(self, watcher: Watcher, *, caught_up: bool) -> None:
+        """After a piece: let the watcher follow if it has caught up, otherwise put it last in line."""
+        if caught_up:
+            self._leave_line(watcher)
+            self._follow(watcher)  # before `_discount` reports that the outlet has caught up
+            self._discount(watcher.outlet)
+        else:
+            del self._line[watcher]
+            self._line[watcher] = None
+
+    def _run(self, work: Coroutine[None, None, None]) -> None:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)

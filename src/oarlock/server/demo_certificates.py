@@ -1,0 +1,46 @@
+"""Certificates for a test cluster on this machine, issued by an authority that is created for them.
+
+They are for demos, benchmarks and tests. The members may run Oarlock or etcd, which take the same flags.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from ssl import SSLContext
+
+from oarlock.tls import Certificates, client_context
+from oarlock.tls.authority import Authority
+
+
+class DemoCertificates:
+    """The certificates of a test cluster and its clients, as files in one directory.
+
+    Attributes:
+        authority: Issues further certificates: ``authority.issue("alice", hosts=())``.
+        server: The certificate that members show to clients.
+        peer: The certificate that members show to each other.
+        client: The certificate that clients show to members, with the common name ``client``.
+        server_flags: Flags with which a member uses `server` and `peer`, and refuses clients and members
+            without a certificate.
+        client_flags: Flags with which `oarlock` and `etcdctl` use `client`.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.authority = authority = Authority(directory)
+        self.server = server = authority.issue("server")
+        self.peer = peer = authority.issue("peer")
+        self.client = client = authority.issue("client", hosts=())
+        trust = str(authority.file)
+        self.server_flags = (
+            *("--cert-file", server.cert_file, "--key-file", server.key_file),
+            *("--trusted-ca-file", trust, "--client-cert-auth"),
+            *("--peer-cert-file", peer.cert_file, "--peer-key-file", peer.key_file),
+            *("--peer-trusted-ca-file", trust, "--peer-client-cert-auth"),
+        )
+        self.client_flags = ("--cacert", trust, "--cert", client.cert_file, "--key", client.key_file)
+
+    def context(
+        self, certificates: Certificates | None = None, protocols: tuple[str, ...] = ("h2",)
+    ) -> SSLContext:
+        """A TLS context for `oarlock.client.Client`, or without `protocols` for an HTTP/1.1 client."""
+        return client_context(certificates or self.client, protocols)

@@ -1,0 +1,160 @@
+"""Starts a member in a data directory that `etcdutl snapshot restore` has made, so runbooks need no change.
+
+The member's own files are created next to etcd's, which stay untouched. The members of the new cluster are
+those that the restore was given: as in etcd, flags do not count once there is data.
+
+A directory in which etcd has run is refused. Its members may have stopped at different entries.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from oarlock.decoders import json_decoder
+from oarlock.errors import DECODE_ERRORS, DataDirError, StorageError
+from oarlock.node.quarantine import QUARANTINE
+from oarlock.node.restore import create_directory
+from oarlock.node.suspicion import LOST
+from oarlock.raft import Configuration, Member
+from oarlock.server.kv.file.etcd_log import RestoredCluster, restoration
+from oarlock.server.kv.file.from_backup import content_fingerprint
+from oarlock.server.restore import build_member
+from oarlock.server.settings import Settings
+from oarlock.storage import RealFiles
+from oarlock.storage.datadir import read_file, unusable, write_file
+
+_log = logging.getLogger("oarlock.server")
+
+IMPORTED = "IMPORTED"
+"""The file that says which database of etcd was imported, so that none is imported twice or overlooked."""
+
+
+class _Imported(msgspec.Struct, frozen=True):
+    """The content of the file IMPORTED."""
+
+    database: tuple[int, int]
+    """The size of etcd's file, and the second of its last change."""
+    complete: bool
+
+
+class _Member(msgspec.Struct, frozen=True, rename={"peer_urls": "peerURLs"}):
+    """A member as etcd's log describes it."""
+
+    id: int
+    name: str
+    peer_urls: tuple[str, ...]
+
+
+def import_from_etcd(settings: Settings) -> None:
+    """Create this member's data from etcd's, if the data directory has a restore of etcd. Blocks.
+
+    Raises:
+        DataDirError: etcd has run in the directory, or it is unclear which of two sets of data is meant.
+        StorageError: etcd's files are damaged, or the disk is full.
+    """
+    directory = settings.data_dir
+    try:
+        if any((directory / "member" / name).is_dir() for name in ("snap", "wal")):
+            with _locked(directory / "member"):
+                _import(directory, directory / "member")
+    except OSError as error:
+        raise unusable(directory, error, "cannot import etcd's data") from None
+
+
+def _import(directory: Path, theirs: Path) -> None:
+    database, files = theirs / "snap" / "db", RealFiles()
+    has_data = (directory / "IDENTITY").exists()
+    try:
+        restored = restoration(theirs / "wal") if database.exists() else None
+    except StorageError:
+        if not has_data:
+            raise
+        restored = None  # damaged leftovers must not stop a member with data of its own
+    before = read_file(files, directory / IMPORTED, _Imported)
+    if restored is None:
+        if has_data and before is not None and database.exists() and before.database != _stamp(database):
+            raise DataDirError(
+                f"{directory}: etcd has run here since the import, and this member lacks what etcd "
+                f"wrote. To keep the member's data, remove {theirs}. To use etcd's, give this member another "
+                f"--data-dir, and create that with `oarlock snapshot restore {database}`"
+            )
+        if has_data:
+            return
+        raise DataDirError(
+            f"{directory}: this is a data directory of etcd, which Oarlock only imports directly after a "
+            "restore. Give this member another --data-dir, and create that from etcd's data with "
+            f"`oarlock snapshot restore {database}` (docs/guide/space.md#coming-from-etcd)"
+        )
+    done = _Imported(_stamp(database), complete=True)
+    if has_data and (before is None or before.database != done.database):
+        raise DataDirError(
+            f"{directory}: has this member's data, and a restore of etcd that was not imported. To keep the "
+            f"member's data, remove {theirs}. To use the restore, move everything else out of {directory}"
+        )
+    if not has_data and before == done:
+        if any((directory / name).exists() for name in (LOST, QUARANTINE)):
+            return  # the member is being replaced
+        raise DataDirError(
+            f"{directory}: the data that was imported from etcd is gone, with all later writes. To get it "
+            f"from the other members, remove {theirs}. To go back to the restore, remove "
+            f"{directory / IMPORTED}"
+        )
+    if not has_data:
+        write_file(files, directory, IMPORTED, replace(done, complete=False))
+        configuration = _configuration(restored, theirs)
+        digest = content_fingerprint(database)  # the files differ from member to member
+        made = create_directory(
+            directory,
+            lambda path: build_member(path, database, digest, configuration, restored.member_id),
+            "--data-dir",
+            (theirs.name, IMPORTED),
+        )
+        _log.info("imported revision %d from %s, which is no longer needed", made.revision, theirs)
+    if before != done:
+        write_file(files, directory, IMPORTED, done)
+
+
+def _stamp(database: Path) -> tuple[int, int]:
+    status = database.stat()
+    return status.st_size, int(status.st_mtime)
+
+
+def _configuration(restored: RestoredCluster, theirs: Path) -> Configuration:
+    """Return the members that the restore was given.
+
+    They keep etcd's IDs, which follow from the restore's flags. By these, the cluster recognizes a member
+    that has lost its disk.
+    """
+    try:
+        members = sorted(map(json_decoder(_Member).decode, restored.members), key=lambda member: member.id)
+        [_] = [member for member in members if member.id == restored.member_id]
+    except DECODE_ERRORS as error:
+        raise StorageError(f"{theirs}: cannot read the members in etcd's log: {error}") from None
+    return Configuration(
+        voters=tuple(each.id for each in members),
+        members=tuple(Member(each.id, each.name, tuple(sorted(each.peer_urls))) for each in members),
+    )
+
+
+@contextmanager
+def _locked(directory: Path) -> Iterator[None]:
+    """Keep a second process from importing at the same time."""
+    fd = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        try:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise DataDirError(f"{directory}: another process is importing it") from None
+        except OSError:
+            pass  # this file system has no locks on directories
+        yield
+    finally:
+        os.close(fd)

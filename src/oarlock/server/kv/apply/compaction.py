@@ -1,0 +1,115 @@
+"""Compaction: makes history up to a revision unreadable, and then reclaims its space.
+
+The command `compact` only moves `compact_revision`; from then on, reads below it fail. Each member then
+removes the unreadable records on its own, in small steps that do not block it (`remove`). The progress is
+stored in the table `meta`, under "removal". So the removal continues after a restart.
+
+**Which records are removed.** The removal walks through the changes from the previous compaction to the new
+`compact_revision`. For each change, it removes the previous change of the same key. It also removes
+deletions, except those at exactly `compact_revision`, because a watch may start there. The next compaction
+removes these.
+"""
+
+from __future__ import annotations
+
+import struct
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.kv.errors import Compacted, FutureRevision, StoreDamaged
+from oarlock.server.kv.records import (
+    MAIN_TOP,
+    SUB_TOP,
+    Tables,
+    is_deletion,
+    key_span,
+    record_key,
+    revision_key,
+    stored_key,
+    unpack_revision,
+)
+from oarlock.server.kv.results import CompactResult
+
+if TYPE_CHECKING:
+    import lmdb
+
+    from oarlock.server.kv.apply.writer import Writer
+
+_REMOVAL = b"removal"
+_progress = struct.Struct(">QIQ")
+"""Progress: the next revision (main, sub), and the `compact_revision` of this walk. Sub `SUB_TOP` means that
+it is complete."""
+_NOT_BEGUN = _progress.pack(0, SUB_TOP, 0)
+
+
+def compact(writer: Writer, request: rpc_pb2.CompactionRequest) -> CompactResult:
+    """Move `compact_revision`. Raises `Compacted`, `FutureRevision`."""
+    revision = request.revision
+    if revision <= writer.compacted:
+        raise Compacted(revision, writer.compacted)
+    if revision > writer.revision:
+        raise FutureRevision(revision, writer.revision)
+    writer.compacted = revision
+    return CompactResult(writer.revision)
+
+
+def is_due(txn: lmdb.Transaction[bytes], tables: Tables, compact_revision: int) -> bool:
+    """Whether there may be something to remove."""
+    _, sub, walked = _progress.unpack(txn.get(_REMOVAL, _NOT_BEGUN, tables.meta))
+    return bool(compact_revision > walked or sub != SUB_TOP)
+
+
+def remove(txn: lmdb.Transaction[memoryview], tables: Tables, compact_revision: int, at_most: int) -> bool:
+    """Visit the next `at_most` records and remove what they make invisible; returns whether more follow."""
+    main, sub, walked = _progress.unpack(txn.get(_REMOVAL, _NOT_BEGUN, tables.meta))
+    if walked != compact_revision:
+        sub = 0  # visit this revision again: the last walk ended here, and left its deletions
+    records = _records(txn, tables, revision_key(main, sub), revision_key(compact_revision + 1, 0), at_most)
+    with txn.cursor(tables.index) as index:
+        for revision, key in records:
+            _remove_invisible(txn, tables, index, revision, stored_key(key), compact_revision)
+    if more := len(records) == at_most:
+        main, sub = unpack_revision(records[-1][0])
+        txn.put(_REMOVAL, _progress.pack(main, sub + 1, compact_revision), db=tables.meta)
+    else:
+        txn.put(_REMOVAL, _progress.pack(compact_revision, SUB_TOP, compact_revision), db=tables.meta)
+    return more
+
+
+def _records(
+    txn: lmdb.Transaction[memoryview], tables: Tables, start: bytes, end: bytes, at_most: int
+) -> list[tuple[bytes, bytes]]:
+    """Revision and key of the next records. Their values may be large, and are not read."""
+    found = []
+    with txn.cursor(tables.revisions) as cursor:
+        if cursor.set_range(start):
+            for revision, record in islice(cursor.iternext(), at_most):
+                if bytes(revision) >= end:
+                    break
+                key = slice(*key_span(record))
+                found.append((bytes(revision), bytes(record[key])))
+    return found
+
+
+def _remove_invisible(
+    txn: lmdb.Transaction[memoryview],
+    tables: Tables,
+    index: lmdb.Cursor[memoryview],
+    revision: bytes,
+    stored: bytes,
+    compact_revision: int,
+) -> None:
+    """Remove the key's previous change, and the change at `revision` itself if it is a deletion."""
+    main, sub = unpack_revision(revision)
+    there = index.set_range_dup(stored, revision_key(MAIN_TOP - main, SUB_TOP - sub))
+    entry = bytes(index.value()) if there else b""
+    if not entry or record_key(entry) != revision:
+        raise StoreDamaged("there is a record without its index entry")
+    if index.next_dup():
+        before = bytes(index.value())
+        index.delete()
+        txn.delete(record_key(before), db=tables.revisions)
+    if is_deletion(entry) and main < compact_revision:
+        txn.delete(stored, entry, db=tables.index)
+        txn.delete(revision, db=tables.revisions)

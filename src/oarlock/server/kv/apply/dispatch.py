@@ -1,0 +1,47 @@
+"""Applies a command from the log to the store, by calling the function for that type of request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from oarlock.machine.ports import Command
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.kv.apply import alarms, auth, leases, txn
+from oarlock.server.kv.apply.compaction import compact
+from oarlock.server.kv.apply.writer import Writer
+from oarlock.server.kv.commands import decode
+from oarlock.server.kv.errors import KvError, MalformedCommand
+from oarlock.server.kv.requests import Put, Transaction
+from oarlock.server.kv.results import HashReport
+
+_CARRIED_OUT_BY: dict[type, Callable[[Writer, Any], Any]] = {
+    Put: Writer.put,
+    rpc_pb2.DeleteRangeRequest: Writer.delete_range,
+    Transaction: txn.carry_out,
+    rpc_pb2.CompactionRequest: compact,
+    rpc_pb2.AlarmRequest: alarms.change,
+    HashReport: Writer.compare,
+    **leases.CARRIED_OUT_BY,
+    **auth.CARRIED_OUT_BY,
+}
+"""Type of request → function. Each raises `KvError` before it writes anything, or returns the result."""
+
+
+def execute(writer: Writer, command: Command) -> Any:
+    """The result of one command, or the `KvError` that refuses it."""
+    writer.time = command.time
+    try:
+        request = decode(command.data) if command.request is None else command.request
+        carry_out = _CARRIED_OUT_BY.get(type(request))
+        if carry_out is None:
+            return MalformedCommand(f"{type(request).__name__} is no command")
+        if writer.alarms:
+            alarms.check(writer.alarms, request)
+        if writer.auth is not None:
+            auth.check(writer, request, command.data)
+        result = carry_out(writer, request)
+    except KvError as error:
+        return error.with_traceback(None)  # a traceback would keep the whole batch in memory
+    writer.finish()
+    return result

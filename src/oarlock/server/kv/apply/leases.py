@@ -1,0 +1,73 @@
+"""The commands that grant, renew and revoke leases.
+
+A lease ends only when a command in the log ends it, so all members agree on which leases exist. The leader
+proposes such a command for the leases that it considers expired. Each command in the log carries the time of
+the cluster's clock. When members apply the command, they end only leases whose deadline had passed at that
+time. So no lease ends early, even if the leader was wrong.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.kv.apply.writer import Writer
+from oarlock.server.kv.commands import Expire, KeepAlive
+from oarlock.server.kv.errors import LeaseExists
+from oarlock.server.kv.results import DeleteResult, LeaseResult
+
+EXPIRED_KEYS = 10_000
+"""Once a command has deleted this number of keys, its remaining leases wait for the next command: some 50 ms,
+in which a member answers nobody. Only a single lease may have more keys."""
+
+
+def _grant(writer: Writer, request: rpc_pb2.LeaseGrantRequest) -> LeaseResult:
+    """Grant a lease. The member that received the request has validated its ID and TTL."""
+    if writer.leases.get(request.ID) is not None:
+        raise LeaseExists(request.ID)
+    writer.leases.grant(request.ID, request.TTL, writer.time)
+    return LeaseResult(writer.revision, writer.time, (request.TTL,))
+
+
+def _keep_alive(writer: Writer, request: KeepAlive) -> LeaseResult:
+    """Renew leases, including expired ones that no command has ended yet: their keys still exist, too."""
+    return LeaseResult(writer.revision, writer.time, writer.leases.renew(request.ids, writer.time))
+
+
+def _revoke(writer: Writer, request: rpc_pb2.LeaseRevokeRequest) -> DeleteResult:
+    writer.leases.check(request.ID)
+    deleted = _end(writer, request.ID)
+    return DeleteResult(writer.current, deleted)
+
+
+def _expire(writer: Writer, request: Expire) -> None:
+    deleted = 0
+    for lease_id in request.ids:
+        if deleted >= EXPIRED_KEYS:
+            break
+        lease = writer.leases.get(lease_id)
+        if lease is None:
+            continue  # it was revoked meanwhile
+        if lease.deadline > writer.time:
+            writer.leases.refile(lease_id)
+        else:
+            deleted += _end(writer, lease_id)
+            writer.finish()  # each lease's deletions get a revision of their own
+
+
+def _end(writer: Writer, lease_id: int) -> int:
+    """Delete the keys of a lease, then the lease. Returns the number of keys."""
+    writer.reader.spend(writer.leases.count(lease_id))
+    pairs = writer.leases.pairs(lease_id)
+    writer.delete(pairs)
+    writer.leases.remove(lease_id)
+    return len(pairs)
+
+
+CARRIED_OUT_BY: dict[type, Callable[[Writer, Any], Any]] = {
+    rpc_pb2.LeaseGrantRequest: _grant,
+    rpc_pb2.LeaseRevokeRequest: _revoke,
+    KeepAlive: _keep_alive,
+    Expire: _expire,
+}

@@ -1,0 +1,154 @@
+"""Checks a transaction once, before it is replicated, for errors that do not depend on the store's state.
+
+Such errors are too many operations, empty keys, and keys that are written twice. A transaction may put a key
+only once, and may not delete it as well, since both would happen at one revision. Only one branch of
+a transaction is executed, so both branches may write the same keys.
+
+The rules are etcd's, including their gaps. A nested transaction may delete what an earlier one puts. A
+deletion without an upper end (`range_end` is a zero byte) never conflicts with a put.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.kv.apply.writer import check_put
+from oarlock.server.kv.errors import DuplicateKey, KeyNotFound, KeyNotProvided, TooManyOperations
+from oarlock.server.kv.ranges import check_range
+from oarlock.server.kv.requests import Put, Transaction
+
+NESTED_FACTOR = 64
+"""Limit of all operations of a transaction, as a multiple of the limit for one list. Members answer nobody
+while they apply a transaction; etcd has no such limit."""
+
+
+def decode_txn(message: bytes, operations_max: int) -> Transaction:
+    """Decode and check a client's `TxnRequest`.
+
+    Args:
+        operations_max: limit for one list of operations or compares. The limit for a nested transaction is
+            what the longest list of its parent leaves, and so on.
+
+    Raises:
+        DecodeError: it is malformed.
+        KvError: TooManyOperations, DuplicateKey, KeyNotFound for an operation without a request, and the
+            errors of single requests: KeyNotProvided, ValueProvided, LeaseProvided, InvalidSortOption.
+    """
+    transaction = Transaction.decode(message, NESTED_FACTOR * operations_max)
+    if _check_operations(transaction, operations_max) > 1:
+        _written_by(transaction)
+    return transaction
+
+
+def _check_operations(transaction: Transaction, operations_max: int) -> int:
+    """Check each operation separately. Return the largest number of writes that can be executed together."""
+    compares, success, failure = transaction.compares, transaction.success, transaction.failure
+    longest = max(len(compares), len(success), len(failure))
+    if longest > operations_max:
+        raise TooManyOperations
+    for compare in compares:
+        if not compare.key:
+            raise KeyNotProvided
+    writes = _check_branch(success, operations_max - longest)
+    return max(writes, _check_branch(failure, operations_max - longest)) if failure else writes
+
+
+def _check_branch(operations: Sequence[Any], nested_max: int) -> int:
+    writes = 0
+    for operation in operations:
+        kind = type(operation)
+        if kind is Put:
+            check_put(operation)
+            writes += 1
+        elif kind is rpc_pb2.RangeRequest:
+            check_range(operation)
+        elif kind is rpc_pb2.DeleteRangeRequest:
+            if not operation.key:
+                raise KeyNotProvided
+            writes += 1
+        elif kind is Transaction:
+            writes += _check_operations(operation, nested_max)
+        else:
+            raise KeyNotFound
+    return writes
+
+
+class _Keys:
+    """The set of keys that a transaction writes, made of half-open intervals.
+
+    `_bounds` has the start and the end of each interval, in strictly ascending order. So a key is in the set
+    if the number of bounds at or below the key is odd.
+    """
+
+    __slots__ = ("_bounds",)
+
+    def __init__(self) -> None:
+        self._bounds: list[bytes] = []
+
+    def __contains__(self, key: bytes) -> bool:
+        return bisect_right(self._bounds, key) % 2 == 1
+
+    def __len__(self) -> int:
+        return len(self._bounds)
+
+    def add(self, start: bytes, end: bytes) -> None:
+        if start < end:
+            bounds = self._bounds
+            first, last = bisect_left(bounds, start), bisect_right(bounds, end)
+            bounds[first:last] = [start] * (first % 2 == 0) + [end] * (last % 2 == 0)
+
+    def union(self, other: _Keys) -> _Keys:
+        """The union of both sets. Reuses, and so may change, either of them."""
+        larger, smaller = (self, other) if len(self) >= len(other) else (other, self)
+        bounds = smaller._bounds
+        for start, end in zip(bounds[::2], bounds[1::2], strict=True):
+            larger.add(start, end)
+        return larger
+
+
+_Written = tuple[set[bytes], _Keys]
+"""The keys that are put, and those that are deleted."""
+
+
+def _written_by(transaction: Transaction) -> _Written:
+    """The keys written by either branch. Raises `DuplicateKey`."""
+    puts, deleted = _written(transaction.success)
+    other_puts, other_deleted = _written(transaction.failure)
+    return _union(puts, other_puts), deleted.union(other_deleted)
+
+
+def _written(operations: Iterable[Any]) -> _Written:
+    puts: set[bytes] = set()
+    deleted = _Keys()
+    own, nested = [], []
+    for operation in operations:
+        if type(operation) is Put:
+            own.append(operation.key)
+        elif type(operation) is Transaction:
+            nested.append(operation)
+        elif type(operation) is rpc_pb2.DeleteRangeRequest:
+            # A deletion without an end is [key, "\0"), which is empty: the gap described above.
+            deleted.add(operation.key, operation.range_end or operation.key + b"\0")
+    for transaction in nested:
+        more, more_deleted = _written_by(transaction)
+        _check_apart(more, puts, deleted)
+        puts, deleted = _union(puts, more), deleted.union(more_deleted)
+    for key in own:
+        _check_apart((key,), puts, deleted)
+        puts.add(key)
+    return puts, deleted
+
+
+def _check_apart(keys: Iterable[bytes], puts: set[bytes], deleted: _Keys) -> None:
+    if not puts.isdisjoint(keys) or (deleted and any(key in deleted for key in keys)):
+        raise DuplicateKey
+
+
+def _union(one: set[bytes], other: set[bytes]) -> set[bytes]:
+    """The union of both sets. Reuses, and so may change, either of them."""
+    larger, smaller = (one, other) if len(one) >= len(other) else (other, one)
+    larger |= smaller
+    return larger

@@ -1,0 +1,258 @@
+"""Puts and deletes keys in the store, inside one LMDB write transaction.
+
+Each function checks everything before it writes anything. So a refused command leaves no trace, and the same
+transaction can apply the commands after it.
+
+As in etcd, each change has a main revision and a sub revision. A command that changes anything raises the
+main revision by one, and all its changes share that number. The sub revision counts them from 0. (A command
+that ends several leases counts as one command for each lease.)
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.server.kv.auth.rights import Auth
+from oarlock.server.kv.auth.tables import Accounts
+from oarlock.server.kv.auth.tokens import Tokens
+from oarlock.server.kv.errors import KeyNotFound, KeyNotProvided, LeaseProvided, ValueProvided
+from oarlock.server.kv.lease_table import Leases
+from oarlock.server.kv.protobuf import UINT64, field, varint
+from oarlock.server.kv.records import (
+    CREATED_AT,
+    LEASED,
+    MAIN_TOP,
+    SHORT_KEY,
+    SUB_TOP,
+    Tables,
+    pack_entry,
+    revision_key,
+    stored_key,
+    unpack_history,
+)
+from oarlock.server.kv.requests import Put
+from oarlock.server.kv.results import DeleteResult, HashReport, PutResult
+from oarlock.server.kv.scan import Index
+
+if TYPE_CHECKING:
+    import lmdb
+
+    from oarlock.server.kv.alarm_table import Alarms
+    from oarlock.server.kv.history import News
+
+_decode = kv_pb2.KeyValue.FromString
+
+_DELETED_AT_ONCE = 1000
+"""Deletions written with one call: enough to be efficient, and few enough to need little memory."""
+_DELETION_BYTES = 250
+"""How much the file may grow for each deleted pair, in addition to `_DELETION_KEYS` times its key: the
+record, and the index page with a second entry, which is rewritten. Measured with keys of 10 to 400 bytes."""
+_DELETION_KEYS = 4
+
+# The tags of the fields of a record, which is a `KeyValue`. Fields that are empty or 0 are left out.
+_KEY, _CREATED, _MODIFIED, _VERSION, _VALUE, _LEASE = b"\x0a", b"\x10", b"\x18", b"\x20", b"\x2a", b"\x30"
+
+
+def check_put(request: Put) -> None:
+    """Raise the errors of a put that do not depend on the state.
+
+    They are `KeyNotProvided`, `ValueProvided` and `LeaseProvided`.
+    """
+    if not request.key:
+        raise KeyNotProvided
+    if request.ignore_value and request.value:
+        raise ValueProvided
+    if request.ignore_lease and request.lease:
+        raise LeaseProvided
+
+
+class Writer:
+    """Applies one batch of commands to the store, in one LMDB transaction.
+
+    Attributes:
+        tables: the store's LMDB tables, for commands that change more than keys.
+        time: the time of the current command on the cluster's clock, in milliseconds.
+        revision: the store's main revision before the current command.
+        alarms: the active alarms.
+        sub: number of changes that the current command has made so far.
+        reader: reads keys, including the changes of this batch.
+        compacted: the revision of the latest compaction; -1 if there was none.
+        statements: the members' reports for the corruption check in this batch, each with its time on the
+            cluster's clock.
+        disks: the reports about disks in this batch: a member's ID, and whether its disk is full.
+        news: the changes of keys for watchers. They are only collected if `keeps_news` is set.
+        auth: the users' rights, including changes of this batch; None while access control is off.
+        make_room: called before a large change with its rough size in bytes, so that the file can grow first.
+    """
+
+    __slots__ = (
+        "_index",
+        "_leases",
+        "_revisions",
+        "alarms",
+        "auth",
+        "compacted",
+        "disks",
+        "keeps_news",
+        "make_room",
+        "news",
+        "reader",
+        "revision",
+        "statements",
+        "sub",
+        "tables",
+        "time",
+        "txn",
+    )
+
+    def __init__(
+        self,
+        txn: lmdb.Transaction[bytes],
+        tables: Tables,
+        revision: int,
+        compacted: int,
+        alarms: Alarms,
+        auth: Auth | None,
+        make_room: Callable[[int], None],
+    ) -> None:
+        self._revisions, self._index = txn.cursor(tables.revisions), txn.cursor(tables.index)
+        self._leases: Leases | None = None
+        self.txn = txn
+        self.tables = tables
+        self.reader = Index(txn, tables)
+        self.revision = revision
+        self.compacted = compacted
+        self.alarms = alarms
+        self.auth = auth
+        self.make_room = make_room
+        self.statements: tuple[tuple[HashReport, int], ...] = ()
+        self.disks: tuple[tuple[int, bool], ...] = ()
+        self.sub = 0
+        self.time = 0
+        self.news: News = []
+        self.keeps_news = False
+
+    @property
+    def leases(self) -> Leases:
+        if self._leases is None:
+            self._leases = Leases(self.txn, self.tables)
+        return self._leases
+
+    @property
+    def accounts(self) -> Accounts:
+        return Accounts(self.txn, self.tables.auth)
+
+    @property
+    def tokens(self) -> Tokens:
+        return Tokens(self.txn, self.tables.auth)
+
+    def auth_changed(self) -> None:
+        """Reload access control after a change, for the next command."""
+        self.auth = Auth.of(self.accounts)
+
+    @property
+    def current(self) -> int:
+        """The revision that the current command sees: its own as soon as it has changed something."""
+        return self.revision + 1 if self.sub else self.revision
+
+    def finish(self) -> None:
+        """End the current command: the next one's changes get a revision of their own."""
+        if self.sub:
+            self.revision += 1
+            self.sub = 0
+
+    def compare(self, said: HashReport) -> None:
+        """Keep a member's reported hash, to be compared with this member's after the batch."""
+        self.statements = (*self.statements, (said, self.time))
+
+    def put(self, request: Put) -> PutResult:
+        """Put a pair. Raises `KvError` before anything is written."""
+        key, keep_value, keep_lease = request.key, request.ignore_value, request.ignore_lease
+        wants_previous, lease = request.prev_kv, request.lease
+        if not key or keep_value or keep_lease:
+            check_put(request)
+        if lease:
+            self.leases.check(lease)
+        stored = key if len(key) <= SHORT_KEY else stored_key(key)
+        entry = self._index.get(stored)  # the cursor stays there, so the new entry needs no second search
+        main, sub = self.revision + 1, self.sub
+        created, version = main, 1
+        previous = None
+        if entry is not None:
+            old_created, old_version = unpack_history(entry)
+            if old_version:
+                created, version = old_created, old_version + 1
+                if wants_previous or keep_value or keep_lease or created >= LEASED:
+                    previous = self.reader.record(entry)
+        if previous is None and (keep_value or keep_lease):
+            raise KeyNotFound
+        value = request.value
+        if previous is not None:
+            before = _decode(previous)
+            if keep_value:
+                value = before.value
+            if keep_lease:
+                lease = before.lease
+            if created >= LEASED:
+                created -= LEASED
+                if before.lease != lease:
+                    self.leases.detach(before.lease, stored)
+        parts = [_KEY, varint(len(key)), key, _CREATED, varint(created)]
+        parts += (_MODIFIED, varint(main), _VERSION, varint(version))
+        if value:
+            parts += (_VALUE, varint(len(value)), value)
+        if lease:
+            parts += (_LEASE, varint(lease & UINT64))
+            self.leases.attach(lease, stored)
+            created += LEASED
+        revision, record = revision_key(main, sub), b"".join(parts)
+        self._revisions.put(revision, record, append=True)
+        self._index.put(stored, pack_entry(MAIN_TOP - main, SUB_TOP - sub, created, version))
+        if self.keeps_news:
+            self.news.append((revision, record))
+        self.sub = sub + 1
+        return PutResult(main, previous if wants_previous else None)
+
+    def delete_range(self, request: rpc_pb2.DeleteRangeRequest) -> DeleteResult:
+        """Delete a range. Raises `KeyNotProvided` before anything is written."""
+        if not request.key:
+            raise KeyNotProvided
+        found = self.reader.live(request.key, request.range_end)
+        previous = self.reader.records([entry for _, entry in found]) if request.prev_kv else ()
+        self.delete(found)
+        return DeleteResult(self.current, len(found), previous)
+
+    def delete(self, found: Sequence[tuple[bytes, bytes]]) -> None:
+        """Delete live pairs, given as (stored key, entry) of `index`.
+
+        These may be all pairs of the store. So their values are not read, which would take too much memory,
+        and LMDB gets many deletions per call, which takes half as long as one by one.
+        """
+        if len(found) > _DELETED_AT_ONCE:
+            keys = sum([len(stored) for stored, _ in found])
+            self.make_room(_DELETION_BYTES * len(found) + _DELETION_KEYS * keys)
+        for start in range(0, len(found), _DELETED_AT_ONCE):
+            self._delete(found[start : start + _DELETED_AT_ONCE])
+
+    def _delete(self, found: Sequence[tuple[bytes, bytes]]) -> None:
+        main, first, reader = self.revision + 1, self.sub, self.reader
+        for stored, entry in found:
+            if entry[CREATED_AT] & 0x80:  # the highest bit of create_revision is `LEASED`
+                self.leases.detach(_decode(reader.record(entry)).lease, stored)
+        keys = [item[0] if len(item[0]) <= SHORT_KEY else reader.key(*item) for item in found]
+        modified = _MODIFIED + varint(main)  # a deletion's record has only the key and this
+        graves = [
+            (revision_key(main, sub), field(_KEY, key) + modified) for sub, key in enumerate(keys, first)
+        ]
+        last = SUB_TOP - first
+        entries = [
+            (stored, pack_entry(MAIN_TOP - main, last - position, 0, 0))
+            for position, (stored, _) in enumerate(found)
+        ]
+        self._revisions.putmulti(graves, append=True)
+        self._index.putmulti(entries)
+        if self.keeps_news:
+            self.news += graves
+        self.sub = first + len(found)

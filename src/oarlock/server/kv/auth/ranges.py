@@ -1,0 +1,64 @@
+"""`Ranges`: the keys that a user's permissions cover, taking all roles together.
+
+As in etcd, ranges that touch or overlap count as one: a user that may read [a, c) through one role and [c, e)
+through another may request [b, d).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable
+
+from oarlock.server.kv.scan import NO_END
+
+ENDLESS = b""
+"""The end of a merged range without an end."""
+
+
+def is_sound(key: bytes, range_end: bytes) -> bool:
+    """Whether a permission for this range could ever apply: it has a key, and its end comes after the key."""
+    return bool(key) and (not range_end or range_end == NO_END or key < range_end)
+
+
+class Ranges:
+    """A set of keys, stored as sorted ranges that neither overlap nor touch.
+
+    Args:
+        permissions: pairs (key, range_end), as in etcd's requests.
+    """
+
+    __slots__ = ("_begins", "_ends")
+
+    def __init__(self, permissions: Iterable[tuple[bytes, bytes]] = ()) -> None:
+        self._begins: list[bytes] = []
+        self._ends: list[bytes] = []
+        for begin, range_end in sorted(permissions):
+            end = ENDLESS if range_end == NO_END else range_end or _after(begin)
+            last = self._ends[-1] if self._ends else None
+            if last is None or (last != ENDLESS and last < begin):
+                self._begins.append(begin)
+                self._ends.append(end)
+            elif last != ENDLESS and (end == ENDLESS or end > last):
+                self._ends[-1] = end
+
+    def covers(self, key: bytes, range_end: bytes = b"") -> bool:
+        """Whether the set contains every key of a request.
+
+        A range whose end does not come after its key is empty, and judged by the key alone; in etcd the
+        result depends on the other permissions.
+        """
+        end = self.end_from(key)
+        return end is not None and (end == ENDLESS or (range_end != NO_END and range_end <= end))
+
+    def end_from(self, key: bytes) -> bytes | None:
+        """The end of the range that contains `key`; None if the set does not contain it."""
+        at = bisect_right(self._begins, key) - 1
+        if at < 0:
+            return None
+        end = self._ends[at]
+        return end if end == ENDLESS or key < end else None
+
+
+def _after(key: bytes) -> bytes:
+    """The smallest key after `key`."""
+    return key + b"\0"

@@ -1,0 +1,213 @@
+"""Checks what a user may do, before a read is answered and when a write is applied.
+
+While access control is on, `Auth` caches the rights of each user until users or roles change. The checks are
+those of etcd's latest 3.5 releases. A user needs read permission for what a request returns, and write
+permission for what it changes. To use a lease, a user needs write permission for all keys attached to it. In
+a transaction, the comparisons and the operations of both branches are checked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from oarlock.rpc.etcd_pb import auth_pb2, rpc_pb2
+from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
+from oarlock.server.kv.auth.ranges import ENDLESS, Ranges
+from oarlock.server.kv.auth.tables import ROOT, Accounts, has_role
+from oarlock.server.kv.lease_table import pack_id
+from oarlock.server.kv.records import SHORT_KEY
+from oarlock.server.kv.requests import Put, Transaction
+from oarlock.server.kv.scan import Index
+
+if TYPE_CHECKING:
+    from oarlock.server.kv.records import Tables
+
+_READ = (auth_pb2.Permission.READ, auth_pb2.Permission.READWRITE)
+_WRITE = (auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE)
+
+
+class Caller(msgspec.Struct, frozen=True):
+    """The user that makes a request. The name is empty if the client did not identify itself."""
+
+    name: str = ""
+    revision: int = 0
+    """The auth revision at which the user was identified. 0: the request did not name one."""
+
+
+class Rights:
+    """The rights of one user, from all its roles together.
+
+    Attributes:
+        root: whether the user has the role root, and so may do everything.
+        roles: the names of the user's roles.
+        read, write: the keys that the user may read, and those that it may write.
+    """
+
+    __slots__ = ("read", "roles", "root", "write")
+
+    def __init__(self, user: auth_pb2.User, accounts: Accounts) -> None:
+        self.root = has_role(user, ROOT)
+        self.roles = frozenset(user.roles)
+        held = [role.keyPermission for name in user.roles if (role := accounts.role(name)) is not None]
+        granted = [(grant.permType, (grant.key, grant.range_end)) for grants in held for grant in grants]
+        self.read = Ranges(keys for kind, keys in granted if kind in _READ)
+        self.write = Ranges(keys for kind, keys in granted if kind in _WRITE)
+
+
+class Auth:
+    """The rights of all users while access control is on, cached until users or roles change."""
+
+    __slots__ = ("_rights", "revision")
+
+    def __init__(self, revision: int) -> None:
+        self.revision = revision
+        self._rights: dict[str, Rights] = {}
+
+    @classmethod
+    def of(cls, accounts: Accounts) -> Auth | None:
+        """The stored state; None if access control is off."""
+        enabled, revision = accounts.state()
+        return cls(revision) if enabled else None
+
+    def rights(self, name: str, accounts: Accounts) -> Rights | None:
+        """The rights of a user, or None if it does not exist."""
+        rights = self._rights.get(name)
+        if rights is None:
+            user = accounts.user(name)
+            if user is None:
+                return None
+            rights = self._rights[name] = Rights(user, accounts)
+        return rights
+
+
+class Access:
+    """Checks what one caller may do, within one LMDB transaction of the store.
+
+    Each check raises `AuthRefused` or returns None.
+    """
+
+    __slots__ = ("_auth", "_caller", "_tables", "_view")
+
+    def __init__(self, view: Index, tables: Tables, auth: Auth, caller: Caller) -> None:
+        self._view = view
+        self._tables = tables
+        self._auth = auth
+        self._caller = caller
+
+    @property
+    def _rights(self) -> Rights | None:
+        return self._auth.rights(self._caller.name, Accounts(self._view.txn, self._tables.auth))
+
+    def named(self) -> None:
+        """Require a name, of any user."""
+        if not self._caller.name:
+            raise AuthRefused(AuthReason.USER_EMPTY)
+
+    def root(self) -> None:
+        """Require the role root."""
+        self.named()
+        rights = self._rights
+        if rights is None:
+            raise AuthRefused(AuthReason.USER_NOT_FOUND)
+        if not rights.root:
+            raise AuthRefused(AuthReason.DENIED)
+
+    def user(self, name: str) -> None:
+        """Require the right to look up a user: the caller itself, or any user with the role root."""
+        if name != self._caller.name:
+            self.root()
+
+    def role(self, name: str) -> None:
+        """Require the right to look up a role: one of the caller's, or any role with the role root."""
+        rights = self._rights
+        if rights is None or name not in rights.roles:
+            self.root()
+
+    def read(self, key: bytes, range_end: bytes = b"") -> None:
+        rights = self._current_rights()
+        if not (rights.root or rights.read.covers(key, range_end)):
+            raise AuthRefused(AuthReason.DENIED)
+
+    def write(self, key: bytes, range_end: bytes = b"") -> None:
+        rights = self._current_rights()
+        if not (rights.root or rights.write.covers(key, range_end)):
+            raise AuthRefused(AuthReason.DENIED)
+
+    def _current_rights(self) -> Rights:
+        """The caller's rights, provided that nothing has changed since the caller was identified.
+
+        Otherwise a token that names its own user would outlive that user.
+        """
+        if not self._caller.revision:
+            raise AuthRefused(AuthReason.USER_EMPTY)
+        if self._caller.revision < self._auth.revision:
+            raise AuthRefused(AuthReason.OLD_REVISION)
+        rights = self._rights
+        if rights is None:
+            raise AuthRefused(AuthReason.DENIED)
+        return rights
+
+    def put(self, request: Put) -> None:
+        self.write(request.key)
+        if request.lease:
+            self.lease(request.lease)
+        if request.prev_kv:
+            self.read(request.key)
+
+    def delete_range(self, request: rpc_pb2.DeleteRangeRequest) -> None:
+        self.write(request.key, request.range_end)
+        if request.prev_kv:
+            self.read(request.key, request.range_end)
+
+    def range(self, request: rpc_pb2.RangeRequest) -> None:
+        self.read(request.key, request.range_end)
+
+    def txn(self, request: Transaction) -> None:
+        """Check everything in a transaction. The protobuf decoder limits how deeply it can be nested."""
+        for compare in request.compares:
+            self.read(compare.key, compare.range_end)
+        for operation in (*request.success, *request.failure):
+            _IN_TXN[type(operation)](self, operation)
+
+    def lease(self, lease_id: int) -> None:
+        """Require the right to attach a key to a lease, or to revoke the lease."""
+        self._attached(lease_id, lambda rights: rights.write)
+
+    def lease_keys(self, lease_id: int) -> None:
+        """Require the right to list the keys attached to a lease."""
+        self._attached(lease_id, lambda rights: rights.read)
+
+    def _attached(self, lease_id: int, ranges: Callable[[Rights], Ranges]) -> None:
+        """Require that the caller's `ranges` cover all keys attached to a lease.
+
+        There may be very many, so the search jumps from the end of one range to the first key after it.
+        """
+        lease = pack_id(lease_id)
+        with self._view.txn.cursor(self._tables.attached) as cursor:
+            found = cursor.set_key(lease)
+            if not found:
+                return
+            rights = self._current_rights()
+            while found and not rights.root:
+                stored = cursor.value()
+                entry = self._view.txn.get(stored, b"", self._tables.index)
+                end = ranges(rights).end_from(self._view.key(stored, entry))
+                if end is None:
+                    raise AuthRefused(AuthReason.DENIED)
+                if end == ENDLESS:
+                    return
+                # The stored forms of long keys are not in the order of the keys, so those are checked one by
+                # one.
+                leap = len(stored) <= SHORT_KEY and len(end) <= SHORT_KEY
+                found = cursor.set_range_dup(lease, end) if leap else cursor.next_dup()
+
+
+_IN_TXN: dict[type, Callable[[Access, Any], None]] = {
+    rpc_pb2.RangeRequest: Access.range,
+    Put: Access.put,
+    rpc_pb2.DeleteRangeRequest: Access.delete_range,
+    Transaction: Access.txn,
+}

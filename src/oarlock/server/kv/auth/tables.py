@@ -1,0 +1,91 @@
+"""Users and roles for access control, as the store keeps them.
+
+The `auth` table has one record for each user (`authpb.User`) and each role (`authpb.Role`). The table also
+holds the login tokens (`oarlock.server.kv.auth.tokens`). One more record contains the auth revision, and
+whether access control is on. As in etcd, every change of users or roles raises the auth revision by one.
+
+`oarlock.server.kv.auth.rights` derives the rights of a user from these records.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_left
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, TypeVar
+
+from oarlock.rpc.etcd_pb import auth_pb2
+from oarlock.server.kv.records import stored_key
+
+if TYPE_CHECKING:
+    import lmdb
+
+ROOT = "root"
+"""The user that must exist before access control can be enabled, and the role that may do everything."""
+FIRST_AUTH_REVISION = 1
+
+_USER = b"u"
+_ROLE = b"r"
+_STATE = b"state"
+_state = struct.Struct(">?Q")
+_OFF = _state.pack(False, FIRST_AUTH_REVISION)
+
+Record = TypeVar("Record", auth_pb2.User, auth_pb2.Role)
+
+
+class Accounts:
+    """Reads users and roles, and changes them, within one LMDB transaction of the store."""
+
+    __slots__ = ("_table", "_txn")
+
+    def __init__(self, txn: lmdb.Transaction[bytes], table: lmdb._Database) -> None:
+        self._txn = txn
+        self._table = table
+
+    def state(self) -> tuple[bool, int]:
+        """Whether access control is on, and the auth revision."""
+        enabled, revision = _state.unpack(self._txn.get(_STATE, db=self._table) or _OFF)
+        return enabled, revision
+
+    def set_state(self, enabled: bool, revision: int) -> None:
+        self._txn.put(_STATE, _state.pack(enabled, revision), db=self._table)
+
+    def user(self, name: str) -> auth_pb2.User | None:
+        return self._find(_USER, name, auth_pb2.User)
+
+    def role(self, name: str) -> auth_pb2.Role | None:
+        return self._find(_ROLE, name, auth_pb2.Role)
+
+    def users(self) -> list[auth_pb2.User]:
+        """All users, sorted by name."""
+        return sorted(self._all(_USER, auth_pb2.User), key=lambda user: user.name)
+
+    def roles(self) -> list[auth_pb2.Role]:
+        """All roles, sorted by name."""
+        return sorted(self._all(_ROLE, auth_pb2.Role), key=lambda role: role.name)
+
+    def put(self, record: auth_pb2.User | auth_pb2.Role) -> None:
+        kind = _USER if isinstance(record, auth_pb2.User) else _ROLE
+        self._txn.put(stored_key(kind + record.name), record.SerializeToString(), db=self._table)
+
+    def delete(self, record: auth_pb2.User | auth_pb2.Role) -> None:
+        kind = _USER if isinstance(record, auth_pb2.User) else _ROLE
+        self._txn.delete(stored_key(kind + record.name), db=self._table)
+
+    def _find(self, kind: bytes, name: str, message: type[Record]) -> Record | None:
+        found = self._txn.get(stored_key(kind + name.encode()), db=self._table)
+        return None if found is None else message.FromString(found)
+
+    def _all(self, kind: bytes, message: type[Record]) -> Iterator[Record]:
+        with self._txn.cursor(self._table) as cursor:
+            if cursor.set_range(kind):
+                for key, value in cursor:
+                    if key[:1] != kind:
+                        return
+                    yield message.FromString(value)
+
+
+def has_role(user: auth_pb2.User, role: str) -> bool:
+    """Whether `user` has `role`. A user's roles are kept sorted."""
+    at = bisect_left(user.roles, role)
+    return at < len(user.roles) and user.roles[at] == role

@@ -1,0 +1,127 @@
+"""Reads a bbolt file: its buckets, and the keys and values in them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from oarlock.server.kv.bbolt.layout import (
+    BRANCH,
+    BUCKET,
+    LEAF,
+    MAGIC,
+    META,
+    PAGE_SIZES,
+    VERSION,
+    InvalidFile,
+    branch_element,
+    bucket_header,
+    checksum,
+    fnv1a,
+    leaf_element,
+    meta,
+    page_header,
+)
+
+
+class _Element(NamedTuple):
+    flags: int
+    key: bytes
+    value: bytes
+
+
+class Database:
+    """The content of a bbolt file at its latest transaction.
+
+    Args:
+        data: the bytes of the file, usually a memory map of it.
+
+    Raises:
+        InvalidFile: it is no bbolt file, or is damaged. Damage outside of the first pages only shows when it
+        is read.
+    """
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        found = [state for number in (0, 1) if (state := self._meta(number)) is not None]
+        if not found:
+            raise InvalidFile("not a file of bbolt, or both of its first pages are damaged")
+        _, self._page_bytes, self._root, self._pages = max(found)
+
+    @staticmethod
+    def recognizes(start: bytes) -> bool:
+        """Return whether a file with these first bytes may be one of bbolt."""
+        if len(start) < page_header.size + meta.size:
+            return False
+        return bool(meta.unpack_from(start, page_header.size)[0] == MAGIC)
+
+    def buckets(self) -> list[bytes]:
+        """Return the names of all buckets."""
+        return [element.key for element in self._elements(self._root) if element.flags & BUCKET]
+
+    def items(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys and values of a bucket, in the order of the keys. A missing bucket is empty."""
+        found = (each for each in self._elements(self._root) if each.flags & BUCKET and each.key == bucket)
+        for value in (each.value for each in found):
+            root, _ = bucket_header.unpack_from(value)
+            last = b""
+            for each in self._elements(root) if root else _in_leaf(value, bucket_header.size, len(value)):
+                if each.key <= last:
+                    raise InvalidFile("the file is damaged: its keys are not in order")
+                last = each.key
+                if not each.flags & BUCKET:
+                    yield each.key, each.value
+
+    def _meta(self, number: int) -> tuple[int, int, int, int] | None:
+        """Return transaction, page size, root page and number of pages of a valid meta page, or None."""
+        for page_bytes in PAGE_SIZES:
+            begin = number * page_bytes + page_header.size
+            fields = self._data[begin : begin + meta.size]
+            stored = self._data[begin + meta.size : begin + meta.size + checksum.size]
+            if len(stored) < checksum.size:
+                return None
+            magic, version, size, _, root, _, _, pages, transaction = meta.unpack(fields)
+            if (magic, version, size) == (MAGIC, VERSION, page_bytes) or (number == 0 and magic == MAGIC):
+                if version == VERSION and checksum.unpack(stored)[0] == fnv1a(fields):
+                    return transaction, size, root, pages
+                return None
+        return None
+
+    def _elements(self, root: int) -> Iterator[_Element]:
+        """Yield the elements of all leaves of a tree."""
+        following, left = [root], self._pages
+        while following:
+            number = following.pop()
+            begin = number * self._page_bytes
+            if not 1 < number < self._pages or begin + self._page_bytes > len(self._data):
+                raise InvalidFile(f"the file is damaged, or was cut off: page {number} is missing")
+            own, kind, count, overflow = page_header.unpack_from(self._data, begin)
+            end = begin + (1 + overflow) * self._page_bytes
+            left -= 1 + overflow  # a damaged tree may have the same pages again and again
+            if own != number or kind & META or end > len(self._data) or left < 0:
+                raise InvalidFile(f"page {number} of the file is damaged")
+            if kind & LEAF:
+                yield from _in_leaf(self._data, begin, end)
+            elif kind & BRANCH:
+                begin += page_header.size
+                children = self._data[begin : min(begin + count * branch_element.size, end)]
+                following += reversed([child for _, _, child in branch_element.iter_unpack(children)])
+            else:
+                raise InvalidFile(f"page {number} of the file is damaged: it has kind {kind}")
+
+
+def _in_leaf(data: bytes, begin: int, end: int) -> Iterator[_Element]:
+    """Yield the elements of the leaf page at data[begin:end]."""
+    _, _, count, _ = page_header.unpack_from(data, begin)
+    begin += page_header.size
+    used = begin + count * leaf_element.size
+    if used > end:
+        raise InvalidFile("a page of the file is damaged: it has too many elements")
+    for at in range(begin, used, leaf_element.size):
+        flags, offset, key_bytes, value_bytes = leaf_element.unpack_from(data, at)
+        key_at = at + offset
+        value_at = key_at + key_bytes
+        if key_at < used or value_at + value_bytes > end:
+            raise InvalidFile("a page of the file is damaged: a value exceeds it, or overlaps another one")
+        used = value_at + value_bytes
+        yield _Element(flags, data[key_at:value_at], data[value_at:used])

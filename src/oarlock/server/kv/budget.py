@@ -1,0 +1,38 @@
+"""Bounds the memory of large reads: only their first pairs are loaded, and the others as they are sent."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from oarlock.server.kv.protobuf import varint
+from oarlock.server.kv.results import LazyPairs
+from oarlock.server.kv.scan import Index
+
+
+class ReadBudget:
+    """The bytes of pairs that all ranges of one request may still load, and may still return."""
+
+    def __init__(self, memory: int, answer: float) -> None:
+        self._memory = memory
+        self._answer = answer
+
+    def take(
+        self, index: Index, entries: Sequence[bytes], at: int
+    ) -> tuple[list[bytes], LazyPairs | None, int]:
+        """Return the first pairs of a range, the further ones, and how many of both fit into the answer."""
+        loaded: list[bytes] = []
+        taken = unread_size = 0
+        for entry in entries:
+            pair = index.record(entry)
+            size = 1 + len(varint(len(pair))) + len(pair)
+            if size > self._answer:
+                break
+            self._answer -= size
+            self._memory -= size
+            taken += 1
+            if self._memory >= 0:
+                loaded.append(pair)
+            else:
+                unread_size += size
+        unread = LazyPairs(at, b"".join(entries[len(loaded) : taken]), unread_size) if unread_size else None
+        return loaded, unread, taken

@@ -1,0 +1,142 @@
+"""Commands in the replicated log: one byte for the kind of request, followed by the request.
+
+Most commands contain a client's request, as the bytes that the client sent. Members create the other
+commands, for example to end expired leases. The classes of these commands are defined here.
+`oarlock.server.kv.apply` applies all commands.
+
+While access control is on, a client's command has a signature in front of these two parts (`sign`): the
+user's name, and the auth revision (`oarlock.server.kv.auth.tables`) at which a member identified the user.
+The signature is not cryptographic, because members trust each other.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+from google.protobuf.message import DecodeError
+
+from oarlock.errors import DECODE_ERRORS
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.kv.errors import MalformedCommand
+from oarlock.server.kv.requests import Transaction, decode_put, plain_put
+from oarlock.server.kv.results import HashReport
+
+PUT = b"\x01"
+DELETE_RANGE = b"\x02"
+TXN = b"\x03"
+COMPACT = b"\x04"
+ALARM = b"\x05"
+LEASE_GRANT = b"\x06"
+LEASE_REVOKE = b"\x07"
+LEASE_KEEP_ALIVE = b"\x08"
+LEASE_EXPIRE = b"\x09"
+COMPARE = b"\x0a"
+SIGNED = b"\x10"
+GRANT_TOKEN = b"\x11"
+RENEW_TOKEN = b"\x12"
+AUTH_ENABLE = b"\x13"
+AUTH_DISABLE = b"\x14"
+USER_ADD = b"\x15"
+USER_DELETE = b"\x16"
+USER_CHANGE_PASSWORD = b"\x17"
+USER_GRANT_ROLE = b"\x18"
+USER_REVOKE_ROLE = b"\x19"
+ROLE_ADD = b"\x1a"
+ROLE_DELETE = b"\x1b"
+ROLE_GRANT_PERMISSION = b"\x1c"
+ROLE_REVOKE_PERMISSION = b"\x1d"
+"""These values are stored on disk: they never change their meaning."""
+
+
+class KeepAlive(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A command that renews leases."""
+
+    ids: tuple[int, ...]
+
+
+class Expire(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A command that checks the given leases, and ends the expired ones."""
+
+    ids: tuple[int, ...]
+
+
+class GrantToken(msgspec.Struct, frozen=True, array_like=True):
+    """A command that logs in a user whose password was correct."""
+
+    user: str
+    token: str
+    lifetime: int
+    """In milliseconds."""
+    revision: int
+    """The auth revision at which the password was compared."""
+
+
+class RenewToken(msgspec.Struct, frozen=True, array_like=True):
+    """A command that extends the lifetime of a login token in use."""
+
+    token: str
+    lifetime: int
+
+
+_DECODERS: dict[int, Callable[[bytes], Any]] = {
+    PUT[0]: decode_put,
+    DELETE_RANGE[0]: rpc_pb2.DeleteRangeRequest.FromString,
+    TXN[0]: Transaction.decode,
+    COMPACT[0]: rpc_pb2.CompactionRequest.FromString,
+    ALARM[0]: rpc_pb2.AlarmRequest.FromString,
+    LEASE_GRANT[0]: rpc_pb2.LeaseGrantRequest.FromString,
+    LEASE_REVOKE[0]: rpc_pb2.LeaseRevokeRequest.FromString,
+    LEASE_KEEP_ALIVE[0]: msgspec.msgpack.Decoder(KeepAlive).decode,
+    LEASE_EXPIRE[0]: msgspec.msgpack.Decoder(Expire).decode,
+    COMPARE[0]: msgspec.msgpack.Decoder(HashReport).decode,
+    GRANT_TOKEN[0]: msgspec.msgpack.Decoder(GrantToken).decode,
+    RENEW_TOKEN[0]: msgspec.msgpack.Decoder(RenewToken).decode,
+    AUTH_ENABLE[0]: rpc_pb2.AuthEnableRequest.FromString,
+    AUTH_DISABLE[0]: rpc_pb2.AuthDisableRequest.FromString,
+    USER_ADD[0]: rpc_pb2.AuthUserAddRequest.FromString,
+    USER_DELETE[0]: rpc_pb2.AuthUserDeleteRequest.FromString,
+    USER_CHANGE_PASSWORD[0]: rpc_pb2.AuthUserChangePasswordRequest.FromString,
+    USER_GRANT_ROLE[0]: rpc_pb2.AuthUserGrantRoleRequest.FromString,
+    USER_REVOKE_ROLE[0]: rpc_pb2.AuthUserRevokeRoleRequest.FromString,
+    ROLE_ADD[0]: rpc_pb2.AuthRoleAddRequest.FromString,
+    ROLE_DELETE[0]: rpc_pb2.AuthRoleDeleteRequest.FromString,
+    ROLE_GRANT_PERMISSION[0]: rpc_pb2.AuthRoleGrantPermissionRequest.FromString,
+    ROLE_REVOKE_PERMISSION[0]: rpc_pb2.AuthRoleRevokePermissionRequest.FromString,
+}
+
+_signature = struct.Struct(">cQI")
+
+
+def sign(name: str, revision: int) -> bytes:
+    """The signature for a command of user `name`, who was identified at this auth revision."""
+    encoded = name.encode()
+    return _signature.pack(SIGNED, revision, len(encoded)) + encoded
+
+
+def signature(data: bytes) -> tuple[str, int]:
+    """The user of a command, and the auth revision; "" and 0 if the command is not signed."""
+    if data[:1] != SIGNED:
+        return "", 0
+    _, revision, length = _signature.unpack_from(data)
+    return data[_signature.size : _signature.size + length].decode(), revision
+
+
+def decode(data: bytes) -> Any:
+    """The request in a command, signed or not. Raises `MalformedCommand`."""
+    kind = data[:1]
+    if kind == PUT and (put := plain_put(data, 1)):
+        return put
+    if kind == SIGNED and len(data) >= _signature.size:
+        data = data[_signature.size + _signature.unpack_from(data)[2] :]
+    if not data:
+        raise MalformedCommand("an empty command")
+    decoder = _DECODERS.get(data[0])
+    if decoder is None:
+        raise MalformedCommand(f"a command of unknown kind {data[0]}")
+    try:
+        return decoder(data[1:])
+    except (DecodeError, *DECODE_ERRORS):
+        raise MalformedCommand(f"a command of kind {data[0]} whose request does not decode") from None

@@ -1,0 +1,128 @@
+"""Errors of the key-value store. A request that fails with a `KvError` changes nothing.
+
+Their messages are Oarlock's own; `oarlock.server.api.errors` has the texts and codes that etcd's clients
+know.
+"""
+
+from __future__ import annotations
+
+from oarlock.errors import RequestError, StorageError
+
+
+class StoreDamaged(StorageError):
+    """A member's key-value store is damaged, or differs from the others'. The member rebuilds it."""
+
+
+class KvError(RequestError):
+    """The key-value store refused a request. Nothing was changed."""
+
+
+class KeyNotProvided(KvError):
+    """A request has an empty key."""
+
+    def __init__(self) -> None:
+        super().__init__("the key is empty: a key has at least one byte")
+
+
+class KeyNotFound(KvError):
+    """`ignore_value` or `ignore_lease` was used with a key that does not exist."""
+
+    def __init__(self) -> None:
+        super().__init__("the key does not exist, so it has no value or lease to keep")
+
+
+class ValueProvided(KvError):
+    """A request has both `ignore_value` and a value."""
+
+    def __init__(self) -> None:
+        super().__init__("the request has both ignore_value and a value: omit one of them")
+
+
+class LeaseProvided(KvError):
+    """A request has both `ignore_lease` and a lease."""
+
+    def __init__(self) -> None:
+        super().__init__("the request has both ignore_lease and a lease: omit one of them")
+
+
+class LeaseNotFound(KvError):
+    """A request names a lease that does not exist. Attributes: lease_id."""
+
+    def __init__(self, lease_id: int) -> None:
+        self.lease_id = lease_id
+        super().__init__(f"lease {lease_id:x} does not exist")
+
+
+class LeaseExists(KvError):
+    """The lease to be granted already exists. Attributes: lease_id."""
+
+    def __init__(self, lease_id: int) -> None:
+        self.lease_id = lease_id
+        super().__init__(f"lease {lease_id:x} already exists")
+
+
+class TooManyOperations(KvError):
+    """A transaction has too many operations."""
+
+    def __init__(self) -> None:
+        super().__init__("the transaction has too many operations: split it")
+
+
+class DuplicateKey(KvError):
+    """A transaction writes a key twice."""
+
+    def __init__(self) -> None:
+        super().__init__("the transaction writes a key twice: it may do so only once")
+
+
+class InvalidSortOption(KvError):
+    """A range request has a sort order or sort target that does not exist."""
+
+    def __init__(self) -> None:
+        super().__init__("the sort order or sort target does not exist")
+
+
+class FutureRevision(KvError):
+    """A request names a revision that does not exist yet.
+
+    Attributes:
+        revision: the requested revision.
+        current: the store's revision.
+    """
+
+    def __init__(self, revision: int, current: int) -> None:
+        self.revision = revision
+        self.current = current
+        super().__init__(f"revision {revision} is in the future: the store is at {current}")
+
+
+class Compacted(KvError):
+    """A request names a revision that was compacted.
+
+    Attributes:
+        revision: the requested revision.
+        oldest: the oldest revision that can still be read.
+    """
+
+    def __init__(self, revision: int, oldest: int) -> None:
+        self.revision = revision
+        self.oldest = oldest
+        super().__init__(f"revision {revision} was compacted: the oldest is {oldest}")
+
+
+class NoSpace(KvError):
+    """A member is out of space, so requests that would store data are refused."""
+
+    def __init__(self) -> None:
+        super().__init__("a member of the cluster is out of space: compact, or raise the quota")
+
+
+class Corrupt(KvError):
+    """The members' data differs, so all changes are refused until the alarm CORRUPT is disarmed."""
+
+    def __init__(self) -> None:
+        super().__init__("the data of the cluster's members differs")
+
+
+class MalformedCommand(KvError):
+    """A committed command cannot be decoded. This error is the command's result on every member."""

@@ -1,0 +1,60 @@
+"""Defragments the store's file: frees pages by writing the records closer together.
+
+LMDB merges neighbouring pages only if one of them is less than a quarter full. So after a compaction, the
+remaining records may take several times the space that they need. Defragmentation removes a few records at a
+time and writes them again in order, so that they fill one page after the other. The content of the store
+stays the same.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+if TYPE_CHECKING:
+    import lmdb
+
+    from oarlock.server.kv.records import Tables
+
+VALUE_MAX = 1900
+"""Larger values have pages of their own, so moving them gains nothing."""
+HISTORY_MAX = 64
+"""Longer histories of a key have pages of their own, too."""
+
+
+class ResumePoint(msgspec.Struct, frozen=True):
+    """The key at which defragmentation continues after a pause."""
+
+    in_index: bool = False
+    """Whether the pass has reached the table `index`, which comes after `revisions`."""
+    key: bytes = b""
+
+
+def defragment(
+    txn: lmdb.Transaction[memoryview], tables: Tables, place: ResumePoint, at_most: int
+) -> ResumePoint | None:
+    """Rewrite the records at the next `at_most` keys. Returns where to continue, or None at the end."""
+    table = tables.index if place.in_index else tables.revisions
+    found: dict[bytes, list[bytes]] = {}
+    following: ResumePoint | None = None if place.in_index else ResumePoint(in_index=True)
+    with txn.cursor(table) as cursor:
+        there = cursor.set_range(place.key)
+        while there:
+            key = bytes(cursor.key())
+            if at_most == 0:
+                following = ResumePoint(place.in_index, key)
+                break
+            at_most -= 1
+            if not place.in_index:
+                if len(cursor.value()) <= VALUE_MAX:
+                    found[key] = [bytes(cursor.value())]
+            elif cursor.count() <= HISTORY_MAX:
+                found[key] = [bytes(entry) for entry in cursor.iternext_dup()]
+            there = cursor.next_nodup()
+    for key in found:
+        txn.delete(key, db=table)
+    for key, values in found.items():
+        for value in values:
+            txn.put(key, value, db=table)
+    return following

@@ -1,0 +1,212 @@
+"""Creates a store from a database of etcd: a snapshot, or the file `member/snap/db` of a stopped member.
+
+etcd keeps its data in buckets of a bbolt file. They have almost the layout of the store's tables
+(`oarlock.server.kv.records`): the changes of all keys in the order of their revisions, leases, users and
+roles. What concerns the old cluster's members is left out.
+
+The changes are copied one after the other, so memory is only needed for the keys that have a lease.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import lmdb
+from google.protobuf.message import DecodeError
+
+from oarlock.errors import StorageError
+from oarlock.rpc.etcd_pb import auth_pb2, kv_pb2, rpc_pb2
+from oarlock.server.kv import state
+from oarlock.server.kv.auth.tables import Accounts
+from oarlock.server.kv.bbolt import Database
+from oarlock.server.kv.file import environment
+from oarlock.server.kv.file.snapshot import ROOM_BYTES
+from oarlock.server.kv.file.sorting import Sorter
+from oarlock.server.kv.lease_table import Leases
+from oarlock.server.kv.records import (
+    LEASED,
+    MAIN_TOP,
+    SUB_TOP,
+    Tables,
+    key_span,
+    pack_entry,
+    revision_key,
+    stored_key,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+_revision = struct.Struct(">QxQ")
+_number = struct.Struct(">Q")
+_AT_ONCE = 100
+"""Number of changes that are written with one call. Each may have megabytes."""
+_GROWTH = 2
+"""How much larger the store's file may become than etcd's, because each change also has an index entry."""
+_ROOM_BYTES = 64 << 20
+_PIECE_BYTES = 32 << 20
+"""Changes that are written in one transaction."""
+_ENTRY_BYTES = 200
+"""Memory that the entry of a small change takes."""
+
+_Pairs = list[tuple[bytes, bytes]]
+
+
+def consistent_index(database: Database) -> int:
+    """Return the last index of etcd's log that the database contains."""
+    meta = dict(database.items(b"meta"))
+    return int(_number.unpack(meta.get(b"consistent_index", _number.pack(0)))[0])
+
+
+def lease_ids(database: Database) -> set[int]:
+    """Return the IDs of all leases in the database."""
+    return {rpc_pb2.LeaseCheckpoint.FromString(lease).ID for _, lease in database.items(b"lease")}
+
+
+def access_control(database: Database) -> bool:
+    """Return whether access control is on in the database."""
+    return dict(database.items(b"auth")).get(b"authEnabled") == b"\1"
+
+
+def import_database(
+    database: Database, size: int, directory: Path, release: Callable[[], None] = lambda: None
+) -> None:
+    """Create a store in a directory with the keys, leases, users and roles of etcd.
+
+    Args:
+        size: the number of bytes of etcd's file.
+        release: called now and then, to free the memory of what has been read.
+
+    Raises:
+        StorageError: the file is damaged, or the disk is full.
+    """
+    room = _GROWTH * size + _ROOM_BYTES
+    while True:
+        work = _Import(database, directory)
+        try:
+            _import(work, directory, room, release)
+            return
+        except lmdb.MapFullError:
+            room *= 2
+            (directory / environment.DATA_FILE).unlink()
+        except lmdb.Error as error:
+            raise StorageError(f"{directory}: cannot create the key-value store: {error}") from error
+        finally:
+            work.close()
+
+
+def _import(work: _Import, directory: Path, room: int, release: Callable[[], None]) -> None:
+    """Write a store in pieces. Closing it after each one frees the memory that its map has taken."""
+    complete, used = False, 0
+    while not complete:
+        env = environment.open_at(directory, room)
+        try:
+            tables = Tables.of(env)
+            with env.begin(write=True) as txn:
+                complete = work.write(txn, tables)
+            used = (int(env.info()["last_pgno"]) + 1) * int(env.stat()["psize"])
+        finally:
+            env.close()
+        release()
+    # LMDB only makes its file larger, so others could not use the rest of the room.
+    os.truncate(directory / environment.DATA_FILE, used + min(used // 2, ROOM_BYTES))
+
+
+class _Import:
+    """Copies one database of etcd, in several LMDB transactions."""
+
+    _txn: lmdb.Transaction[bytes]
+    _tables: Tables
+
+    def __init__(self, source: Database, directory: Path) -> None:
+        self._source = source
+        self._changes = source.items(b"key")
+        self._index = Sorter(directory)
+        self._entries = self._index.entries()
+        self._leases = lease_ids(source)
+        self._leased: dict[bytes, int] = {}
+        """The lease of each key that has one now."""
+        self._revision = state.FIRST_REVISION
+
+    def close(self) -> None:
+        self._index.close()
+
+    def write(self, txn: lmdb.Transaction[bytes], tables: Tables) -> bool:
+        """Write another piece. Returns whether it was the last one."""
+        self._txn, self._tables = txn, tables
+        entries: _Pairs = []
+        left = _PIECE_BYTES
+        while left > 0 and (changes := list(islice(self._changes, _AT_ONCE))):
+            entries += self._copy(changes)
+            left -= sum(len(record) + _ENTRY_BYTES for _, record in changes)
+        if entries:
+            self._index.add(entries)
+        with txn.cursor(tables.index) as cursor:
+            while left > 0 and (entries := list(islice(self._entries, _AT_ONCE))):
+                cursor.putmulti(entries)  # with `append`, lmdb before version 3 skips duplicates
+                left -= len(entries) * _ENTRY_BYTES
+        if left > 0:
+            self._finish()
+        return left > 0
+
+    def _finish(self) -> None:
+        """Write everything but the changes."""
+        leases = Leases(self._txn, self._tables)
+        for _, lease in self._source.items(b"lease"):
+            # The fields of leasepb.Lease are ID, TTL and remaining TTL. This message has the same first two.
+            found = rpc_pb2.LeaseCheckpoint.FromString(lease)
+            leases.grant(found.ID, found.remaining_TTL, 0)
+        for key, lease_id in self._leased.items():
+            leases.attach(lease_id, key)
+        self._copy_accounts()
+        meta = dict(self._source.items(b"meta"))
+        compactions = [meta[name] for name in (b"scheduledCompactRev", b"finishedCompactRev") if name in meta]
+        compacted = max((_revision.unpack_from(value)[0] for value in compactions), default=-1)
+        index = consistent_index(self._source)
+        reached = state.State(max(index, 1), max(self._revision, compacted), compacted)
+        state.save(self._txn, self._tables.meta, reached)
+
+    def _copy(self, batch: _Pairs) -> _Pairs:
+        """Copy changes. Return their entries for the index."""
+        records: _Pairs = []
+        entries: _Pairs = []
+        for key, record in batch:
+            main, sub = _revision.unpack_from(key)
+            self._revision = main
+            if not record:
+                continue  # `etcdutl snapshot restore --bump-revision` marks the new revision with this
+            pair = kv_pb2.KeyValue.FromString(record)
+            start, end = key_span(record)
+            if not pair.key or record[start:end] != pair.key:
+                raise DecodeError("a change does not begin with its key")
+            stored = stored_key(pair.key)
+            created, version, lease = pair.create_revision, pair.version, pair.lease
+            if len(key) > _revision.size:  # a "t" follows: the key was deleted
+                record = record[:end] + kv_pb2.KeyValue(mod_revision=main).SerializeToString()
+                created = version = lease = 0
+            elif pair.mod_revision != main:
+                raise DecodeError("a change has another revision than its record")
+            if lease in self._leases:
+                self._leased[stored] = lease
+                created += LEASED
+            else:
+                self._leased.pop(stored, None)
+            records.append((revision_key(main, sub), record))
+            entries.append((stored, pack_entry(MAIN_TOP - main, SUB_TOP - sub, created, version)))
+        with self._txn.cursor(self._tables.revisions) as cursor:
+            cursor.putmulti(records, append=True)
+        return entries
+
+    def _copy_accounts(self) -> None:
+        accounts = Accounts(self._txn, self._tables.auth)
+        for _, user in self._source.items(b"authUsers"):
+            accounts.put(auth_pb2.User.FromString(user))
+        for _, role in self._source.items(b"authRoles"):
+            accounts.put(auth_pb2.Role.FromString(role))
+        auth = dict(self._source.items(b"auth"))
+        if b"authRevision" in auth:
+            accounts.set_state(access_control(self._source), _number.unpack(auth[b"authRevision"])[0])

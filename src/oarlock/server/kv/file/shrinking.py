@@ -1,0 +1,120 @@
+"""Makes the file of a store smaller: when a client asks for it, and at a start if most of it is free.
+
+LMDB never makes its file smaller. So the records are copied into a new file.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing
+from itertools import islice
+from pathlib import Path
+
+import lmdb
+
+from oarlock.errors import StorageError
+from oarlock.server.kv.errors import StoreDamaged
+from oarlock.server.kv.file import environment, free_pages
+from oarlock.server.kv.file.environment import DATA_FILE
+from oarlock.server.kv.file.snapshot import StagedStore
+from oarlock.server.kv.records import Tables
+
+SHRINK_BYTES = 64 << 20
+"""A file with less free space is left as it is."""
+ROOM = 1.25
+"""Size of the new file, relative to the pages in use. The copy is denser; if it does not fit, the original
+stays."""
+_STEP_BYTES = 1 << 20
+_STEP_RECORDS = 2_000
+
+_log = logging.getLogger("oarlock.kv")
+
+
+def shrink(path: Path, staging: Path, map_bytes: int, check: Callable[[lmdb.Environment], object]) -> None:
+    """Rewrite the file in directory `path` if that is worth it. Takes some seconds for a million keys.
+
+    One of the two files is in place whenever the process dies.
+
+    Args:
+        staging: a directory for the new file, which must not exist.
+        map_bytes: minimum size of the new file.
+        check: raises `DataDirError` if the store may have tables that this version does not know.
+    """
+    file = path / DATA_FILE
+    if not file.exists() or file.stat().st_size < SHRINK_BYTES:
+        return
+    try:
+        env = environment.open_at(path, map_bytes)
+        try:
+            check(env)
+            page_size, pages = env.stat()["psize"], env.info()["last_pgno"] + 1
+            free = free_pages.count(file, page_size)
+            if free * 2 < pages or free * page_size < SHRINK_BYTES:
+                return
+            with closing(
+                Rewrite(env, staging, max(map_bytes, int((pages - free) * page_size * ROOM)))
+            ) as copy:
+                while copy.step():
+                    pass
+                os.replace(staging / DATA_FILE, file)
+        finally:
+            env.close()
+        _log.info("%s: returned %d MiB of free space to the disk", path, free * page_size >> 20)
+    except (lmdb.Error, OSError, StorageError) as error:
+        _log.warning("%s: could not shrink the key-value store: %s", path, error)
+
+
+class Rewrite:
+    """A copy of a store's records in a new file, made in steps. The store must not change meanwhile.
+
+    Raises:
+        StorageError, OSError, lmdb.Error: here or in `step`. `close` the copy then.
+    """
+
+    def __init__(self, source: lmdb.Environment, directory: Path, map_bytes: int) -> None:
+        environment.clear(directory)
+        directory.mkdir(mode=0o700)
+        try:
+            target = environment.open_at(directory, map_bytes)
+        except BaseException:
+            environment.clear(directory)
+            raise
+        self.prepared = StagedStore(directory, target, 0)
+        self._steps = _copy(source, target, directory / DATA_FILE)
+
+    def step(self) -> bool:
+        """Copy some records, for a few milliseconds. Returns whether there may be more."""
+        return next(self._steps, False)
+
+    def close(self) -> None:
+        """Stop reading the store, and delete the copy unless it has been moved. Idempotent."""
+        self._steps.close()
+        self.prepared.drop()
+
+
+def _copy(source: lmdb.Environment, target: lmdb.Environment, file: Path) -> Generator[bool]:
+    """Copy all records in order, which fills the pages completely."""
+    # LMDB can also copy a file without its free pages, but 0.9.36 may crash on keys with a long history.
+    old, new = Tables.of(source), Tables.of(target)
+    with source.begin() as reading, file.open("rb", buffering=0) as opened:
+        for name in Tables.__struct_fields__:
+            records = iter(reading.cursor(getattr(old, name)))
+            while some := list(_some(records)):
+                end = target.info()["last_pgno"] * target.stat()["psize"]
+                environment.read_in(opened.fileno(), end, end + 4 * _STEP_BYTES)
+                # Before version 3, lmdb only appends duplicates to the transaction's default table.
+                with target.begin(getattr(new, name), write=True) as writing, writing.cursor() as copy:
+                    if copy.putmulti(some, append=True)[1] < len(some):  # it skips what it cannot append
+                        raise StoreDamaged(f"the key-value store is damaged: table {name} is out of order")
+                yield True
+
+
+def _some(records: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+    left = _STEP_BYTES
+    for record in islice(records, _STEP_RECORDS):
+        yield record
+        left -= len(record[1])
+        if left <= 0:
+            return

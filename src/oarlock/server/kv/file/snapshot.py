@@ -1,0 +1,318 @@
+"""Copies a store's file while it is in use, and turns such a copy into a store again.
+
+**A snapshot is a store.** It is a copy of LMDB's file as it was at one moment, up to the last page in use.
+LMDB never changes a page that a read transaction can see, so an open read transaction *pins* the state of
+that moment. A worker thread reads the pages from the file, one after the other, while the store applies
+further commands. The first two pages are an exception: LMDB changes them in place, so they are read before
+the store applies anything else. In place of free pages, the copy has zeros, which take no disk space.
+
+**The pin moves on.** LMDB reuses no page that was freed after the pinned state, and a put frees about one.
+So a busy store would grow by gigabytes during a copy, and the next copy would take even longer. Instead, the
+event loop pins a newer state, too. The worker thread *rescues* the pages that were freed between the two, as
+far as it still has to copy them: it keeps them in memory. Then the event loop ends the older pin. So each
+page of the snapshot is copied, rescued, or still part of the pinned state.
+
+**A write never waits for a copy.** When the memory map has to grow, the event loop ends the read transaction,
+and the state is no longer pinned. The worker thread checks this after each piece of the file that it reads,
+and raises `CaptureFailed`. To keep that rare, `Store.capture` makes space before the copy begins.
+
+**Restoring a snapshot** builds a complete store in a separate directory, opens it and checks it. One rename
+of the data file then puts it in place. So even if the process dies, the store's directory contains either the
+old or the new store.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import shutil
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack
+from functools import partial
+from itertools import compress
+from pathlib import Path
+
+import lmdb
+
+from oarlock.errors import DiskFailure, StorageError
+from oarlock.machine.ports import CaptureFailed
+from oarlock.server.kv.file import environment, free_pages
+from oarlock.server.kv.file.environment import DATA_FILE, INITIAL_MAP_BYTES, LOCK_FILE
+
+PIECE_BYTES = 1 << 20
+"""Size of one chunk. Reading it from the page cache takes well under a millisecond.
+
+With smaller chunks, the copying thread would have to wait for the interpreter lock more often.
+"""
+ROOM_BYTES = 128 << 20
+"""Maximum free space in a prepared store's file, so that it need not grow right after it is installed."""
+RESCUED_BYTES_MAX = 64 << 20
+"""Limit of the rescued pages. While more would be needed, the pin stays where it is, and the store grows."""
+SYNC_BYTES = 8 << 20
+"""How often to sync a prepared store. It need not be durable, but the system would later write all of it at
+once, and the log would wait for seconds."""
+_PIECES_UNTIL_RETRY = 4
+"""Pieces to copy after a rescue found no room. Each leaves fewer pages to rescue."""
+META_PAGES = 2
+
+
+class StoreCapture:
+    """Copies a store's file while the store stays in use; implements `oarlock.machine.ports.Capture`.
+
+    Create it on the event loop's thread, between two batches.
+
+    Args:
+        file: LMDB's data file.
+        pin: a new read transaction, used only for this copy. While it is open, the copied state does not
+            change.
+        size: how many bytes of the file to copy.
+        page_size: the size of LMDB's pages, in bytes.
+        filled: roughly how much disk space the copy will take, in bytes.
+    """
+
+    def __init__(
+        self, file: Path, pin: lmdb.Transaction[bytes], size: int, page_size: int, filled: int = 0
+    ) -> None:
+        self._file = file
+        self.size = size
+        self.disk_bytes = filled
+        """Rough disk space of the copy, in bytes."""
+        self.copied = 0
+        """How many bytes were copied so far."""
+        self._page_size = page_size
+        self._pin: lmdb.Transaction[bytes] | None = pin
+        self._cancelled = False
+        self._ending = threading.Lock()
+        self._head = self._read_head()
+        self._newer_pin: lmdb.Transaction[bytes] | None = None
+        self._to_rescue: tuple[int, bytes] | None = None
+        """The transaction of `_pin`, and the first two pages as of `_newer_pin`. The event loop sets this,
+        and the worker thread clears it when it no longer needs `_pin`."""
+
+    def _read_head(self) -> bytes:
+        with self._file.open("rb", buffering=0) as opened:
+            return opened.read(META_PAGES * self._page_size)
+
+    def move_pin(self, env: lmdb.Environment) -> None:
+        """Let the store reuse the pages that the copy no longer needs. Call it between two batches."""
+        if self._to_rescue is not None:
+            return  # without waiting for the lock, which the worker thread may hold now
+        with self._ending:
+            if self._pin is None:
+                return
+            if self._newer_pin is not None:
+                self._pin.abort()
+                self._pin, self._newer_pin = self._newer_pin, None
+            try:
+                head = self._read_head()
+                self._newer_pin = env.begin()
+            except (OSError, lmdb.Error):
+                return  # the copy is just as good with the pin that it has
+            self._to_rescue = self._pin.id(), head
+
+    @property
+    def open(self) -> bool:
+        """Whether it still pins the state, and so keeps the store from reusing freed pages."""
+        return self._pin is not None
+
+    def chunks(self) -> Iterator[bytes]:
+        # The reading thread opens and closes the file itself: if another thread closed it, its descriptor
+        # might already belong to a socket.
+        try:
+            with self._file.open("rb", buffering=0) as opened:
+                opened.seek(len(self._head))
+                self._check(self._head)
+                pages = _Pages(opened.fileno(), self._head, self.size, self._page_size)
+                piece, rescue_from = self._head, 0
+                while True:
+                    self._check(piece)
+                    yield piece
+                    self.copied += len(piece)
+                    if self.copied == self.size:
+                        return
+                    if self.copied >= rescue_from and not self._rescue(pages):
+                        rescue_from = self.copied + _PIECES_UNTIL_RETRY * PIECE_BYTES
+                    piece = opened.read(min(self.size - self.copied, PIECE_BYTES))
+                    piece = pages.as_captured(piece, self.copied)
+        except OSError as error:
+            raise DiskFailure(f"{self._file}: cannot read the key-value store: {error}") from error
+
+    def _rescue(self, pages: _Pages) -> bool:
+        """Rescue what only the older pin protects. Return False if there is no room for that yet."""
+        if self._to_rescue is None:
+            return True
+        after, head = self._to_rescue
+        with self._ending:  # without the pins, the list of free pages could be overwritten while it is read
+            self._check(head)
+            numbers = pages.freed(head, after)
+        if rescued := pages.rescue(numbers, self.copied):
+            self._to_rescue = None
+        return rescued
+
+    def _check(self, piece: bytes) -> None:
+        """Raise unless the pin still holds: only then is the piece that was just read valid."""
+        if self._pin is None:
+            why = "the store needed the space" if self._cancelled else "it was closed"
+            raise CaptureFailed(f"{self._file}: the copy was abandoned: {why}")
+        if not piece:
+            raise DiskFailure(f"{self._file}: the file of the key-value store is shorter than it should be")
+
+    def close(self) -> None:
+        with self._ending:
+            pins, self._pin, self._newer_pin = (self._pin, self._newer_pin), None, None
+            for pin in pins:
+                if pin is not None:
+                    pin.abort()  # at any moment: the copying thread uses neither a transaction nor LMDB's map
+
+    def cancel(self) -> None:
+        """Abandon the copy: its next chunk raises `CaptureFailed`. Callable from any thread."""
+        self._cancelled = True
+        self.close()
+
+
+class _Pages:
+    """Knows where a snapshot differs from the file: in pages that were free, and in rescued ones.
+
+    It reads pages that were just in use through a map of its own. With a system call for each, the thread
+    would wait for the interpreter lock thousands of times.
+    """
+
+    def __init__(self, fd: int, head: bytes, size: int, page_size: int) -> None:
+        self._fd = fd
+        self._page_size = page_size
+        self._differs = bytearray(size // page_size)
+        """For each page of the snapshot, whether it was free or is rescued."""
+        for number in free_pages.freed(partial(os.pread, fd), head, page_size):
+            if number < len(self._differs):  # unless the list is damaged, or the pin has ended
+                self._differs[number] = True
+        self._rescued: dict[int, bytes] = {}
+
+    def freed(self, head: bytes, after: int) -> Iterable[int]:
+        """The pages that were freed after a transaction, up to the state of `head`."""
+        with mmap.mmap(self._fd, 0, access=mmap.ACCESS_READ) as file:
+            return free_pages.freed(lambda size, at: file[at : at + size], head, self._page_size, after)
+
+    def rescue(self, numbers: Iterable[int], offset: int) -> bool:
+        """Keep those of these pages that the snapshot needs from `offset` on, unless they are too many."""
+        size, first = self._page_size, offset // self._page_size
+        differs = self._differs
+        needed = [number for number in numbers if first <= number < len(differs) and not differs[number]]
+        if (len(self._rescued) + len(needed)) * size > RESCUED_BYTES_MAX:
+            return False
+        if needed:
+            with mmap.mmap(self._fd, 0, access=mmap.ACCESS_READ) as file:
+                for number in needed:
+                    self._rescued[number] = file[number * size : (number + 1) * size]
+                    differs[number] = True
+        return True
+
+    def as_captured(self, piece: bytes, offset: int) -> bytes:
+        """Return a piece of the file as it belongs in the snapshot."""
+        size, first = self._page_size, offset // self._page_size
+        if len(piece) % size:
+            raise OSError("the file is shorter than it should be")
+        differs = self._differs[first : first + len(piece) // size]
+        if True not in differs:
+            return piece
+        mended, zeros = bytearray(piece), bytes(size)
+        for place in compress(range(len(differs)), differs):
+            mended[place * size : (place + 1) * size] = self._rescued.pop(first + place, zeros)
+        return bytes(mended)
+
+
+class StagedStore:
+    """A complete store in a separate directory, opened and checked, ready to replace the member's store."""
+
+    def __init__(self, directory: Path, env: lmdb.Environment, applied_index: int) -> None:
+        self.directory = directory
+        self.env: lmdb.Environment | None = env
+        self.applied_index = applied_index
+
+    def move_to(self, directory: Path) -> lmdb.Environment:
+        """Replace the files in `directory`. Its old environment stays usable until it is closed.
+
+        The data file is moved last. LMDB resets its lock file whenever no other process has it open, so after
+        a crash between the two moves it does not matter which lock file is there.
+        """
+        env, self.env = self.env, None
+        if env is None:
+            raise StorageError(f"{self.directory}: this copy was already installed or dropped")
+        os.replace(self.directory / LOCK_FILE, directory / LOCK_FILE)
+        os.replace(self.directory / DATA_FILE, directory / DATA_FILE)
+        self.directory.rmdir()
+        return env
+
+    def drop(self) -> None:
+        """Delete it without installing it. Idempotent."""
+        env, self.env = self.env, None
+        if env is not None:
+            env.close()
+            shutil.rmtree(self.directory, ignore_errors=True)
+
+
+def staging_directory(path: Path) -> Path:
+    """Return the directory in which a store for `path` is prepared.
+
+    It is inside `path`, and so on the same disk, even if `path` is a link or a volume. Anything that is there
+    at a start is unfinished, and useless.
+    """
+    return path / "new"
+
+
+def prepare(
+    path: Path,
+    chunks: Iterable[bytes],
+    applied_index_of: Callable[[lmdb.Environment], int],
+    map_bytes: int = INITIAL_MAP_BYTES,
+) -> StagedStore:
+    """Write the chunks of a `StoreCapture` to a directory inside `path`, and open the result.
+
+    Args:
+        applied_index_of: reads the applied index from the store. Raises `DataDirError`.
+        map_bytes: minimum size of its map.
+
+    Raises:
+        StorageError: the chunks are not a complete store, or there is no space.
+    """
+    directory = staging_directory(path)
+    with ExitStack() as on_failure:
+        on_failure.callback(shutil.rmtree, directory, ignore_errors=True)
+        try:
+            environment.clear(directory)
+            directory.mkdir(mode=0o700, parents=True)
+            written = synced = 0
+            with (directory / DATA_FILE).open("xb", buffering=0) as file:
+                os.fchmod(file.fileno(), 0o600)
+                for chunk in chunks:
+                    # The pages are loaded before the write, so that the system keeps them single.
+                    os.ftruncate(file.fileno(), written + len(chunk))
+                    environment.read_in(file.fileno(), written, written + len(chunk))
+                    written += _write_all(file.fileno(), chunk)
+                    if written - synced >= SYNC_BYTES:
+                        os.fsync(file.fileno())
+                        synced = written
+                os.ftruncate(file.fileno(), written + min(written // 2, ROOM_BYTES))
+            env = environment.open_at(directory, map_bytes)
+            on_failure.callback(env.close)
+            expected = (int(env.info()["last_pgno"]) + 1) * int(env.stat()["psize"])
+            if written != expected:
+                raise StorageError(f"{path}: a snapshot of {written} bytes for a store of {expected}")
+            prepared = StagedStore(directory, env, applied_index_of(env))
+        except OSError as error:
+            raise StorageError(f"{directory}: cannot store the snapshot: {error}") from error
+        except lmdb.Error as error:
+            raise StorageError(f"{path}: the snapshot does not contain a key-value store: {error}") from error
+        on_failure.pop_all()
+        return prepared
+
+
+def _write_all(fd: int, chunk: bytes) -> int:
+    """Write the whole chunk.
+
+    If a write is cut short, by a full disk for example, the next one raises the reason.
+    """
+    rest = memoryview(chunk)
+    while rest:
+        rest = rest[os.write(fd, rest) :]
+    return len(chunk)

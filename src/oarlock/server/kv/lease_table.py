@@ -1,0 +1,180 @@
+"""Stores the leases: which exist, when they expire, and which keys are attached to them.
+
+`oarlock.server.kv.apply.leases` decides whether a lease has expired, and ends it.
+
+Three LMDB tables hold the leases:
+
+- `leases`: ID (8 bytes, big-endian) → TTL in seconds, deadline, and the lease's time in `due`.
+- `attached`: ID → the keys that are attached to the lease, as LMDB's sorted duplicates. `Writer` updates them
+  when it puts or deletes a key.
+- `due`: when each lease has to be checked next, as (time, ID) in the order of time.
+
+Times are those of the commands in the log (`Command.time`), in milliseconds. A renewal changes the deadline,
+but not the entry in `due`. When the time of that entry has come, the lease is checked. If it was renewed, the
+entry moves to the new deadline; otherwise, the lease ends. So a renewal writes only one record.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from oarlock.errors import invariant
+from oarlock.server.kv.errors import LeaseNotFound
+from oarlock.server.kv.records import MAX_STORED_KEY
+from oarlock.server.kv.scan import Index
+
+if TYPE_CHECKING:
+    import lmdb
+
+    from oarlock.server.kv.records import Tables
+
+pack_id = struct.Struct(">q").pack
+"""Lease ID → its key in the tables. IDs are int64 in the API, and never 0."""
+_unpack_id = struct.Struct(">q").unpack
+_record = struct.Struct(">QQQ")
+_due = struct.Struct(">Qq")
+
+
+Place = tuple[int, int]
+"""An entry in `due`: when to check a lease, and its ID."""
+BEGINNING: Place = (0, 0)
+
+
+class Lease(msgspec.Struct, frozen=True, gc=False):
+    """A lease, as stored: its ID, time to live and expiry."""
+
+    id: int
+    ttl: int
+    """Seconds that the lease lives after each renewal."""
+    deadline: int
+    """When it expires, by the cluster's clock. It exists, with its keys, until a command ends it."""
+
+
+class Leases:
+    """Reads and changes leases, within one transaction of the store."""
+
+    __slots__ = ("_attached", "_due", "_leases", "_pairs", "_tables", "_txn")
+
+    def __init__(self, txn: lmdb.Transaction[bytes], tables: Tables) -> None:
+        self._txn = txn
+        self._tables = tables
+        self._leases = tables.leases
+        self._attached = tables.attached
+        self._due = tables.due
+        self._pairs = Index(txn, tables)
+
+    # ---- Reading
+
+    def check(self, lease_id: int) -> None:
+        """Raise `LeaseNotFound` unless the lease exists."""
+        if self._txn.get(pack_id(lease_id), db=self._leases) is None:
+            raise LeaseNotFound(lease_id)
+
+    def get(self, lease_id: int) -> Lease | None:
+        found = self._txn.get(pack_id(lease_id), db=self._leases)
+        return None if found is None else Lease(lease_id, *_record.unpack(found)[:2])
+
+    def ttls(self, lease_ids: Iterable[int]) -> list[int]:
+        """The TTL of each lease in seconds, 0 for one that does not exist."""
+        get = self._txn.cursor(self._leases).get
+        return [_record.unpack(found)[0] if (found := get(pack_id(each))) else 0 for each in lease_ids]
+
+    def all(self) -> list[Lease]:
+        """All leases, sorted by expiry."""
+        with self._txn.cursor(self._leases) as cursor:
+            found = [Lease(*_unpack_id(key), *_record.unpack(record)[:2]) for key, record in cursor]
+        return sorted(found, key=lambda lease: (lease.deadline, lease.id))
+
+    def pairs(self, lease_id: int) -> list[tuple[bytes, bytes]]:
+        """The pairs with this lease in key order, as (stored key, entry) of `index`."""
+        with self._txn.cursor(self._attached) as cursor:
+            stored = list(cursor.iternext_dup()) if cursor.set_key(pack_id(lease_id)) else []
+        found = [(key, self._txn.get(key, b"", self._tables.index)) for key in stored]
+        if any(len(key) == MAX_STORED_KEY for key in stored):
+            found.sort(key=lambda item: self._pairs.key(*item))
+        return found
+
+    def count(self, lease_id: int) -> int:
+        """The number of pairs with this lease."""
+        with self._txn.cursor(self._attached) as cursor:
+            return cursor.count() if cursor.set_key(pack_id(lease_id)) else 0
+
+    def keys(self, lease_id: int) -> list[bytes]:
+        return [self._pairs.key(*item) for item in self.pairs(lease_id)]
+
+    def due(self, time: int, at_most: int) -> list[int]:
+        """Leases to check at `time`: they have expired, or may have been renewed."""
+        return [lease_id for _, lease_id in self.filed(BEGINNING, time, at_most)]
+
+    def filed(self, after: Place, time: int, at_most: int) -> list[Place]:
+        """The entries in `due` up to `time`, without those up to `after`."""
+        found: list[Place] = []
+        with self._txn.cursor(self._due) as cursor:
+            if not cursor.set_range(_due.pack(*after)):
+                return found
+            for key in cursor.iternext(keys=True, values=False):
+                place = _due.unpack(key)
+                if place[0] > time or len(found) == at_most:
+                    break
+                if place != after:
+                    found.append(place)
+        return found
+
+    def any(self) -> bool:
+        """Whether there are leases."""
+        with self._txn.cursor(self._leases) as cursor:
+            return cursor.first()
+
+    # ---- Writing
+
+    def grant(self, lease_id: int, ttl: int, time: int) -> None:
+        """Create a lease that does not exist yet."""
+        deadline = time + 1000 * ttl
+        self._txn.put(pack_id(lease_id), _record.pack(ttl, deadline, deadline), db=self._leases)
+        self._txn.put(_due.pack(deadline, lease_id), b"", db=self._due)
+
+    def renew(self, lease_ids: Iterable[int], time: int) -> list[int]:
+        """Renew leases. Returns the TTL of each in seconds, 0 for one that does not exist."""
+        cursor = self._txn.cursor(self._leases)  # it stays at each lease, so the put needs no second search
+        get, put = cursor.get, cursor.put
+        ttls = []
+        for lease_id in lease_ids:
+            key = pack_id(lease_id)
+            found = get(key)
+            if found is None:
+                ttls.append(0)
+                continue
+            ttl, _, filed = _record.unpack(found)
+            put(key, _record.pack(ttl, time + 1000 * ttl, filed))
+            ttls.append(ttl)
+        return ttls
+
+    def refile(self, lease_id: int) -> None:
+        """Move the entry in `due` to the current deadline, because the lease was renewed meanwhile."""
+        ttl, deadline, filed = _record.unpack(self._found(lease_id))
+        self._txn.delete(_due.pack(filed, lease_id), db=self._due)
+        self._txn.put(_due.pack(deadline, lease_id), b"", db=self._due)
+        self._txn.put(pack_id(lease_id), _record.pack(ttl, deadline, deadline), db=self._leases)
+
+    def remove(self, lease_id: int) -> None:
+        """Remove a lease whose keys have been deleted."""
+        _, _, filed = _record.unpack(self._found(lease_id))
+        self._txn.delete(_due.pack(filed, lease_id), db=self._due)
+        self._txn.delete(pack_id(lease_id), db=self._leases)
+
+    def attach(self, lease_id: int, stored: bytes) -> None:
+        """Attach a live pair, given by its stored key, to the lease."""
+        self._txn.put(pack_id(lease_id), stored, db=self._attached)
+
+    def detach(self, lease_id: int, stored: bytes) -> None:
+        """Detach a pair from the lease: it has another one now, or was deleted."""
+        self._txn.delete(pack_id(lease_id), stored, db=self._attached)
+
+    def _found(self, lease_id: int) -> bytes:
+        found = self._txn.get(pack_id(lease_id), b"", self._leases)
+        invariant(found != b"", "only a lease that exists is changed")
+        return found

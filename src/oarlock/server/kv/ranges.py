@@ -1,0 +1,157 @@
+"""Answers range requests: filters, order, limit and count, as defined by etcd.
+
+`count` is the number of keys in the range, before filters and limit. The index has the keys, so no record is
+read to count them. In key order and without filters, only the returned records are read. Otherwise, all
+records of the range are read, filtered and sorted before the limit applies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.server.kv.budget import ReadBudget
+from oarlock.server.kv.errors import InvalidSortOption, KeyNotProvided
+from oarlock.server.kv.results import RangeResult
+from oarlock.server.kv.scan import Index, TooManyKeys
+
+_KeyValue = kv_pb2.KeyValue
+_decode = kv_pb2.KeyValue.FromString
+_Request = rpc_pb2.RangeRequest
+
+_TARGETS: dict[int, Callable[[kv_pb2.KeyValue], Any]] = {
+    _Request.KEY: lambda pair: pair.key,
+    _Request.VERSION: lambda pair: pair.version,
+    _Request.CREATE: lambda pair: pair.create_revision,
+    _Request.MOD: lambda pair: pair.mod_revision,
+    _Request.VALUE: lambda pair: pair.value,
+}
+_ORDERS = frozenset(_Request.SortOrder.values())
+_SMALL_BYTES = 512
+"""Size of a pair whose value takes less memory than its decoded form does anyway."""
+
+
+def check_range(request: rpc_pb2.RangeRequest) -> None:
+    """Raise the errors that do not depend on the state: `KeyNotProvided`, `InvalidSortOption`."""
+    if not request.key:
+        raise KeyNotProvided
+    if request.sort_order not in _ORDERS or request.sort_target not in _TARGETS:
+        # As in etcd's later releases; an unknown target crashes 3.5.1.
+        raise InvalidSortOption
+
+
+def read(
+    index: Index,
+    request: rpc_pb2.RangeRequest,
+    revision: int,
+    at_most: int = 0,
+    bytes_max: int = 0,
+    answer_max: int = 0,
+    budget: ReadBudget | None = None,
+) -> RangeResult:
+    """Answer `request` from `index`.
+
+    Args:
+        revision: the store's. The caller has checked the requested revision against it.
+        at_most: maximum number of keys in the range; 0: no limit.
+        bytes_max: maximum size of the pairs that are read; 0: no limit.
+        answer_max: maximum size of the pairs that are returned in memory; 0: no limit.
+        budget: lets pairs stay in the store, unless the request is for keys only or sorts by value. A range
+            with a limit that exceeds the budget is shortened.
+
+    Raises:
+        KvError: KeyNotProvided, InvalidSortOption.
+        TooManyKeys: a maximum was exceeded.
+    """
+    key = request.key
+    if key and request.ByteSize() == len(key) + 2 and budget is None:  # most reads have only a key
+        found = index.current(key)
+        kvs = [] if found is None else index.records((found,), bytes_max or answer_max)
+        return RangeResult(revision, kvs, False, len(kvs))
+    check_range(request)
+    at = request.revision if 0 < request.revision < revision else 0
+    entries = index.find(key, request.range_end, at, at_most)
+    count = len(entries)
+    if request.count_only:
+        return RangeResult(revision, (), False, count)
+    limit = request.limit
+    filtered = bool(
+        request.min_mod_revision
+        or request.max_mod_revision
+        or request.min_create_revision
+        or request.max_create_revision
+    )
+    ordered = bool(request.sort_order or request.sort_target)
+    if limit > 0 and not filtered and not request.sort_order:
+        # One more than the limit: if only a sort target is given, etcd sorts just these.
+        entries = entries[: limit + 1]
+    if budget is not None and not request.keys_only and request.sort_target != _Request.VALUE:
+        if filtered or ordered:
+            pairs = _decode_kept(request, map(index.record, entries), filtered, answer_max, bare=True)
+            _sort(request, pairs)
+            entries = [entry for pair in pairs for entry in index.find(pair.key, b"", at)]
+        wanted = entries[:limit] if limit > 0 else entries
+        kvs, unread, taken = budget.take(index, wanted, at or revision)
+        if taken < len(wanted) and (limit <= 0 or not taken):
+            raise TooManyKeys
+        return RangeResult(revision, kvs, taken < len(entries), count, unread)
+    if filtered or ordered or request.keys_only:
+        # These may be all pairs of the store, so only the ones that are kept stay in memory.
+        records = index.records(entries, bytes_max) if bytes_max else map(index.record, entries)
+        bare = request.keys_only and request.sort_target != _Request.VALUE
+        pairs = _decode_kept(request, records, filtered, answer_max, bare=bare)
+        if ordered:
+            _sort(request, pairs)
+        if request.keys_only:
+            for pair in pairs:
+                pair.value = b""
+        kvs = [pair.SerializeToString() for pair in pairs]
+    else:
+        kvs = index.records(entries, bytes_max or answer_max)
+    more = 0 < limit < len(kvs)
+    return RangeResult(revision, kvs[:limit] if more else kvs, more, count)
+
+
+def _decode_kept(
+    request: rpc_pb2.RangeRequest, records: Iterable[bytes], filtered: bool, bytes_max: int, *, bare: bool
+) -> list[kv_pb2.KeyValue]:
+    """Decode the pairs that belong to the answer, without their values if `bare`.
+
+    With a limit the list may grow beyond it, but not beyond `bytes_max`: then the excess is dropped.
+    """
+    pairs, size = [], 0
+    for record in records:
+        pair = _decode(record)
+        if filtered and not _passes(request, pair):
+            continue
+        if bare:
+            pair.value = b""
+            if len(record) > _SMALL_BYTES:  # a message keeps the memory of every value that it ever had
+                pair = _decode(pair.SerializeToString())
+        pairs.append(pair)
+        if bytes_max:
+            size += pair.ByteSize()
+            if size > bytes_max:
+                if request.limit > 0:
+                    _sort(request, pairs)
+                    del pairs[request.limit + 1 :]
+                    size = sum(pair.ByteSize() for pair in pairs)
+                if size > bytes_max // 2:  # otherwise each further record might trigger another sort
+                    raise TooManyKeys
+    return pairs
+
+
+def _passes(request: rpc_pb2.RangeRequest, pair: kv_pb2.KeyValue) -> bool:
+    """Whether `pair` is within all bounds. A bound of 0 does not count."""
+    return not (
+        (request.max_mod_revision and pair.mod_revision > request.max_mod_revision)
+        or (request.min_mod_revision and pair.mod_revision < request.min_mod_revision)
+        or (request.max_create_revision and pair.create_revision > request.max_create_revision)
+        or (request.min_create_revision and pair.create_revision < request.min_create_revision)
+    )
+
+
+def _sort(request: rpc_pb2.RangeRequest, pairs: list[kv_pb2.KeyValue]) -> None:
+    """Sort by the target, ascending if only a target was given. Ties keep key order."""
+    pairs.sort(key=_TARGETS[request.sort_target], reverse=request.sort_order == _Request.DESCEND)

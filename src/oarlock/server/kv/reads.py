@@ -1,0 +1,310 @@
+"""Reads the store: keys, history, leases, users and hashes.
+
+Short reads run on the event loop's thread, and see the state after the latest batch. The methods named
+`…_in_thread` are for reads that take longer than a few milliseconds, and run in another thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from functools import wraps
+from pathlib import Path
+from typing import Concatenate, ParamSpec, TypeVar
+
+from msgspec.structs import replace
+
+from oarlock.errors import invariant
+from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.kv import ranges, state
+from oarlock.server.kv.apply import compaction, costly_writes
+from oarlock.server.kv.apply import txn as txns
+from oarlock.server.kv.auth.rights import Access, Auth, Caller
+from oarlock.server.kv.auth.tables import Accounts
+from oarlock.server.kv.auth.tokens import Tokens
+from oarlock.server.kv.budget import ReadBudget
+from oarlock.server.kv.corruption import DAMAGE
+from oarlock.server.kv.errors import Compacted, FutureRevision, StoreDamaged
+from oarlock.server.kv.file.mapped_file import MappedFile
+from oarlock.server.kv.hashing import Hasher
+from oarlock.server.kv.history import News
+from oarlock.server.kv.lease_table import Leases
+from oarlock.server.kv.records import ENTRY_SIZE
+from oarlock.server.kv.requests import Transaction
+from oarlock.server.kv.results import HistoryHash, LazyPairs, RangeResult, TxnResult
+from oarlock.server.kv.scan import Index
+from oarlock.server.kv.slices import LACKS_REVISIONS, Slice, hash_slice
+
+ANSWERS_BYTES_MAX = 256 << 20
+"""Limit of the pairs that one read returns in memory, which takes four times as much while it is encoded and
+sent. It is also the limit of one batch of commands: twice that of a single command. A batch may have
+thousands of them, also when a starting member replays the log, and every member has to survive it."""
+PIECE_BYTES = 256 << 10
+"""Pairs that `read_on` returns at a time, plus the one that exceeds this size."""
+PIECE_PAIRS = 1_000
+"""The most pairs that `read_on` returns at a time: they take about a millisecond."""
+
+Result = TypeVar("Result")
+P = ParamSpec("P")
+
+
+def _reports_damage(read: Callable[Concatenate[ReadableFile, P], Result]) -> Callable[..., Result]:
+    """Let a reading method call `on_damage` if it finds that the store is damaged."""
+
+    @wraps(read)
+    def reading(self: ReadableFile, *args: P.args, **kwargs: P.kwargs) -> Result:
+        try:
+            return read(self, *args, **kwargs)
+        except DAMAGE as error:
+            self.on_damage(error)
+            raise
+
+    return reading
+
+
+class ReadableFile(MappedFile):
+    """The store's file with everything that reads it. The base class of `Store`, which also writes."""
+
+    revision: int
+    """The main revision: counts the changes, starting at `state.FIRST_REVISION`."""
+    compact_revision: int
+    """Reads below it fail with `Compacted`. -1: nothing has been compacted yet."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(path)
+        self.on_damage: Callable[[Exception], None] = lambda error: None
+        """Called, in any thread, with an error that shows that the store is damaged."""
+        self.unremovable = ""
+        """The damage that keeps compacted history from being removed."""
+        self._kept: list[int] = []
+        """The `compact_revision` at the start of each read that keeps history."""
+
+    @_reports_damage
+    def range(self, request: rpc_pb2.RangeRequest, at_most: int = 0, bytes_max: int = 0) -> RangeResult:
+        """Answer a range request from the current state, or at `request.revision`.
+
+        Raises:
+            KvError: KeyNotProvided, InvalidSortOption, FutureRevision, Compacted.
+            TooManyKeys: the range has more than `at_most` keys or `bytes_max` bytes (unless 0). Use
+            `range_in_thread`.
+        """
+        self._check_revision(request.revision)
+        return ranges.read(self._current_view(), request, self.revision, at_most, bytes_max)
+
+    def get(self, key: bytes) -> bytes | None:
+        """The encoded current pair of `key`, or None: a faster `range` for requests with only a key."""
+        try:
+            view = self._current_view()
+            entry = view.current(key)
+            return None if entry is None else view.record(entry)
+        except DAMAGE as error:
+            self.on_damage(error)
+            raise
+
+    def count_txn_get(self) -> None:
+        """Take note that `get` has answered a transaction. A store with metrics counts that."""
+
+    @_reports_damage
+    def history(self, start: int, stop: int, count: int, size: int) -> tuple[News, int]:
+        """The changes from revision `start`, which must not be below `compact_revision`, to `stop`.
+
+        See `Index.history`.
+        """
+        return self._current_view().history(start, stop, count, size)
+
+    @_reports_damage
+    def history_of(
+        self, keys: Iterable[bytes], start: int, stop: int, count: int, size: int
+    ) -> tuple[News, int]:
+        """Like `history`, for some keys only."""
+        return self._current_view().history_of(keys, start, stop, count, size)
+
+    @_reports_damage
+    def before(self, key: bytes, revision: int) -> bytes | None:
+        """The encoded pair that `revision` replaced or deleted; None if there is none, or not any more."""
+        if revision <= self.compact_revision:
+            return None
+        view = self._current_view()
+        entry = view.at(key, revision - 1)
+        return None if entry is None else view.record(entry)
+
+    def range_in_thread(self, request: rpc_pb2.RangeRequest, budget: ReadBudget | None = None) -> RangeResult:
+        """Like `range`, for another thread. The state is at least as new as at the time of the call.
+
+        Raises:
+            TooManyKeys: the result is too large for any response.
+        """
+        with self._view_in_thread() as (index, revision, _):
+            self._check_revision(request.revision)
+            return ranges.read(index, request, revision, answer_max=ANSWERS_BYTES_MAX, budget=budget)
+
+    def read_on(self, unread: LazyPairs) -> Iterator[list[bytes]]:
+        """Yield the rest of a large result, a few pairs at a time. The store may change in between.
+
+        Raises:
+            Compacted: a pair has been removed meanwhile. `keeping_history` prevents that.
+        """
+        start = 0
+        while start < len(unread.entries):
+            pairs = self._piece(unread, start)
+            start += len(pairs) * ENTRY_SIZE
+            yield pairs
+
+    @_reports_damage
+    def _piece(self, unread: LazyPairs, start: int) -> list[bytes]:
+        pairs, left = [], PIECE_BYTES
+        end = min(start + PIECE_PAIRS * ENTRY_SIZE, len(unread.entries))
+        with self._env.begin() as txn:  # the event loop's view may be older than the thread's was
+            index = Index(txn, self._tables)
+            while left > 0 and start < end:
+                try:
+                    pairs.append(index.record(unread.entries[start : start + ENTRY_SIZE]))
+                except StoreDamaged:
+                    compacted = state.load(txn, self._tables.meta)[2]
+                    if compacted > unread.revision:
+                        raise Compacted(unread.revision, compacted) from None
+                    raise
+                left -= len(pairs[-1])
+                start += ENTRY_SIZE
+        return pairs
+
+    @contextmanager
+    def keeping_history(self) -> Iterator[None]:
+        """Delay the removal of what later compactions hide."""
+        self._kept.append(compacted := self.compact_revision)
+        try:
+            yield
+        finally:
+            self._kept.remove(compacted)
+
+    @_reports_damage
+    def read_txn(self, request: Transaction, at_most: int = 0, bytes_max: int = 0) -> TxnResult:
+        """Answer a transaction that only reads (`txn.is_read`) from the current state.
+
+        Raises:
+            KvError: FutureRevision, Compacted.
+            TooManyKeys: as for `range`, for all its parts together. Use `read_txn_in_thread`.
+        """
+        view = self._current_view()
+        return txns.read(view, request, self.revision, self.compact_revision, at_most, bytes_max)
+
+    def work_of(self, write: costly_writes.Write, at_most: float) -> float:
+        """Estimate the work of `write` for each member, in units of the largest write that is accepted.
+
+        Raises:
+            TooManyKeys: it is more than `at_most`. Use `work_in_thread`.
+        """
+        view = self._current_view
+        return costly_writes.work_of(view, write, self.revision, self.compact_revision, at_most)
+
+    def work_in_thread(self, write: costly_writes.Write) -> float:
+        """Like `work_of`, for another thread and up to 1."""
+        with self._view_in_thread() as (index, revision, compacted):
+            return costly_writes.work_of(lambda: index, write, revision, compacted)
+
+    def read_txn_in_thread(self, request: Transaction, budget: ReadBudget | None = None) -> TxnResult:
+        """Like `read_txn`, for another thread.
+
+        Raises:
+            TooManyKeys: the result is too large for any response.
+        """
+        with self._view_in_thread() as (index, revision, compacted):
+            return txns.read(index, request, revision, compacted, answer_max=ANSWERS_BYTES_MAX, budget=budget)
+
+    @property
+    def accounts(self) -> Accounts:
+        """The current users and roles. Do not keep the object."""
+        return Accounts(self._current_view().txn, self._tables.auth)
+
+    @property
+    def tokens(self) -> Tokens:
+        """The current tokens. Do not keep the object."""
+        return Tokens(self._current_view().txn, self._tables.auth)
+
+    @property
+    def leases(self) -> Leases:
+        """The current leases. Do not keep the object."""
+        return Leases(self._current_view().txn, self._tables)
+
+    def leases_in_thread(self, read: Callable[[Leases], Result]) -> Result:
+        """The result of `read` on the current leases, for another thread: it may take long."""
+        with self._view_in_thread() as (index, _, _):
+            return read(Leases(index.txn, self._tables))
+
+    def access(self, auth: Auth, caller: Caller) -> Access:
+        """The rights of `caller` now; `auth` is this store's. Do not keep the object."""
+        return Access(self._current_view(), self._tables, auth, caller)
+
+    def hash(self, revision: int = 0) -> int:
+        """The hash of `hash_history`, without its revisions."""
+        return self.hash_history(revision).hash
+
+    def hash_history(self, revision: int = 0) -> HistoryHash:
+        """Hash the whole history up to `revision`, or all of it for 0.
+
+        The hash is equal on all members with that revision. Takes time in proportion to the store's size. May
+        run in another thread while batches are applied.
+
+        Raises:
+            KvError: FutureRevision, Compacted.
+        """
+        hasher: Hasher | None = None
+        while True:
+            with self._reading():
+                invariant(not self._closed, "the store is closed")
+                with self._env.begin() as txn:
+                    _, current, compacted = state.load(txn, self._tables.meta)
+                    if hasher is None or hasher.compacted != compacted:
+                        if revision > current:
+                            raise FutureRevision(revision, current)
+                        if 0 < revision <= compacted:
+                            raise Compacted(revision, compacted)
+                        began, hasher = current, Hasher(max(revision, 0) if revision else current, compacted)
+                    if not hasher.read_on(txn, self._tables):
+                        return HistoryHash(hasher.value, began, compacted)
+
+    def hash_slice(self, part: Slice) -> tuple[Slice, bytes, Slice | None] | None:
+        """Hash a small part of the history, in another thread.
+
+        Returns:
+            The slice, its hash, and the next slice. If `part` names no revision, the current one is used.
+            None: this member has applied too little or too much of the log, or has yet to remove compacted
+            history.
+        """
+        with self._reading():
+            invariant(not self._closed, "the store is closed")
+            with self._env.begin() as txn:
+                applied, revision, compacted = state.load(txn, self._tables.meta)
+                if not part.applied:
+                    part = replace(part, applied=applied, revision=revision, compacted=compacted)
+                if applied < part.applied or compacted != part.compacted:
+                    return None
+                if self.unremovable:
+                    raise StoreDamaged(self.unremovable)  # otherwise, the stores would never be compared
+                if applied != part.applied and not part.table.has_history:
+                    return None
+                if compaction.is_due(txn, self._tables, compacted):
+                    return None
+                if revision < part.revision:
+                    return part, LACKS_REVISIONS, part.following(b"")
+                value, following = hash_slice(txn, self._tables, part)
+                return part, value, part.following(following)
+
+    @contextmanager
+    def _view_in_thread(self) -> Iterator[tuple[Index, int, int]]:
+        """The current index, revision and compacted revision, for another thread."""
+        with self._reading():
+            invariant(not self._closed, "the store is closed")
+            with self._env.begin() as txn:
+                try:
+                    _, revision, compacted = state.load(txn, self._tables.meta)
+                    yield Index(txn, self._tables), revision, compacted
+                except DAMAGE as error:
+                    self.on_damage(error)
+                    raise
+
+    def _check_revision(self, revision: int) -> None:
+        if revision > self.revision:
+            raise FutureRevision(revision, self.revision)
+        if 0 < revision < self.compact_revision:
+            raise Compacted(revision, self.compact_revision)

@@ -1,0 +1,131 @@
+"""The layout of the key-value store's tables in LMDB.
+
+`revisions`: revision → change. The key has two parts: the main revision (8 bytes), which all changes of one
+command share, and the sub revision (4 bytes), which numbers these changes. Both are big-endian, so a new
+record always comes last. The value is the `mvccpb.KeyValue` in protobuf, as clients receive it, so ranges are
+answered without decoding. The record of a deletion has only the key and mod_revision.
+
+`index`: key → the revisions that changed the key, as LMDB's sorted duplicates of fixed size. They are stored
+*inverted* (2**64-1 - main), so the newest comes first. That makes each read a single lookup. The first
+duplicate leads to the key's current state. To read the state at revision R, take the first duplicate that is
+not less than the inverted R.
+
+`leases`, `attached` and `due`: see `oarlock.server.kv.lease_table`. `auth`: see
+`oarlock.server.kv.auth.tables`. `meta`: see `oarlock.server.kv.store`.
+
+**Long keys.** LMDB limits keys to 511 bytes, etcd does not. Keys of up to 478 bytes are stored as they are. A
+longer key is stored as its first 479 bytes, followed by the SHA-256 of the whole key. That makes 511 bytes, a
+length that no short key has. Stored keys have the same order as the full keys, except for long keys with the
+same first 479 bytes. `oarlock.server.kv.scan` sorts those by the full keys, which the records contain.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from oarlock.errors import invariant
+
+if TYPE_CHECKING:
+    import lmdb
+
+MAX_STORED_KEY = 511
+"""LMDB's limit, for keys and for duplicates."""
+LONG_PREFIX = MAX_STORED_KEY - hashlib.sha256().digest_size
+SHORT_KEY = LONG_PREFIX - 1
+"""The longest key that is stored as it is, in bytes."""
+
+MAIN_TOP = (1 << 64) - 1
+SUB_TOP = (1 << 32) - 1
+
+_REVISION = struct.Struct(">QI")
+_ENTRY = struct.Struct(">QIQQ")
+ENTRY_SIZE = _ENTRY.size
+CREATED_AT = 12
+VERSION_AT = 20
+NO_VERSION = bytes(8)
+"""The version field of a deletion's entry."""
+DELETION_TAG = 0x18
+"""The byte after the key in the record of a deletion: the protobuf tag of mod_revision. In all other records,
+create_revision comes next."""
+
+revision_key = _REVISION.pack
+"""(main, sub) → key in `revisions`."""
+unpack_revision = _REVISION.unpack
+"""The inverse of `revision_key`."""
+pack_entry = _ENTRY.pack
+"""(MAIN_TOP - main, SUB_TOP - sub, create_revision, version) → entry; version 0 means a deletion.
+
+The create_revision of a pair with a lease has `LEASED` added: a command that replaces the pair must then read
+its lease."""
+unpack_history = struct.Struct(">12xQQ").unpack
+"""Entry → (create_revision, possibly with `LEASED`; version)."""
+LEASED = 1 << 63
+
+
+def history_of(entry: bytes) -> tuple[int, int, int]:
+    """The version, create_revision and mod_revision of an entry's pair."""
+    main, _, created, version = _ENTRY.unpack(entry)
+    return version, created & ~LEASED, MAIN_TOP - main
+
+
+class Tables(msgspec.Struct, frozen=True):
+    """The LMDB tables of one open store."""
+
+    revisions: lmdb._Database
+    index: lmdb._Database
+    leases: lmdb._Database
+    attached: lmdb._Database
+    due: lmdb._Database
+    auth: lmdb._Database
+    meta: lmdb._Database
+
+    @classmethod
+    def of(cls, env: lmdb.Environment) -> Tables:
+        """Open the tables in `env`, and create them if necessary."""
+        return cls(
+            revisions=env.open_db(b"revisions"),
+            index=env.open_db(b"index", dupsort=True, dupfixed=True),
+            leases=env.open_db(b"leases"),
+            attached=env.open_db(b"attached", dupsort=True),
+            due=env.open_db(b"due"),
+            auth=env.open_db(b"auth"),
+            meta=env.open_db(b"meta"),
+        )
+
+
+invariant(LONG_PREFIX > SHORT_KEY and ENTRY_SIZE <= MAX_STORED_KEY, "the layout does not fit LMDB's limits")
+
+
+def stored_key(key: bytes) -> bytes:
+    """The key under which `index` stores `key`, which must not be empty."""
+    if len(key) <= SHORT_KEY:
+        return key
+    return key[:LONG_PREFIX] + hashlib.sha256(key).digest()
+
+
+def key_span(record: bytes | memoryview) -> tuple[int, int]:
+    """Start and end of the key in a record, whose first field it is. Other fields are not decoded."""
+    size, at = record[1], 2
+    while size >> 7 * (at - 1):  # a varint: the highest bit so far says that another byte follows
+        size += (record[at] - 1) << 7 * (at - 1)
+        at += 1
+    return at, at + size
+
+
+def is_deletion(entry: bytes) -> bool:
+    return entry[VERSION_AT:] == NO_VERSION
+
+
+def record_key(entry: bytes) -> bytes:
+    """The key in `revisions` of the record that `entry` points to."""
+    main, sub = _REVISION.unpack_from(entry)
+    return _REVISION.pack(MAIN_TOP - main, SUB_TOP - sub)
+
+
+def newest_at(revision: int) -> bytes:
+    """A prefix that sorts before every entry of `revision` or older, and after every newer one."""
+    return _REVISION.pack(MAIN_TOP - revision, 0)

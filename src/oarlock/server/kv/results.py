@@ -1,0 +1,147 @@
+"""Results of commands and reads. Key-value pairs are encoded as `mvccpb.KeyValue`, ready to be sent."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+
+class PutResult(msgspec.Struct, frozen=True, gc=False):
+    """The result of a put."""
+
+    revision: int
+    """The store's revision after it, which is the pair's mod_revision."""
+    prev_kv: bytes | None = None
+    """The previous pair, if it was requested and existed."""
+
+
+class DeleteResult(msgspec.Struct, frozen=True, gc=False):
+    """The result of a deletion."""
+
+    revision: int
+    """The store's revision after it. Unchanged if there was nothing to delete."""
+    deleted: int
+    prev_kvs: Sequence[bytes] = ()
+    """The deleted pairs in key order, if they were requested."""
+
+
+class LeaseResult(msgspec.Struct, frozen=True, gc=False):
+    """The result of granting or renewing leases."""
+
+    revision: int
+    """The store's revision, which this does not change."""
+    time: int
+    """The cluster's clock at the command, in milliseconds."""
+    ttls: Sequence[int]
+    """Seconds until each lease expires; 0: it does not exist."""
+
+
+class CompactResult(msgspec.Struct, frozen=True, gc=False):
+    """The result of a compaction. Each member removes the old history afterwards, on its own."""
+
+    revision: int
+    """The store's revision, which compaction does not change."""
+
+
+class AlarmResult(msgspec.Struct, frozen=True, gc=False):
+    """The result of listing, raising or clearing alarms."""
+
+    alarms: Sequence[tuple[int, int]]
+    """Kind (`AlarmType`) and member ID of each alarm."""
+
+
+class AuthResult(msgspec.Struct, frozen=True, gc=False):
+    """The result of a change of users, roles or tokens."""
+
+    revision: int
+    """The store's revision, which this does not change."""
+
+
+class HistoryHash(msgspec.Struct, frozen=True, gc=False):
+    """The hash of one member's data: equal on members with the same `revision` and `compact_revision`."""
+
+    hash: int
+    revision: int
+    """The store's revision when hashing began, whatever revision was requested."""
+    compact_revision: int
+
+
+class HashReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """A member's report about the hash of its data, sent through the log for the corruption check."""
+
+    # Members of version 0.1 only know the first three fields.
+    hash: int
+    revision: int
+    compact_revision: int
+    member: int = 0
+    """The reporting member; 0: the leader at that time, of version 0.1."""
+    held: HistoryHash | None = None
+    """Replaces the first three fields, which then mean nothing."""
+    asks: bool = False
+    """Whether all members are asked to report."""
+
+    @classmethod
+    def of_leader(cls, held: HistoryHash, member: int) -> HashReport:
+        """A report with which all members compare themselves."""
+        return cls(held.hash, held.revision, held.compact_revision, member)
+
+    @classmethod
+    def of_member(cls, held: HistoryHash, member: int, *, asks: bool = False) -> HashReport:
+        """A report that members of version 0.1 ignore, because they are never at such a revision."""
+        return cls(0, (1 << 63) - 1, -1, member, held, asks)
+
+
+class LazyPairs(msgspec.Struct, frozen=True, gc=False):
+    """The pairs of a large result that stay in the store until they are sent."""
+
+    revision: int
+    """The revision that was read. A later compaction may remove the pairs."""
+    entries: bytes
+    """The entries of the pairs in the index, one after the other."""
+    size: int
+    """The size of the pairs as fields of a response."""
+
+    def __len__(self) -> int:
+        return self.size
+
+
+class RangeResult(msgspec.Struct, frozen=True, gc=False):
+    """The result of a range request."""
+
+    revision: int
+    """The store's current revision, whatever revision was requested."""
+    kvs: Sequence[bytes]
+    more: bool
+    """Whether the limit cut the result."""
+    count: int
+    """Keys in the range, regardless of limit and filters."""
+    unread: LazyPairs | None = None
+    """The pairs that follow `kvs`. Only reads with a `Budget` have them."""
+
+
+class TxnResult(msgspec.Struct, frozen=True):
+    """The result of a transaction."""
+
+    revision: int
+    """The store's revision after it. Unchanged if it changed nothing."""
+    succeeded: bool
+    """Whether all its compares held."""
+    results: Sequence[Any]
+    """One result for each operation of the chosen branch: of a put, a deletion, a range or a transaction."""
+
+
+def answer_bytes(result: Any) -> int:
+    """Total size of the pairs in the result of one command."""
+    kind = type(result)
+    if kind is PutResult:
+        return len(result.prev_kv or b"")
+    if kind is TxnResult:
+        size = 0
+        for each in result.results:
+            size += answer_bytes(each)
+        return size
+    if kind is RangeResult:
+        return sum(map(len, result.kvs))
+    return sum(map(len, result.prev_kvs)) if kind is DeleteResult else 0

@@ -1,0 +1,120 @@
+"""Hashes small slices of a store. Members with equal data have equal hashes.
+
+A slice is a part of one table. `revisions` and `index` are hashed as of one revision of the store. Later
+changes of the same keys do not count, so members can hash a slice at different times. But compaction removes
+records, and each member does that at its own pace. So a member hashes nothing until it has removed all
+compacted records, and only answers for the `compact_revision` that it has itself.
+
+The other tables have no history. So members can only compare them if they happen to have applied the log up
+to the same index: whenever there are no writes for a moment. `attached` is not hashed, because `revisions`
+has the lease of each key, too.
+"""
+
+from __future__ import annotations
+
+import enum
+import struct
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import msgspec
+from google_crc32c import extend
+
+from oarlock.server.kv.records import Tables, newest_at, revision_key
+
+if TYPE_CHECKING:
+    import lmdb
+
+_SLICE_BYTES = 256 << 10
+"""A slice ends with the record with which it reaches this size."""
+_RECORD_BYTES = 256
+"""Bytes that a record counts in addition to its own, so that a slice takes about half a millisecond."""
+_ENTRIES_PER_KEY = 8
+"""Latest changes of a key that are hashed in `index`. All changes are hashed in `revisions`."""
+LACKS_REVISIONS = b"lacks revisions"
+"""Stands for the hash of a member that has applied the log, yet lacks revisions that it should have."""
+
+_pack = struct.Struct(">I").pack
+
+
+class Table(enum.IntEnum):
+    """The tables that are compared, in this order."""
+
+    REVISIONS = 0
+    INDEX = 1
+    LEASES = 2
+    DUE = 3
+    AUTH = 4
+
+    @property
+    def has_history(self) -> bool:
+        return self <= Table.INDEX
+
+
+class Slice(msgspec.Struct, frozen=True, array_like=True):
+    """A part of one of a store's tables, as of one revision."""
+
+    table: Table = Table.REVISIONS
+    start: bytes = b""
+    """The key of the first record, or any key between that and the previous one."""
+    applied: int = 0
+    """The index up to which a member must have applied the log to hash this slice."""
+    revision: int = 0
+    compacted: int = 0
+
+    def __str__(self) -> str:
+        start = self.start.hex() or "the beginning"
+        return f"{self.table.name.lower()} from {start} on, at revision {self.revision}"
+
+    @property
+    def now(self) -> Slice:
+        """The slice at the same place, as of the current revision."""
+        return Slice(self.table, self.start)
+
+    def following(self, start: bytes) -> Slice | None:
+        """Return the next slice, which begins at `start`, or with the next table if that is b""."""
+        if start:
+            return Slice(self.table, start)
+        return None if self.table is Table.AUTH else Slice(Table(self.table + 1))
+
+
+def hash_slice(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> tuple[bytes, bytes]:
+    """Return the hash of a slice, and where the next one begins; b"" at the end of the table."""
+    value, left = 0, _SLICE_BYTES
+    for key, record in _records(txn, tables, part):
+        if left < 0:
+            return _pack(value), key
+        value = extend(extend(value, key), record)
+        left -= len(record) + _RECORD_BYTES
+    return _pack(value), b""
+
+
+def _records(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the records of a slice, and those after it."""
+    if part.table is Table.INDEX:
+        yield from _by_key(txn, tables, part)
+        return
+    end = revision_key(part.revision + 1, 0) if part.table is Table.REVISIONS else None
+    with txn.cursor(getattr(tables, part.table.name.lower())) as cursor:
+        if cursor.set_range(part.start) if part.start else cursor.first():
+            for item in cursor:
+                if end is not None and item[0] >= end:
+                    return
+                yield item
+
+
+def _by_key(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> Iterator[tuple[bytes, bytes]]:
+    """Yield each key with its latest entries as of the slice's revision."""
+    limit = newest_at(part.revision)
+    with txn.cursor(tables.index) as cursor:
+        more = cursor.set_range(part.start) if part.start else cursor.first()
+        while more:
+            key, entry = cursor.item()
+            if entry >= limit or cursor.set_range_dup(key, limit):
+                entries = [cursor.value()]
+                while len(entries) < _ENTRIES_PER_KEY and cursor.next_dup():
+                    entries.append(cursor.value())
+                yield key, b"".join(entries)
+            if not cursor.key():  # the last search has found nothing
+                cursor.set_key(key)
+            more = cursor.next_nodup()

@@ -1,0 +1,440 @@
+"""`Store`: the replicated key-value store of one member, on LMDB.
+
+Every batch of commands is one LMDB transaction. The transaction also stores the log index of the batch's last
+command, so the store always matches exactly one index of the log. These transactions are not synced to the
+disk. If only the process is killed, nothing is lost, because the operating system still has what was written.
+Otherwise, for example after a power failure, the store is deleted and rebuilt from the snapshot and the log.
+`Store.mark` records what the next start needs to tell the two cases apart (`oarlock.storage.dirty_marker`).
+
+The `meta` table holds the store's position in the log (`oarlock.server.kv.state`), the alarms
+(`oarlock.server.kv.alarm_table`), and how far a compaction has got (`oarlock.server.kv.apply.compaction`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, Self
+
+import lmdb
+from msgspec.structs import replace
+
+from oarlock.errors import DataDirError, DiskFailure, DiskFull, OutcomeUnknown, StorageError, invariant
+from oarlock.machine.ports import Command, InThread, TakesLong
+from oarlock.server.kv import alarm_table, state
+from oarlock.server.kv.apply import compaction
+from oarlock.server.kv.apply.dispatch import execute
+from oarlock.server.kv.apply.writer import Writer
+from oarlock.server.kv.auth.rights import Auth
+from oarlock.server.kv.auth.tables import Accounts
+from oarlock.server.kv.auth.tokens import Tokens
+from oarlock.server.kv.corruption import DAMAGE
+from oarlock.server.kv.errors import StoreDamaged
+from oarlock.server.kv.file import environment
+from oarlock.server.kv.file.defragmentation import ResumePoint, defragment
+from oarlock.server.kv.file.environment import DATA_FILE, INITIAL_MAP_BYTES, LOCK_FILE
+from oarlock.server.kv.file.shrinking import ROOM, Rewrite, shrink
+from oarlock.server.kv.file.snapshot import StagedStore, prepare, staging_directory
+from oarlock.server.kv.history import Observer
+from oarlock.server.kv.lease_table import Leases
+from oarlock.server.kv.reads import ANSWERS_BYTES_MAX, ReadableFile
+from oarlock.server.kv.results import HashReport, PutResult, answer_bytes
+from oarlock.server.kv.scan import TooManyKeys
+from oarlock.server.kv.slices import Slice, hash_slice
+
+REMOVAL_STEP = 200
+"""Records visited in one step of a removal."""
+KEYS_AT_ONCE = 10_000
+"""Keys that one batch may visit on the event loop, at 1 to 3 µs each. A larger batch runs in a worker
+thread."""
+_REWRITTEN = "defragmented"
+"""The subdirectory in which `rewrite` builds the new file."""
+_WAIT_SECONDS = 0.01
+
+
+class Store(ReadableFile):
+    """A member's key-value store with history (MVCC); implements `oarlock.machine.ports.Machine`.
+
+    Call the methods on the event loop's thread. Only `hash`, `hash_history`, `prepare` and the methods named
+    `…_in_thread` may run in other threads. While the member runs, only `apply` and `install` change what
+    clients can see.
+    """
+
+    applied_index: int
+    """The last log index whose effects are in the store."""
+    auth: Auth | None
+    """Access control; None while it is off, and every client may do everything."""
+    alarms: alarm_table.Alarms
+    """The active alarms of all members."""
+    removal_due: bool
+    """Whether `remove_compacted` has work to do."""
+
+    def __init__(self, path: Path, env: lmdb.Environment, map_bytes: int = INITIAL_MAP_BYTES) -> None:
+        """Use `Store.open` instead."""
+        super().__init__(path)
+        self._map_bytes = map_bytes
+        self.observer: Observer | None = None
+        """Is told about every change, if set."""
+        self.on_compacted: Callable[[], None] = lambda: None
+        """Called when `removal_due` is set."""
+        self.on_compare: Callable[[HashReport, int], None] = lambda said, time: None
+        """Called when a member has reported its hash, with the cluster's clock at that time."""
+        self.on_disk: Callable[[int, bool], None] = lambda member, full: None
+        """Called when a member has reported whether its disk is full."""
+        self.failed_entry = 0
+        """The index of the command that raised an exception in the latest batch; 0 if none did."""
+        self.keys_at_once = KEYS_AT_ONCE
+        """Tests set a lower value."""
+        self._prepared: StagedStore | None = None
+        self._rewrite: Rewrite | None = None
+        self._attach(env)
+        self._read_in(0)  # after a restart of the machine, nothing is in memory
+
+    @classmethod
+    def open(cls, path: Path | str, *, map_bytes: int = INITIAL_MAP_BYTES) -> Self:
+        """Open the store in directory `path`, and create it if it does not exist.
+
+        Args:
+            map_bytes: initial size of its file, which grows when needed.
+
+        Raises:
+            DataDirError: it is not a store, or has another format; it can be rebuilt from the log.
+            DiskFull: there is no space even for an empty store.
+        """
+        path = Path(path)
+        try:
+            for unfinished in (
+                staging_directory(path),
+                path / _REWRITTEN,
+                path.with_name(f"{path.name}.new"),
+            ):
+                environment.clear(unfinished)  # version 1.0 used the last of these directories
+            path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        except OSError as error:
+            raise DataDirError(f"{path}: cannot open the key-value store: {error}") from error
+        shrink(path, staging_directory(path), map_bytes, partial(state.applied_index_in, path))
+        env = environment.open_at(path, map_bytes)
+        try:
+            return cls(path, env, map_bytes)
+        except (lmdb.Error, *DAMAGE) as error:
+            env.close()
+            raise DataDirError(f"{path}: cannot open the key-value store: {error}") from error
+        except BaseException:
+            env.close()
+            raise
+
+    @staticmethod
+    def destroy(path: Path | str) -> None:
+        """Remove the store in `path`, if there is one, so that the next `open` creates an empty one.
+
+        The directory stays: it may be a link, or a volume of its own.
+        """
+        for name in (DATA_FILE, LOCK_FILE):
+            (Path(path) / name).unlink(missing_ok=True)
+        environment.clear(staging_directory(Path(path)))
+
+    def close(self) -> None:
+        """Sync to disk and release everything. Idempotent.
+
+        Raises:
+            DiskFailure: syncing failed, so what the disk holds is unknown.
+        """
+        self._end_rewrite()
+        try:
+            super().close()
+        finally:
+            if self._prepared is not None:
+                self._prepared.drop()
+
+    # ---- Writing
+
+    def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        """Apply a batch in one transaction. Returns a result or a `KvError` for each command.
+
+        Raises:
+            TakesLong: the batch visits many keys, and has to run in a worker thread, or wait for `rewrite`.
+            DiskFull: the file cannot grow. Nothing of the batch was applied.
+            DiskFailure: LMDB failed in another way.
+        """
+        invariant(applied_index >= self.applied_index, "the log was applied backwards")
+        if commands:
+            invariant(commands[0].index > self.applied_index, "a command was applied twice")
+            invariant(commands[-1].index <= applied_index, "the applied index is behind its commands")
+        elif applied_index == self.applied_index:
+            return []
+        if self._rewrite is not None:
+            raise TakesLong(partial(self._apply_beside, commands, applied_index))
+        try:
+            results, writer = self._transact(lambda: self._write(commands, applied_index, self.keys_at_once))
+        except TooManyKeys:
+            pass  # leave this block first: the error's traceback keeps the transaction alive
+        else:
+            self._applied(writer, applied_index)
+            return results
+        raise TakesLong(partial(self._apply_beside, commands, applied_index))
+
+    async def _apply_beside(
+        self, commands: Sequence[Command], applied_index: int, in_thread: InThread
+    ) -> list[Any]:
+        def work() -> tuple[list[Any], Writer]:
+            return self._write(commands, applied_index, None)
+
+        await self.rewritten()
+        results, writer = await self._transact_beside(work, in_thread)
+        self._applied(writer, applied_index)
+        return results
+
+    def _applied(self, writer: Writer, applied_index: int) -> None:
+        """Make a written batch visible to readers, and notify listeners."""
+        changed = writer.revision > self.revision
+        self.applied_index = applied_index
+        self.revision = writer.revision
+        self.alarms = writer.alarms
+        self.auth = writer.auth
+        if writer.compacted != self.compact_revision:
+            self.compact_revision = writer.compacted
+            self.removal_due = True
+            self.on_compacted()
+        for said, time in writer.statements:
+            self.on_compare(said, time)
+        for member, full in writer.disks:
+            self.on_disk(member, full)
+        if self.observer is not None and changed:
+            if writer.news:
+                self.observer.changed(writer.news)
+            else:
+                self.observer.replaced()  # the observer was added while a worker thread applied the batch
+
+    def remove_compacted(self, at_most: int = REMOVAL_STEP) -> bool:
+        """Remove some of the history that compaction has hidden; returns whether more is left.
+
+        Takes about a millisecond. Does nothing while a snapshot is being copied, a large command applied,
+        or a large read needs the history.
+
+        Raises:
+            DiskFull, DiskFailure, StoreDamaged: as `apply`.
+        """
+        needed = any(compacted < self.compact_revision for compacted in self._kept)
+        if self.removal_due and not self._in_use_elsewhere and not needed:
+            try:
+                self.removal_due = self._transact(lambda: self._remove(at_most))
+            except StoreDamaged as error:
+                self.unremovable = str(error)
+                self.on_damage(error)
+                raise
+        return self.removal_due
+
+    def _remove(self, at_most: int) -> bool:
+        with self._env.begin(write=True, buffers=True) as txn:
+            return compaction.remove(txn, self._tables, self.compact_revision, at_most)
+
+    def defragment(self, place: ResumePoint, at_most: int = REMOVAL_STEP) -> ResumePoint | None:
+        """Take one step of a defragmentation; returns where the next one begins, or None at the end.
+
+        Otherwise it behaves like `remove_compacted`.
+        """
+        if self._in_use_elsewhere:
+            return place
+        return self._transact(lambda: self._defragment(place, at_most))
+
+    def _defragment(self, place: ResumePoint, at_most: int) -> ResumePoint | None:
+        with self._env.begin(write=True, buffers=True) as txn:
+            return defragment(txn, self._tables, place, at_most)
+
+    async def rewrite(self) -> None:
+        """Replace the file by a copy without free pages. Meanwhile, reads continue and writes wait.
+
+        Raises:
+            DiskFull: there is no space for the copy.
+            StorageError: it failed for another reason.
+        """
+        while self._in_use_elsewhere:  # noqa: ASYNC110 - copies end in other threads
+            await asyncio.sleep(_WAIT_SECONDS)
+        if self._closed:
+            raise StorageError(f"{self.path}: the key-value store is closed")
+        try:
+            size = max(self._map_bytes, int(self.in_use * ROOM))
+            if environment.free_bytes(self.path) < size + 3 * self._headroom():
+                raise DiskFull(f"{self.path}: no space for a copy of {size >> 20} MiB")
+            self._rewrite = rewrite = Rewrite(self._env, self.path / _REWRITTEN, size)
+            self._busy = True
+            while self._rewrite is rewrite and rewrite.step():  # noqa: ASYNC110
+                await asyncio.sleep(0)
+            while self._mapping.locked():  # the event loop must not wait for a reading thread
+                self._may_read.clear()
+                await asyncio.sleep(_WAIT_SECONDS)
+            if self._rewrite is not rewrite:
+                raise StorageError(f"{self.path}: the store was closed or replaced meanwhile")
+        except BaseException as error:
+            self._end_rewrite()
+            if isinstance(error, DAMAGE):
+                self.on_damage(error)
+            if isinstance(error, lmdb.Error | OSError):
+                raise StorageError(f"{self.path}: cannot copy the key-value store: {error}") from error
+            raise
+        self._rewrite, self._busy = None, False
+        try:
+            self._switch_to(rewrite.prepared)
+        except StorageError as error:
+            self.on_damage(error)  # the open file may no longer be the one that has the name
+            raise
+        finally:
+            rewrite.close()
+
+    async def rewritten(self) -> None:
+        """Wait until no `rewrite` is in progress."""
+        while self._rewrite is not None:  # noqa: ASYNC110
+            await asyncio.sleep(_WAIT_SECONDS)
+
+    def _end_rewrite(self) -> None:
+        if self._rewrite is not None:
+            self._rewrite.close()
+            self._rewrite, self._busy = None, False
+
+    def _write(
+        self, commands: Sequence[Command], applied_index: int, keys_max: int | None
+    ) -> tuple[list[Any], Writer]:
+        """Apply commands. Raises `TooManyKeys` if they visit more than `keys_max` keys."""
+        with self._env.begin(write=True) as txn:
+            writer = Writer(
+                txn,
+                self._tables,
+                self.revision,
+                self.compact_revision,
+                self.alarms,
+                self.auth,
+                self._make_room,
+            )
+            writer.reader.left = keys_max
+            writer.keeps_news = self.observer is not None
+            results, left = [], ANSWERS_BYTES_MAX
+            self.failed_entry = 0
+            for command in commands:
+                try:
+                    result = execute(writer, command)
+                except Exception:
+                    self.failed_entry = command.index
+                    raise
+                if type(result) is not PutResult or result.prev_kv is not None:
+                    left -= answer_bytes(result)
+                    if left < 0:
+                        result = OutcomeUnknown("applied, but there was no memory for its answer")
+                results.append(result)
+            reached = state.State(applied_index, writer.revision, writer.compacted)
+            state.save(txn, self._tables.meta, reached)
+        return results, writer
+
+    def is_readable(self) -> bool:
+        """Read the whole store, and return whether no damage showed. Blocks: call it in a worker thread."""
+        part: Slice | None = Slice()
+        try:
+            with self._reading(), self._env.begin() as txn:
+                while part is not None:
+                    whole = replace(part, revision=self.revision, compacted=self.compact_revision)
+                    part = part.following(hash_slice(txn, self._tables, whole)[1])
+        except (*DAMAGE, IndexError):
+            return False
+        return True
+
+    # ---- Snapshots
+
+    @property
+    def can_snapshot(self) -> bool:
+        return True
+
+    def prepare(self, chunks: Iterable[bytes]) -> StagedStore:
+        """Build a separate store from the chunks of another store's capture. Runs in a worker thread.
+
+        A store that was prepared earlier and not installed is dropped.
+
+        Raises:
+            StorageError: the chunks are not a complete store of a known format, or there is no space.
+        """
+        if self._prepared is not None:
+            self._prepared.drop()
+        applied_index_of = partial(state.applied_index_in, self.path)
+        self._prepared = prepared = prepare(self.path, chunks, applied_index_of, self._map_bytes)
+        if self._closed:
+            prepared.drop()
+            raise StorageError(f"{self.path}: the key-value store was closed meanwhile")
+        return prepared
+
+    def install(self, prepared: StagedStore, applied_index: int) -> None:
+        """Replace this store's content with `prepared`.
+
+        Takes milliseconds, or until a reading thread is done. Running captures are abandoned.
+
+        Raises:
+            StorageError: `prepared` has another applied index. Nothing was changed.
+            DiskFailure: its files could not be moved.
+        """
+        if prepared.applied_index != applied_index:
+            raise StorageError(
+                f"{self.path}: a snapshot of index {applied_index} holds a store of {prepared.applied_index}"
+            )
+        self._end_rewrite()
+        self._switch_to(prepared)
+        self._prepared = None
+        if self.observer is not None:
+            self.observer.replaced()
+
+    def _switch_to(self, prepared: StagedStore) -> None:
+        """Use another file from now on. Raises `DiskFailure`."""
+        with self._alone():
+            invariant(not self._closed, "the store is closed")
+            self._cancel_captures()
+            self._drop_reader()
+            self.mark.writing()
+            try:
+                # Freeing a large file takes time, and happens when it is last closed: not on the event loop.
+                held = os.open(self.path / DATA_FILE, os.O_RDONLY | os.O_CLOEXEC)
+                env = prepared.move_to(self.path)
+                self._env.close()
+                self._attach(env)
+            except (lmdb.Error, OSError) as error:
+                raise DiskFailure(f"{self.path}: cannot install the new file: {error}") from error
+            self.mark.written()
+        threading.Thread(target=os.close, args=(held,), name="oarlock-kv-free").start()
+
+    def skip_revisions(self, number: int) -> None:
+        """Continue with a higher revision, and compact all earlier ones."""
+
+        def work() -> None:
+            with self._env.begin(write=True) as txn:
+                revision = self.revision + number
+                state.save(txn, self._tables.meta, state.State(self.applied_index, revision, revision))
+
+        self._transact(work)
+        self._attach(self._env)
+
+    def change_hands(self) -> int:
+        """Prepare this state for a new cluster: remove what concerns the old one's members and clients.
+
+        Returns:
+            the cluster's clock to continue from, in ms. Each lease keeps at least the time that it had left.
+        """
+
+        def work() -> int:
+            with self._env.begin(write=True) as txn:
+                Tokens(txn, self._tables.auth).forget()
+                alarm_table.store(txn, self._tables.meta, ())
+                leases = Leases(txn, self._tables).all()
+                return max((lease.deadline - 1000 * lease.ttl for lease in leases), default=0)
+
+        time = self._transact(work)
+        self.alarms = ()
+        return time
+
+    def _attach(self, env: lmdb.Environment) -> None:
+        """Use `env` from now on. Raises `DataDirError`."""
+        self._use(env)
+        with env.begin() as txn:
+            reached = state.load_checked(self.path, txn, self._tables.meta)
+            self.applied_index, self.revision, self.compact_revision = reached
+            self.auth = Auth.of(Accounts(txn, self._tables.auth))
+            self.alarms = alarm_table.load(txn, self._tables.meta)
+            self.removal_due = compaction.is_due(txn, self._tables, self.compact_revision)

@@ -1,0 +1,79 @@
+"""Answers probes and `oarlock doctor` on the clients' ports while a member is not open."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+
+import msgspec
+
+from oarlock.errors import UsageError
+from oarlock.monitoring.metrics import MetricsPage, member_metrics
+from oarlock.monitoring.pages import StatusPages
+from oarlock.node.node import Node
+from oarlock.rpc import grpc
+from oarlock.rpc.http2.exchange import Exchange
+from oarlock.server.http_router import HttpRouter
+
+_log = logging.getLogger("oarlock.server")
+
+DELAY_SECONDS = 0.25
+"""Most starts take less, and then clients never meet a port that is about to be closed."""
+_UNAVAILABLE = "etcdserver: no leader"
+"""Clients of etcd try another member after this error."""
+
+Listen = Callable[[grpc.Server, grpc.Server], Awaitable[None]]
+
+
+class StartupListener:
+    """Serves a member's status pages until its services can listen. All other requests are refused.
+
+    Args:
+        listen: lets one server listen for clients, and another one for monitoring.
+        hosts: see `HttpRouter`.
+    """
+
+    def __init__(
+        self, node: Node, version: Mapping[str, str], listen: Listen, hosts: tuple[str, ...]
+    ) -> None:
+        metrics = MetricsPage(lambda: member_metrics(node.status()))
+        pages = StatusPages(node, version)
+        self._routers = HttpRouter(_refuse, metrics, pages, (), hosts), HttpRouter(pages, metrics, pages, ())
+        self._listen = listen
+        self._task: asyncio.Task[None] | None = None
+        self._leave = asyncio.Event()
+
+    def open(self) -> None:
+        """Listen, unless `close` is called within `DELAY_SECONDS`. Idempotent."""
+        if self._task is None:
+            self._leave.clear()
+            self._task = asyncio.get_running_loop().create_task(self._run())
+
+    async def close(self) -> None:
+        """Free the ports. Idempotent."""
+        task, self._task = self._task, None
+        if task is not None:
+            self._leave.set()
+            await task
+
+    async def _run(self) -> None:
+        try:
+            await asyncio.wait_for(self._leave.wait(), DELAY_SECONDS)
+        except TimeoutError:
+            clients, monitored = grpc.Server(), grpc.Server()
+            clients.http, monitored.http = self._routers
+            clients.unavailable = _UNAVAILABLE
+            try:
+                await self._listen(clients, monitored)
+                await self._leave.wait()
+            except UsageError as error:
+                _log.warning("%s", error)  # the services report it, too
+            finally:
+                await clients.close(0.0)
+                await monitored.close(0.0)
+
+
+def _refuse(exchange: Exchange) -> None:
+    body = {"error": _UNAVAILABLE, "code": grpc.StatusCode.UNAVAILABLE.value, "message": _UNAVAILABLE}
+    exchange.respond(503, [("Content-Type", "application/json")], msgspec.json.encode(body))

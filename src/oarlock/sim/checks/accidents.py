@@ -1,0 +1,189 @@
+"""Checks a cluster during an accident, which may give it several histories.
+
+The simulator knows where each member's data came from: its *lineage*. That does not depend on the history
+IDs, which are under test. Probes write unique keys through all members, and show that
+
+- members of different lineages exchange no messages;
+- a member that answers has every key that its lineage has acknowledged, so no lineage has two clusters;
+- each acknowledged key is still on some disk, be it in quarantine.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from oarlock.machine import Command, Machine, encode_call
+from oarlock.raft import Index, Message, trace
+from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.server.kv import ALARM, Store
+from oarlock.server.kv.commands import sign
+from oarlock.sim.checks.checkers import Checkers
+from oarlock.sim.checks.machines import MachineChecker, WatchedMachine
+from oarlock.sim.engine.member import SimMember
+from oarlock.sim.workloads.kv import Put, command_of
+from oarlock.sim.workloads.vault import Vault
+from oarlock.storage.memory_files import MemoryFiles
+
+ORIGINAL = "the original cluster"
+VALUE = "as written"
+_KEY = re.compile(rb"probe-\d+-")
+
+
+class Poison(Exception):
+    """A bug in the software, which makes an entry fail on every member."""
+
+
+class _Undecodable(bytes):
+    def __getitem__(self, index: Any) -> Any:
+        raise Poison("this release cannot apply the command")
+
+
+class _Buggy(WatchedMachine):
+    """A state machine that fails on each probe."""
+
+    def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        commands = [
+            replace(each, data=_Undecodable(), request=None) if _KEY.search(each.data) else each
+            for each in commands
+        ]
+        return self.machine.apply(commands, applied_index)
+
+
+class AccidentChecker(Checkers):
+    """Takes the place of the checkers of Raft's guarantees, which only hold within one history.
+
+    Attributes:
+        of: each member's lineage, by name; "" until a new member hears from its leader.
+        keys: by lineage, the keys that each of its members must have.
+        acknowledged: the keys that must be on some disk, each with an index at or after that of its entry.
+        answered: when each member was asked the latest probe that it has answered.
+        damaged: the members with a damaged store, which may give wrong answers until they have noticed that.
+        buggy: whether the software that members start with fails on probes.
+        may_fork: whether the accident explains that a member reports a fork.
+        forked: whether one has.
+    """
+
+    def take_over(self, members: Iterable[SimMember]) -> None:
+        """Observe these running members from now on."""
+        self.of: dict[str, str] = {}
+        self.keys: defaultdict[str, set[bytes]] = defaultdict(set)
+        self.acknowledged: dict[bytes, Index] = {}
+        self.answered: defaultdict[str, float] = defaultdict(float)
+        self.damaged: list[SimMember] = []
+        self.buggy = self.may_fork = self.forked = False
+        self._senders: defaultdict[tuple[object, ...], dict[str, None]] = defaultdict(dict)
+        self._probes = 0
+        for member in members:
+            member.observer, member.expected = self, (*member.expected, Poison)
+            self.of[member.name] = ORIGINAL
+            self.started(member)
+
+    def started(self, member: SimMember) -> None:
+        if member.runtime is None or member.transport is None:
+            return
+        member.transport.on_sent = lambda messages: self._sent(member, messages)
+        voters = member.runtime.configuration.voters
+        if member.runtime.raft.log.last_index == 0 and not voters:
+            self.of[member.name] = ""
+        elif not self.of[member.name]:
+            self.of[member.name] = f"a second bootstrap of {len(voters)} members"
+
+    def stepped(self, member: SimMember) -> None:
+        """Leave a member's state to the probes."""
+
+    def watch(self, member: SimMember, machine: Machine) -> Machine:
+        watched = _Buggy if self.buggy else WatchedMachine
+        return watched(machine, member.label, MachineChecker(self._on_violation), lambda index: None)
+
+    def traced(self, member: SimMember, event: trace.Event) -> None:
+        if isinstance(event, trace.RoleChanged):
+            member.log(
+                "role", f"{event.role} of term {event.term}, leader n{event.leader_id}: {event.reason}"
+            )
+        elif isinstance(event, trace.MessageReceived) and (senders := self._senders[_kind(event.message)]):
+            own = self.of[member.name] = self.of[member.name] or next(iter(senders))
+            if own not in senders:
+                self._on_violation(
+                    f"histories mix: {member.name} of {own} accepts a message from {next(iter(senders))}"
+                )
+
+    def _sent(self, member: SimMember, messages: Iterable[Message]) -> None:
+        for message in messages if self.of[member.name] else ():
+            self._senders[_kind(message)][self.of[member.name]] = None
+
+    def probe(self, member: SimMember, *, writes: bool) -> None:
+        """Have a member write a new key or serve a linearizable read, and check its state if it does."""
+        runtime, process, lineage = member.runtime, member.host.process, self.of[member.name]
+        if runtime is None or process is None or not lineage:
+            return
+        status = member.status()
+        if member.fork or (status is not None and any(each.forked for each in status.conflicts)):
+            self.forked = True
+            if not self.may_fork:
+                self._on_violation(f"{member.name} reports a fork that no accident explains")
+        self._probes += 1
+        key, expected, asked = b"probe-%d-" % self._probes, set(self.keys[lineage]), member.world.now
+
+        def on_done(result: Any, error: BaseException | None) -> None:
+            if error is not None or isinstance(result, Exception) or member.runtime is not runtime:
+                return
+            if writes and _has(member, key):
+                member.log("reply", f"{key.decode()} is written in {lineage}")
+                self.keys[lineage].add(key)
+                self.acknowledged[key] = member.machine.applied_index if member.machine else 0
+            missing = sorted(each for each in expected if not _has(member, each))
+            if not missing:
+                self.answered[member.name] = max(asked, self.answered[member.name])
+            elif member not in self.damaged:
+                self._on_violation(
+                    f"an acknowledged key is missing: {member.name} of {lineage} lacks {missing[0].decode()}"
+                )
+
+        if writes:
+            process.enter(lambda: runtime.propose(_command(member, key), on_done))
+        else:
+            process.enter(lambda: runtime.read_barrier(lambda error: on_done(None, error)))
+
+    def check_copies(self, disks: Iterable[MemoryFiles]) -> None:
+        """Check that each acknowledged key is on one of these disks."""
+        if lost := self.acknowledged.keys() - {key for files in disks for key in keys_on(files)}:
+            self._on_violation(f"the last copy of a committed entry was deleted: {min(lost).decode()}")
+
+
+def keys_on(files: MemoryFiles) -> set[bytes]:
+    """Return the keys of the probes in all logs and snapshots on a disk."""
+    return {key for path in files.paths() for key in _KEY.findall(files.contents(path))}
+
+
+def _kind(message: Message) -> tuple[object, ...]:
+    return type(message), message.sender, message.to, message.term
+
+
+def _state(member: SimMember) -> Any:
+    watched: Any = member.machine
+    return watched.machine
+
+
+def _command(member: SimMember, key: bytes) -> bytes:
+    store = _state(member)
+    if not isinstance(store, Store):
+        return encode_call(Vault.write, (key.decode(), 1), {})
+    data = command_of(Put(key.decode(), VALUE))
+    for alarm, about in store.alarms:
+        if alarm == rpc_pb2.NOSPACE:  # the workload has left it
+            action = rpc_pb2.AlarmRequest.DEACTIVATE
+            end = rpc_pb2.AlarmRequest(action=action, memberID=about, alarm=rpc_pb2.NOSPACE)
+            data = ALARM + end.SerializeToString()
+    return data if store.auth is None else sign("root", store.auth.revision) + data
+
+
+def _has(member: SimMember, key: bytes) -> bool:
+    store = _state(member)
+    if not isinstance(store, Store):
+        return key.decode() in store.machine.contents.registers
+    return kv_pb2.KeyValue.FromString(store.get(key) or b"").value == VALUE.encode()

@@ -1,0 +1,195 @@
+"""Checks that a member keeps its promises, such as votes and acknowledgements, after a restart.
+
+A member makes these promises:
+
+- With every message except PreVote, it promises never to return to an earlier term.
+- With a vote, it promises not to vote for another candidate in that term.
+- With an acknowledgement, it promises that its log is on disk up to an index. A leader acknowledges its own
+  entries when its disk has stored them.
+
+A leader commits an entry when a quorum has promised to keep it. So when a member restarts, everything that it
+promised must still be there (dissertation 3.8), except entries that a later leader has replaced. A lost
+promise does harm only if an unlucky election follows, so other checks rarely notice it. This check finds the
+loss as soon as the member restarts.
+
+Of the acknowledged entries, only the last one's index and term are checked here: `LogChecker` compares the
+entries themselves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from oarlock.raft import NOBODY, Configuration, Index, NodeId, Raft, Term
+from oarlock.raft.messages import (
+    AppendEntriesReply,
+    InstallSnapshotReply,
+    Message,
+    PreVote,
+    PreVoteReply,
+    RequestVote,
+    RequestVoteReply,
+)
+
+
+class DurableState:
+    """Everything that one member has promised to the others: a term, a vote, and the log on its disk."""
+
+    __slots__ = ("index", "index_term", "term", "vote", "vote_term")
+
+    def __init__(self) -> None:
+        self.term: Term = 0
+        """The highest term that the member has reported."""
+        self.vote: NodeId = NOBODY
+        self.vote_term: Term = 0
+        self.index: Index = 0
+        """The last index that the member has stored."""
+        self.index_term: Term = 0
+        """The term of the entry at that index."""
+
+
+class DurabilityChecker:
+    """Records the votes and acknowledgements of simulated members, and checks them when a member restarts.
+
+    Args:
+        on_violation: called with a description of the violation.
+    """
+
+    def __init__(self, on_violation: Callable[[str], None]) -> None:
+        self._on_violation = on_violation
+        self._promises: dict[str, DurableState] = {}
+        self._added: dict[NodeId, Index] = {}
+        """By member: the index of the configuration that added it."""
+        self._voters: frozenset[NodeId] = frozenset()
+        """All members that have ever been voters."""
+
+    def of(self, name: str) -> DurableState:
+        """Return a member's promises."""
+        promise = self._promises.get(name)
+        if promise is None:
+            promise = self._promises[name] = DurableState()
+        return promise
+
+    # ── promises are made ──────────────────────────────────────────────────────────────────────────
+
+    def sent(self, name: str, raft: Raft, message: Message) -> None:
+        """Record a message that a member has sent."""
+        promise = self.of(name)
+        if message.term > promise.term and not isinstance(message, PreVote):
+            # A granted PreVote names the term that the election would have.
+            if isinstance(message, PreVoteReply) and message.granted:
+                return
+            promise.term = message.term
+        if isinstance(message, AppendEntriesReply | InstallSnapshotReply):
+            # A message of a term that has since passed was waiting for the disk: it was true when it was
+            # written.
+            if message.term == raft.term and getattr(message, "success", True):
+                self._stored(name, promise, raft, message.match_index)
+        elif isinstance(message, RequestVoteReply):
+            if message.granted:
+                self._voted(name, promise, message.term, message.to)
+        elif isinstance(message, RequestVote):
+            self._voted(name, promise, message.term, message.sender)
+
+    def stored(self, name: str, raft: Raft) -> None:
+        """Record that the disk has stored the vote, and the log up to `raft.log.stored_index`."""
+        promise = self.of(name)
+        if raft.durable.term > promise.term:
+            promise.term = raft.durable.term
+        if raft.durable.voted_for != NOBODY:
+            self._voted(name, promise, raft.durable.term, raft.durable.voted_for)
+        index = raft.log.stored_index
+        if index > promise.index:
+            self._keep(promise, raft, index)
+
+    def truncated(self, name: str, index: Index) -> None:
+        """Drop the promises from `index` on, because a leader has replaced those entries."""
+        promise = self.of(name)
+        if promise.index >= index:
+            promise.index = index - 1
+            promise.index_term = 0
+
+    def installed(self, name: str, index: Index, term: Term) -> None:
+        """Record a durable snapshot that replaces the log."""
+        promise = self.of(name)
+        promise.index, promise.index_term = index, term
+
+    def _voted(self, name: str, promise: DurableState, term: Term, candidate: NodeId) -> None:
+        if term == promise.vote_term and candidate != promise.vote:
+            self._on_violation(
+                f"one vote in a term: {name} votes for n{candidate} in term {term}, after n{promise.vote}"
+            )
+        if term > promise.vote_term:
+            promise.vote_term, promise.vote = term, candidate
+
+    def _stored(self, name: str, promise: DurableState, raft: Raft, index: Index) -> None:
+        if index > raft.log.stored_index and raft.log.base_index < index:
+            self._on_violation(
+                f"durability: {name} acknowledges its log up to {index}, but its disk confirmed it only up "
+                f"to {raft.log.stored_index}"
+            )
+        if index > promise.index:
+            self._keep(promise, raft, index)
+
+    def _keep(self, promise: DurableState, raft: Raft, index: Index) -> None:
+        promise.index, promise.index_term = index, raft.log.term_at(index) or 0
+
+    def committed(self, name: str, raft: Raft, index: Index) -> None:
+        """Check that a quorum has promised everything up to the leader's commit index."""
+        for half in (raft.configuration.voters, raft.configuration.outgoing):
+            marks = {voter: self.of(f"n{voter}").index for voter in half}
+            there = sum(1 for mark in marks.values() if mark >= index)
+            if half and 2 * there <= len(half):
+                told = ", ".join(f"n{voter} up to {mark}" for voter, mark in marks.items())
+                self._on_violation(
+                    f"durability: {name} leads term {raft.term} and commits up to {index}, which no majority "
+                    f"has acknowledged: {told}"
+                )
+
+    def configured(self, name: str, configuration: Configuration, index: Index) -> None:
+        """Check that a leader lets new members vote only after they have caught up (4.2.1).
+
+        They have at least the entry that added them, and so everything that was committed before it.
+        """
+        for node_id in configuration.ids:
+            self._added.setdefault(node_id, index)
+        for voter in configuration.voters:
+            acknowledged = self.of(f"n{voter}").index
+            if voter not in self._voters and acknowledged < self._added[voter] != index:
+                self._on_violation(
+                    f"membership: {name} lets n{voter} vote from {index} on, but it has only acknowledged "
+                    f"its log up to {acknowledged}, and was added at {self._added[voter]}"
+                )
+        self._voters |= {*configuration.voters}
+
+    # ── promises are kept ──────────────────────────────────────────────────────────────────────────
+
+    def started(self, name: str, raft: Raft) -> None:
+        """Check that a member has recovered everything that it promised."""
+        if raft.configuration_index == 1:  # founders vote without having caught up
+            self._voters |= {*raft.configuration.voters}
+        promise = self.of(name)
+        if raft.term < promise.term:
+            self._on_violation(
+                f"durability: {name} is back in term {raft.term}, but had reported term {promise.term}"
+            )
+        elif raft.term == promise.vote_term and raft.voted_for != promise.vote:
+            vote = "nobody" if raft.voted_for == NOBODY else f"n{raft.voted_for}"
+            self._on_violation(
+                f"durability: {name} is back and has voted for {vote} in term {raft.term}, in which it gave "
+                f"its vote to n{promise.vote}"
+            )
+        log = raft.log
+        if promise.index <= log.base_index:
+            return
+        found = log.term_at(promise.index)
+        if found is None:
+            self._on_violation(
+                f"durability: {name} is back with a log that ends at {log.last_index}, but it had "
+                f"acknowledged it up to {promise.index}"
+            )
+        elif promise.index_term not in (0, found):
+            self._on_violation(
+                f"durability: {name} is back with an entry of term {found} at {promise.index}, where it had "
+                f"acknowledged one of term {promise.index_term}"
+            )

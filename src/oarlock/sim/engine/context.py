@@ -1,0 +1,90 @@
+"""Holds what the members of a simulation share, and the observer that checks them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from oarlock.machine import Command, Machine
+from oarlock.raft import Config, NodeId
+from oarlock.raft.trace import Event
+from oarlock.runtime import COMMIT_DELAY, EARLY_BYTES_MAX, SPARE_INTERVAL, SnapshotPolicy
+from oarlock.sim.engine.network import Network
+from oarlock.sim.engine.world import World
+from oarlock.sim.plan import Parameters
+
+if TYPE_CHECKING:
+    from oarlock.sim.engine.member import SimMember
+
+CLUSTER_ID = 0xC1A57E5
+
+
+class Observer(Protocol):
+    """Receives all events of the simulated members. The checkers implement it."""
+
+    def traced(self, member: SimMember, event: Event) -> None:
+        """Handle an event that a member's core has reported."""
+
+    def stepped(self, member: SimMember) -> None:
+        """Check a member's state after it has handled messages."""
+
+    def started(self, member: SimMember) -> None:
+        """Check a member that has recovered."""
+
+    def watch(self, member: SimMember, machine: Machine) -> Machine:
+        """Return the state machine that the member uses: the given one, or a wrapper around it."""
+
+    def reading(self, member: SimMember, max_staleness: float = 0.0) -> Callable[[], None]:
+        """Register a read requested now; call the returned function when the member serves it."""
+
+    def applied_commands(self) -> Iterable[tuple[Command, Any]]:
+        """Return every committed command with its result, in order."""
+
+
+class SimContext(NamedTuple):
+    """Everything that all members of a simulation share, such as the network and the plan's parameters."""
+
+    world: World
+    network: Network
+    parameters: Parameters
+    directory: Path
+    """Holds data that needs real files: the key-value stores."""
+    make_machine: Callable[[Path], Machine]
+    """Creates or opens a state machine in a directory; called for each process."""
+    serve: Callable[[SimMember], None]
+    """Called in a member's process when it is ready, to answer clients."""
+    observer: Observer
+    on_bug: Callable[[str], None]
+    """Called with failures that no fault explains."""
+
+    @property
+    def has_store(self) -> bool:
+        """Whether the state machine is the key-value store."""
+        return self.parameters.workload in ("kv", "etcd")
+
+    def core_config(self, member_id: NodeId) -> Config:
+        """The settings of a member's consensus core."""
+        return Config(
+            id=member_id,
+            election_timeout=self.parameters.election_timeout,
+            heartbeat_interval=self.parameters.heartbeat_interval,
+            commit_delay=COMMIT_DELAY,
+            spare_interval=SPARE_INTERVAL,
+            early_bytes_max=EARLY_BYTES_MAX,
+            lease_reads=self.parameters.lease_reads,
+        )
+
+    @property
+    def snapshot_policy(self) -> SnapshotPolicy:
+        """When the members write snapshots."""
+        return SnapshotPolicy(
+            entries=self.parameters.snapshot_entries,
+            trailing_entries=self.parameters.trailing_entries,
+            ratio=1.0,
+        )
+
+    def priority(self, number: int) -> int | None:
+        """The priority of the member on machine `number`; None if the plan gives it none."""
+        priorities = self.parameters.priorities
+        return priorities[number - 1] if number <= len(priorities) else None

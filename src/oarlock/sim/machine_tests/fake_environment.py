@@ -1,0 +1,170 @@
+"""Gives each tested replica its own clock, random numbers and process ID, to find commands that use them.
+
+Replicas of a simulation share one process. So they have the same time of day, random numbers and process ID,
+unlike replicas on real machines. While the code of a user's state machine runs, this module gives each
+replica its own surroundings. A command that depends on them has different results on different replicas, and
+is detected.
+
+- The clock (`time`, `datetime.now` and the like) advances with the simulation's time, so a seed always
+  results in the same run. The replicas' clocks differ by more than a day.
+- The generator behind the module `random` has its own state for each replica.
+- The process ID and the host name differ.
+- `os.urandom`, `uuid`, `secrets` and `id()` keep their real results, which differ between replicas anyway.
+
+The module records which of these the user's code uses: if results differ, that is the probable cause. Other
+threads of the process see the real values.
+
+The module replaces names in the standard modules, and names that the user's own modules have imported from
+them (``from time import time``). It cannot replace names that other modules have imported.
+"""
+
+from __future__ import annotations
+
+import builtins
+import datetime
+import os
+import random
+import socket
+import sys
+import threading
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import ModuleType
+from typing import Any
+
+_DAY = 86_400.0
+_EPOCH = 1_700_000_000.0
+"""Start of the simulation's clock as the user's code sees it: a day in 2023."""
+
+
+class FakeEnvironment:
+    """The clock, random numbers, process ID and host name that one tested replica sees.
+
+    Args:
+        number: the replica's number. Replicas with different numbers have different surroundings.
+        clock: returns the seconds since the start of the simulation.
+        modules: the user's own modules, in which imported names are replaced.
+    """
+
+    def __init__(self, number: int, clock: Callable[[], float], modules: tuple[str, ...] = ()) -> None:
+        self.used: dict[str, None] = {}
+        """Surroundings that the code has used since `forget`, in order."""
+        self._number = number
+        self._clock = clock
+        self._random = random.Random(f"replica {number}").getstate()
+        self._modules = modules
+        self._thread = 0
+        """ID of the thread that uses these surroundings."""
+        self._changes = self._plan(modules)
+        self._entered = 0
+
+    def forget(self) -> None:
+        self.used.clear()
+
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        """Run the code in the block in these surroundings."""
+        if self._entered:
+            yield
+            return
+        outside = random.getstate()
+        random.setstate(self._random)
+        self._entered += 1
+        self._thread = threading.get_ident()
+        for namespace, name, inside, _ in self._changes:
+            namespace[name] = inside
+        try:
+            yield
+        finally:
+            for namespace, name, _, before in self._changes:
+                namespace[name] = before
+            self._entered -= 1
+            self._thread = 0
+            state = random.getstate()
+            random.setstate(outside)
+            if state != self._random:
+                self.used["random numbers"] = None
+                self._random = state
+
+    # ── what is exchanged ──────────────────────────────────────────────────────────────────────────
+
+    def _plan(self, modules: tuple[str, ...]) -> list[tuple[dict[str, Any], str, Any, Any]]:
+        """Return namespace, name, replacement and original of each name."""
+        replaced: dict[int, Any] = {}
+        changes: list[tuple[dict[str, Any], str, Any, Any]] = []
+        for module, name, value in self._replacements():
+            real = vars(module)[name]
+            replaced[id(real)] = value
+            changes.append((vars(module), name, value, real))
+        for user in modules:
+            namespace = vars(sys.modules[user]) if user in sys.modules else {}
+            for name, real in list(namespace.items()):
+                if id(real) in replaced and not name.startswith("__"):
+                    changes.append((namespace, name, replaced[id(real)], real))
+        return changes
+
+    def _replacements(self) -> Iterator[tuple[ModuleType, str, Any]]:
+        number = self._number
+        wall = self._recording("the clock", time.time, lambda: _EPOCH + self._clock() + 1.1 * _DAY * number)
+        running = self._recording(
+            "the clock", time.monotonic, lambda: 1000.0 + self._clock() + 777.7 * number
+        )
+        yield time, "time", wall
+        yield time, "time_ns", lambda: int(wall() * 1e9)
+        for name in ("monotonic", "perf_counter"):
+            yield time, name, running
+            yield time, name + "_ns", lambda: int(running() * 1e9)
+        for name in ("localtime", "gmtime"):
+            yield time, name, self._broken_down(getattr(time, name), wall)
+        today = datetime.date.fromtimestamp
+        yield datetime, "date", _like(datetime.date, today=lambda: today(wall()))
+        now = datetime.datetime.fromtimestamp
+        yield (
+            datetime,
+            "datetime",
+            _like(
+                datetime.datetime,
+                now=lambda tz=None: now(wall(), tz),
+                utcnow=lambda: now(wall(), datetime.UTC).replace(tzinfo=None),
+                today=lambda: now(wall()),
+            ),
+        )
+        yield os, "getpid", self._recording("os.getpid()", os.getpid, lambda: 4000 + number)
+        host = self._recording("socket.gethostname()", socket.gethostname, lambda: f"machine-{number}")
+        yield socket, "gethostname", host
+        for module, name in ((os, "urandom"), (uuid, "uuid1"), (uuid, "uuid4"), (builtins, "id")):
+            real = getattr(module, name)
+            yield module, name, self._recording(f"{module.__name__}.{name}()".removeprefix("builtins."), real)
+
+    def _recording(
+        self, what: str, real: Callable[..., Any], inside: Callable[..., Any] | None = None
+    ) -> Callable[..., Any]:
+        """Return a function that records calls by the user's code; other threads get the real function."""
+        function = real if inside is None else inside
+
+        def noted(*arguments: Any, **options: Any) -> Any:
+            if threading.get_ident() != self._thread:
+                return real(*arguments, **options)
+            depth = 2 if sys._getframe(1).f_globals is globals() else 1
+            if sys._getframe(depth).f_globals.get("__name__") in self._modules:
+                self.used[what] = None
+            return function(*arguments, **options)
+
+        return noted
+
+    def _broken_down(self, real: Callable[..., Any], wall: Callable[[], float]) -> Callable[..., Any]:
+        return lambda seconds=None: real(wall() if seconds is None else seconds)
+
+
+def _like(real: type, **methods: Callable[..., Any]) -> type:
+    """Return a class with other class methods than `real`. Its instances are real ones."""
+
+    class Kind(type):
+        def __instancecheck__(cls, instance: object) -> bool:
+            return isinstance(instance, real)
+
+    names: dict[str, Any] = {name: staticmethod(method) for name, method in methods.items()}
+    names["__new__"] = lambda cls, *arguments, **options: real(*arguments, **options)
+    return Kind(real.__name__, (real,), names)

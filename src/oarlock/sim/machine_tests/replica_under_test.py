@@ -1,0 +1,260 @@
+"""Runs a user's state machine as one simulated replica, and compares it with the others.
+
+Each replica sees its own clock, random numbers and process ID, so that commands that depend on them have
+different results. Apart from that, the machine runs in a `MachineAdapter`, as in a real member.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import traceback
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from oarlock.errors import CommandFailed, OarlockError
+from oarlock.machine import Capture, CaptureFailed, Command, StateMachine, run_query
+from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for
+from oarlock.machine.declare import queries_of
+from oarlock.machine.round_trip import changed_type
+from oarlock.sim.machine_tests.canonical_form import Portrait, differences, outcome, portrait, show
+from oarlock.sim.machine_tests.fake_environment import FakeEnvironment
+from oarlock.sim.machine_tests.ledger import CAUSES, Finding, Ledger, describe, hints, name_of
+
+if TYPE_CHECKING:
+    from oarlock.sim.machine_tests.upgrades import Overlap
+
+Check = Callable[[Any], object]
+
+
+def modules_of(machine: type) -> tuple[str, ...]:
+    """Return the user's modules that define a class and its bases."""
+    return tuple(
+        dict.fromkeys(
+            base.__module__
+            for base in machine.__mro__
+            if base not in (object, StateMachine) and base.__module__ in sys.modules
+        )
+    )
+
+
+class ReplicaUnderTest:
+    """One simulated replica of a user's state machine, which is compared with the other replicas.
+
+    Args:
+        make: returns a new instance of the user's state machine.
+        replica: the replica's name, for messages.
+        number: determines the clock, the random numbers and the process ID that the replica sees.
+        modules: the user's own modules, in which the clock and the like are replaced.
+        clock: returns the virtual seconds since the start of the simulation.
+        ledger: the results of all replicas, with which this one is compared. None: nothing is compared.
+        check: the user's own check, called with the machine after every command.
+        overlap: limits what is compared while replicas may have two classes.
+        atomic: whether a command that raises must leave the state as it was.
+    """
+
+    def __init__(
+        self,
+        make: Callable[[], Any],
+        *,
+        replica: str,
+        number: int,
+        modules: tuple[str, ...],
+        clock: Callable[[], float] = lambda: 0.0,
+        ledger: Ledger | None = None,
+        check: Check | None = None,
+        overlap: Overlap | None = None,
+        atomic: bool = False,
+    ) -> None:
+        self._overlap = overlap
+        self._atomic = atomic
+        self._before: Portrait = None
+        """The state before the next command, if it is known."""
+        self.surroundings = FakeEnvironment(number, clock, modules)
+        self._replica = replica
+        self._ledger = ledger
+        self._check = check
+        with self.surroundings.entered():
+            self.machine = make()
+        self.adapter = adapter_for(self.machine)
+
+    @property
+    def name(self) -> str:
+        return type(self.machine).__name__
+
+    @property
+    def applied_index(self) -> int:
+        return self.adapter.applied_index
+
+    @property
+    def can_snapshot(self) -> bool:
+        return self.adapter.can_snapshot
+
+    def close(self) -> None:
+        self.adapter.close()
+
+    # ── commands and queries ───────────────────────────────────────────────────────────────────────
+
+    def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
+        """Apply commands; raises `Finding`."""
+        results = [self._apply(command) for command in commands]
+        self.adapter.apply([], applied_index)
+        return results
+
+    def _apply(self, command: Command) -> Any:
+        before = self.state() if self._atomic and self._before is None else self._before
+        result, shown, state = self.execute(command)
+        self._before = state
+        if self._ledger is not None:
+            used = list(self.surroundings.used)
+            self._ledger.note(self._replica, command, shown, state, used)
+        self._check_invariant(command)
+        if (
+            self._atomic
+            and isinstance(result, CommandFailed)
+            and (changed := differences(before, state, "state"))
+        ):
+            raise Finding(
+                f"{describe(command.data)} raised {result}, after it had changed the state",
+                [f"{path}: {old} before, {new} after" for path, old, new in changed],
+                "An exception undoes nothing: do first what can fail. To allow this, pass atomic=False.",
+            )
+        return result
+
+    def execute(self, command: Command) -> tuple[Any, Portrait, Portrait]:
+        """Return the result, and the portraits of the result and of the state after it."""
+        self.surroundings.forget()
+        # Only the proposer needs the result, but all replicas must return it for the comparison.
+        told = msgspec.structs.replace(command, request=True)
+        try:
+            with self.surroundings.entered():
+                (result,) = self.adapter.apply([told], command.index)
+        except (MemoryError, RecursionError, SystemExit) as error:
+            advice = "Members run out of memory or stack at different points: limit what a command may do."
+            if isinstance(error, SystemExit):
+                advice = "A command must not end the process: raise another error, which the caller receives."
+            raise Finding(
+                f"{describe(command.data)} raised {type(error).__name__}: it stops every member that runs it",
+                [str(error)],
+                advice,
+            ) from error
+        overlap = self._limit()
+        if overlap and not isinstance(result, Exception) and not overlap.has_result(name_of(command.data)):
+            result = None
+        return result, outcome(result), self.state()
+
+    def _limit(self) -> Overlap | None:
+        return self._overlap if self._overlap is not None and self._overlap.applies(self.adapter) else None
+
+    def state(self) -> Portrait:
+        """Return the replicated state: that of `snapshot`, or else the object's attributes."""
+        overlap = self._limit()
+        with self.surroundings.entered():
+            if overlap is None and not self.can_snapshot and not isinstance(self.adapter, BytesAdapter):
+                return portrait(vars(self.machine))
+            try:
+                return (
+                    portrait(self._snapshot())
+                    if overlap is None
+                    else self.adapter.ask(lambda: overlap.state(self.adapter))
+                )
+            except Exception as error:
+                raise Finding(f"{self.name}.snapshot raised {type(error).__name__}: {error}") from error
+
+    def _snapshot(self) -> Any:
+        """Return the result of `snapshot`; for a `Machine`, those of its queries without parameters."""
+        if not isinstance(self.adapter, BytesAdapter):
+            return self.adapter.ask(self.machine.snapshot)
+        queries = [
+            each for each in queries_of(type(self.machine)) if len(inspect.signature(each).parameters) == 1
+        ]
+        return {each.__name__: each(self.machine) for each in queries}
+
+    def _check_invariant(self, command: Command) -> None:
+        if self._check is None:
+            return
+        wrong = ""
+        try:
+            if self.adapter.ask(partial(self._check, self.machine)) is False:
+                wrong = "it returned False"
+        except Exception as error:
+            wrong = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
+            if where := traceback.extract_tb(error.__traceback__)[1:]:
+                wrong += f"\n  in {where[-1].filename}, line {where[-1].lineno}: {where[-1].line}"
+        if wrong:
+            place = "" if self._ledger is None else self._ledger.place(command.index)
+            raise Finding(
+                f"the check does not hold after command {place}",
+                [wrong, f"on {self._replica}, whose state is then {show(self.state())}"],
+            )
+
+    def ask(self, query: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
+        """Return the result of a query; raises `CommandFailed` if the query did, and `Finding`."""
+        before = self.state()
+        self.surroundings.forget()
+        try:
+            with self.surroundings.entered():
+                result = self.adapter.ask(lambda: run_query(self.machine, query, arguments, {}))
+        except OarlockError:
+            raise
+        except Exception as error:
+            result = CommandFailed(f"{type(error).__name__}: {error}")
+        changed = differences(before, self.state(), "state")
+        if changed:
+            lines = [f"{path}: {old} before, {new} after" for path, old, new in changed]
+            raise Finding(
+                f"the query {self.name}.{query.__name__}{arguments!r} changed the state",
+                [*lines, f"on {self._replica}, where it was executed", *hints(self.surroundings.used)],
+                "Only one replica executes a query: anything that changes the state must be a command.",
+            )
+        return result
+
+    # ── snapshots ──────────────────────────────────────────────────────────────────────────────────
+
+    def capture(self) -> Capture:
+        try:
+            with self.surroundings.entered():
+                return self.adapter.capture()
+        except CaptureFailed as failed:
+            raise Finding(str(failed)) from failed
+
+    def prepare(self, chunks: Iterable[bytes]) -> Any:
+        stored = list(chunks)  # if the member abandons the snapshot, this fails, and not the machine
+        try:
+            return self.adapter.prepare(stored)
+        except OarlockError as error:
+            raise Finding(f"{self.name} cannot read its own snapshot: {error}") from error
+
+    def install(self, prepared: Any, applied_index: int) -> None:
+        try:
+            with self.surroundings.entered():
+                self.adapter.install(prepared, applied_index)
+        except OarlockError as error:
+            raise Finding(str(error)) from error
+        self._before = None
+        if self.adapter.version > self.adapter.code_version:
+            raise Finding(f"{self._replica} has installed a snapshot of a newer version: a bug in Oarlock")
+        if self._ledger is not None:
+            self._ledger.restored(self._replica, applied_index)
+
+    def take_over(self, other: ReplicaUnderTest) -> None:
+        """Restore this replica from another one's snapshot; raises `Finding`."""
+        before = other.state()
+        with closing(other.capture()) as capture:
+            self.install(self.prepare(capture.chunks()), other.applied_index)
+        changed = differences(before, self.state(), "state")
+        if changed:
+            lines = [f"{path}: {old} was stored, {new} was restored" for path, old, new in changed]
+            raise Finding(
+                f"{self.name}.restore does not restore what {self.name}.snapshot returned", lines, CAUSES
+            )
+        if self.can_snapshot and (lost := changed_type(other._snapshot(), self._snapshot())):
+            raise Finding(
+                f"{self.name}.restore restores another type than {self.name}.snapshot returned",
+                [lost],
+                "Only restored members have it, so their commands may return different results.",
+            )

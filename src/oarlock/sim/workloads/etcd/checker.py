@@ -1,0 +1,141 @@
+"""Checks a simulation with etcd clients: replays the log on a reference model, and compares every answer."""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import chain
+
+from oarlock.server.kv.history import parse, revision_of
+from oarlock.sim.checks.history import LoggedOperation, Recorder, find_reversed
+from oarlock.sim.engine.cluster import Cluster
+from oarlock.sim.engine.member import SimMember
+from oarlock.sim.workloads.etcd.model import EtcdModel
+from oarlock.sim.workloads.etcd.operators import STRANGERS
+from oarlock.sim.workloads.etcd.renewals import LeaseLifetimes, Renewal
+from oarlock.sim.workloads.etcd.requests import (
+    Alarm,
+    Change,
+    ExpireDueLeases,
+    Grant,
+    Read,
+    Response,
+    Revoke,
+    Txn,
+    WatchAll,
+    told,
+)
+from oarlock.sim.workloads.etcd.service import Evidence, ServedRead, store_of
+
+Logged = dict[Change, list[tuple[int, Response]]]
+"""Change → its places in the log, and their results."""
+
+
+def problem_of(evidence: Evidence, recorder: Recorder, cluster: Cluster) -> str | None:
+    """Return what is wrong, in one line; None: nothing."""
+    logged: Logged = {}
+    return _replay(evidence, cluster, logged) or _compare_answers(recorder, logged)
+
+
+def _replay(evidence: Evidence, cluster: Cluster, logged: Logged) -> str | None:
+    """Compare all results and reads with the model, and fill `logged`."""
+    model, index, lives = EtcdModel(), 0, LeaseLifetimes()
+    looks = deque(sorted(evidence.looks, key=lambda look: look.index))
+    for command, result in cluster.observer.applied_commands():
+        while looks and looks[0].index < command.index:
+            if problem := _wrong(looks.popleft(), model):
+                return problem
+        index = command.index
+        change, who = evidence.change(command.data)
+        if change is None:
+            continue
+        if isinstance(change, Alarm) and change.kind == "CORRUPT" and change.member not in STRANGERS:
+            return f"member {change.member:x} found at {index} that its data differs from the leader's"
+        given, expected = told(result), model.change(change, command.time, who)
+        if given != expected:
+            asked = f"{change} of {who.user or 'nobody'}"
+            return f"{asked} at {index} returned {given} instead of {expected}"
+        logged.setdefault(change, []).append((index, given))
+        if evidence.renewals:
+            lives.note(index, command.time, model.leases, revoked=isinstance(change, Revoke))
+    problems = chain(
+        (_wrong(look, model) for look in looks),
+        map(lives.wrong, evidence.renewals),
+        (watch.wrong(model) for watch in evidence.watches),
+        (_not_removed(member, model, index) for member in cluster.taking_part()),
+    )
+    return next(filter(None, problems), None)
+
+
+def _compare_answers(recorder: Recorder, logged: Logged) -> str | None:
+    """Check that the clients' answers match the log, and that its order fits real time."""
+    placed: list[LoggedOperation] = []
+    for call in recorder.calls:
+        (request,) = call.arguments
+        what = f"{request}"
+        if isinstance(request, ExpireDueLeases | WatchAll):
+            continue
+        if isinstance(request, Read):
+            if call.returned is not None and request.linearizable:
+                placed.append(LoggedOperation(call.called, call.returned, call.result.index, False, what))
+            continue
+        if isinstance(call.result, Renewal) and call.returned is not None:
+            placed.append(LoggedOperation(call.called, call.returned, call.result.index, False, what))
+            continue
+        places = logged.get(request, [])
+        if call.returned is not None and call.result not in [given for _, given in places]:
+            return f"a client received {call.result} for {what}; the log has {places}"
+        if isinstance(request, Txn | Grant):  # each of them is requested only once
+            if len(places) > 1:
+                return f"{what} was executed more than once: {places}"
+            if places and call.failed:
+                return f"{what} was executed, but its client was told that it was not: {places}"
+            placed += [LoggedOperation(call.called, call.returned, index, True, what) for index, _ in places]
+    if (found := find_reversed(placed)) is None:
+        return None
+    later, earlier = found
+    return (
+        f"{later.what} took effect at index {later.index}, but it was called when {earlier.what}, at index "
+        f"{earlier.index}, had been answered"
+    )
+
+
+def _wrong(look: ServedRead, model: EtcdModel) -> str | None:
+    """Return what is wrong with a read at its place of the log."""
+    expected = model.read(look.read, look.user)
+    if look.told != expected:
+        return (
+            f"{look.member} answered {look.read} of {look.user} at index {look.index} with {look.told} "
+            f"instead of {expected}"
+        )
+    leases = sorted(model.leases.values(), key=lambda lease: (lease.deadline, lease.id))
+    if list(look.leases) != leases:
+        return f"{look.member} has the leases {look.leases} at index {look.index} instead of {leases}"
+    if set(look.alarms) != model.alarms:
+        return (
+            f"{look.member} has the alarms {look.alarms} at index {look.index} "
+            f"instead of {sorted(model.alarms)}"
+        )
+    return None
+
+
+def _not_removed(member: SimMember, model: EtcdModel, index: int) -> str | None:
+    """Return changes that a member kept although they were compacted, or lost although they were not.
+
+    Args:
+        index: the model's place in the log.
+    """
+    store = store_of(member)
+    if store.applied_index < index:
+        return None  # the member has just joined
+    for _ in range(model.revision):
+        if not store.remove_compacted():
+            break
+    else:
+        return None  # nothing is removed while a snapshot is being copied
+    news, _ = store.history(1, store.revision, count=1 << 30, size=1 << 30)
+    there = {(revision_of(revision)[0], parse(record)[0].decode()) for revision, record in news}
+    if wrong := there ^ model.kept():
+        return (
+            f"{member.name}, compacted up to {model.compacted}, has too much or too little: {sorted(wrong)}"
+        )
+    return None

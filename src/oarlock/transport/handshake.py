@@ -1,0 +1,112 @@
+"""Decide how members introduce themselves to each other, and whom they refuse.
+
+These decisions need no socket, so `TcpTransport` and the simulator's transport share them. The messages are
+those of `oarlock.wire.handshake`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from oarlock.raft.messages import Message
+from oarlock.raft.types import NodeId
+from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST
+from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, RejectionCode
+
+
+class HandshakePolicy:
+    """Has the last word in each handshake. This one changes nothing: see `oarlock.node.admission`."""
+
+    def introduce(self, hello: Hello) -> Hello:
+        """Complete our introduction."""
+        return hello
+
+    def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
+        """Return the answer to a peer's introduction, given the one that its IDs and versions lead to."""
+        return usual
+
+    def review(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
+        """Return what a peer's answer to our introduction counts as."""
+        return answer
+
+    def unreachable(self, peer: NodeId) -> None:
+        """Handle a failed attempt to connect to a peer."""
+
+    def observe(self, group: int, messages: list[Message]) -> None:
+        """Look at a peer's messages before they are delivered."""
+
+
+class Handshaker:
+    """Introduces one member to its peers, and answers when they introduce themselves.
+
+    Args:
+        was_removed: returns whether a member was removed for good.
+        has_member_at: returns whether there is another member with one of these peer URLs.
+
+    Attributes:
+        incarnation: the incarnation of this member while it has to ask the other founding members whether it
+            may take part; otherwise 0.
+        unlogged_renewals: whether this member renews leases without the log, which its peers have to know.
+    """
+
+    def __init__(
+        self,
+        cluster_id: int,
+        node_id: NodeId,
+        was_removed: Callable[[NodeId], bool],
+        has_member_at: Callable[[tuple[str, ...]], bool],
+    ) -> None:
+        self.cluster_id = cluster_id
+        self._node_id = node_id
+        self._was_removed = was_removed
+        self._has_member_at = has_member_at
+        self.guard = HandshakePolicy()
+        self.incarnation = 0
+        self.unlogged_renewals = False
+
+    def hello(self, to: NodeId, urls: tuple[str, ...] = ()) -> Hello:
+        """Return our introduction to a peer."""
+        versions = PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION
+        return self.guard.introduce(
+            Hello(*versions, self.cluster_id, self._node_id, to, urls, self.incarnation)
+        )
+
+    def answer(self, hello: Hello) -> HelloAccepted | HelloRejected:
+        """Answer a peer's introduction, in the newest version that both sides speak."""
+        version = min(PROTOCOL_VERSION, hello.version_newest)
+        usual = self._refusal(hello) or HelloAccepted(version, unlogged_renewals=self.unlogged_renewals)
+        return self.guard.answer(hello, usual)
+
+    def _refusal(self, hello: Hello) -> HelloRejected | None:
+        if hello.cluster_id != self.cluster_id:
+            return HelloRejected(
+                f"it belongs to cluster {hello.cluster_id:x}, this is cluster {self.cluster_id:x}: "
+                "the initial cluster and its token must be the same on all members"
+            )
+        if self._was_removed(hello.sender):
+            return HelloRejected(
+                f"member {hello.sender:x} was removed from the cluster",
+                RejectionCode.REMOVED,
+                replaced=self._has_member_at(hello.urls),
+            )
+        if hello.to != self._node_id:
+            # A founding member without data that looks for a removed member has been here before, or comes
+            # late.
+            returns = hello.incarnation and self._was_removed(hello.to)
+            return HelloRejected(
+                f"it is looking for member {hello.to:x}, but this is member {self._node_id:x}",
+                RejectionCode.FORGOTTEN if returns else RejectionCode.OTHER,
+            )
+        if hello.sender == self._node_id or hello.sender < 1:
+            return HelloRejected(f"it claims to be member {hello.sender:x}, which is invalid")
+        return version_refusal(hello)
+
+
+def version_refusal(caller: Hello | Join) -> HelloRejected | None:
+    """Return a refusal unless there is a version of the protocol that both sides speak."""
+    if caller.version_oldest <= PROTOCOL_VERSION and caller.version_newest >= PROTOCOL_VERSION_OLDEST:
+        return None
+    return HelloRejected(
+        f"it speaks protocol versions {caller.version_oldest} to {caller.version_newest}, "
+        f"this member speaks {PROTOCOL_VERSION_OLDEST} to {PROTOCOL_VERSION}"
+    )

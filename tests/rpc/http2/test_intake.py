@@ -1,0 +1,37 @@
+"""Large requests of one connection wait for each other."""
+
+from __future__ import annotations
+
+from oarlock.rpc.http2 import frames
+from oarlock.rpc.http2.receive_budget import ReceiveBudget
+from tests.rpc.http2.pump import REQUEST_BLOCK, OurServer, everything, parse
+
+
+def windows(server: OurServer) -> list[tuple[int, int]]:
+    """Return the streams whose windows were opened, and by how much."""
+    said = parse(everything(server.connection))
+    assert {kind for kind, *_ in said} <= {frames.WINDOW_UPDATE}
+    return [(stream_id, int.from_bytes(payload, "big")) for *_, stream_id, payload in said]
+
+
+def test_requests_are_admitted_in_order_when_they_fit_completely() -> None:
+    server = OurServer()
+    server.greet()
+    server.feed(b"".join(frames.headers(id, REQUEST_BLOCK, end_stream=False) for id in (1, 3, 5, 7, 9)))
+    first, second, third, fourth, fifth = server.accepted
+    intake = ReceiveBudget(100, server.connection.output)
+    for stream, size in ((first, 60), (second, 60), (third, 10), (fourth, 500), (fifth, 1)):
+        intake.enter(stream, size)
+    assert windows(server) == [(1, 60)]
+    assert first.recv_used == -60
+    intake.leave(first)
+    intake.leave(first)
+    assert windows(server) == [(3, 60), (5, 10)]
+    intake.leave(second)
+    assert windows(server) == [], "a request that is larger than the limit waits until no other is open"
+    intake.leave(third)
+    assert windows(server) == [(7, 500)]
+    intake.leave(fifth)  # its client has cancelled it
+    intake.leave(fourth)
+    assert windows(server) == []
+    assert intake.waiting == {}
