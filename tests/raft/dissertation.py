@@ -514,7 +514,7 @@ CHAPTER_5 = (
     Rule(
         "5.1.1",
         "a server that runs out of space refuses writes instead of crashing",
-        "kv.file.snapshot",
+        "server.kv.file.snapshot",
         (
             "server/kv/file/test_snapshot.py::test_a_write_that_needs_room_ends_the_capture_and_does_not_wait_for_it",
             "runtime/test_snapshots.py::test_on_a_full_disk_the_log_is_kept_and_the_member_continues",
@@ -567,7 +567,7 @@ CHAPTER_5 = (
     Rule(
         "5.2",
         "disk-based state machines: a consistent image is sent while writes go on",
-        "kv.file.snapshot",
+        "server.kv.file.snapshot",
         ("server/kv/file/test_snapshot.py::test_copying_in_a_thread_while_batches_are_applied",),
         not_done="The image is a read transaction of the store; its blocks are not sent twice.",
     ),

@@ -14,7 +14,7 @@ from functools import cached_property, partial
 
 import msgspec
 
-from oarlock.raft.votes import LOG_IS_BEHIND
+from oarlock.raft.reasons import Reason
 from oarlock.runtime.status import (
     CHOOSE_A_HISTORY,
     AlarmStatus,
@@ -299,15 +299,15 @@ def _refusals(case: _Case, status: Status) -> Iterator[Finding]:
         yield warning(
             f"{case.name(vote.member)} {asked} for {case.name(status.id)} in term {vote.term}: "
             f"{vote.reason or 'no reason given'}",
-            _advice_about_vote(vote.reason),
+            _advice_about_vote(Reason.of_rejection(vote.reason)),
             status.id,
         )
 
 
-def _advice_about_vote(reason: str) -> str:
-    if reason.startswith(LOG_IS_BEHIND):
+def _advice_about_vote(reason: Reason | None) -> str:
+    if reason is Reason.LOG_BEHIND:
         return "only a member with a more recent log can win: make sure that these members run"
-    if "leader" in reason:
+    if reason in (Reason.LEADER_ALIVE, Reason.LEASE_HELD):
         return "the member that refused still hears a leader: check the network between the two"
     return "the next election will settle this"
 

@@ -21,6 +21,7 @@ from oarlock.raft.messages import (
     RequestVoteReply,
 )
 from oarlock.raft.quorum import VoteResult, vote_result
+from oarlock.raft.reasons import Reason
 from oarlock.raft.roles import Role
 from oarlock.raft.types import NOBODY, NodeId
 
@@ -82,6 +83,6 @@ def _count(raft: Raft, voter: NodeId, granted: bool) -> None:
         case VoteResult.WON if raft.votes.get(raft.id):
             raft.become_leader()
         case VoteResult.LOST:
-            raft.become_follower(raft.term, NOBODY, "the election was lost")
+            raft.become_follower(raft.term, NOBODY, Reason.ELECTION_LOST)
         case _:
             pass

@@ -17,6 +17,7 @@ import math
 from random import Random
 
 from oarlock.raft.config import Config
+from oarlock.raft.reasons import Reason
 
 
 class ElectionTimer:
@@ -70,13 +71,13 @@ class ElectionTimer:
             soon = now + self._config.heartbeat_interval * self._random.random()
             self.deadline = min(self.deadline, soon)
 
-    def reason(self, now: float) -> str:
+    def reason(self, now: float) -> Reason:
         """Return the reason why this member stands for election."""
         if now - self._leader_lost_at < self._config.election_timeout:
-            return "the leader's process has ended"
+            return Reason.LEADER_DOWN
         if now < self._retry_soon_until:
-            return "no leader was heard since the start"
-        return "no leader was heard for an election timeout"
+            return Reason.NO_LEADER_AT_START
+        return Reason.ELECTION_TIMEOUT
 
     def rearm(self, now: float, *, may_stand: bool, stands: bool) -> None:
         """Start a new wait of random length.

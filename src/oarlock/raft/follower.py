@@ -21,6 +21,7 @@ from oarlock.raft.messages import (
     ReadIndexReply,
     TimeoutNow,
 )
+from oarlock.raft.reasons import Reason
 from oarlock.raft.types import CONFIGURATION, NOBODY, Index
 
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ def _hear_leader(raft: Raft, message: AppendEntries | InstallSnapshot) -> None:
             f"{message.sender:x} claims to lead term {raft.term}, in which {raft.leader_id:x} leads"
         )
     if raft.leader_id == NOBODY:
-        raft.become_follower(raft.term, message.sender, "heard the leader")
+        raft.become_follower(raft.term, message.sender, Reason.LEADER_FOUND)
     raft.clock.led_at = raft.now
     raft.timer.heard_leader(raft.now)
     raft.rearm_election()

@@ -41,6 +41,7 @@ from oarlock.raft.messages import (
 )
 from oarlock.raft.progress import Progress, ProgressState
 from oarlock.raft.quorum import agreed
+from oarlock.raft.reasons import Reason
 from oarlock.raft.types import NOBODY, Entry, EntryKind, Index, NodeId
 
 if TYPE_CHECKING:
@@ -97,7 +98,7 @@ def timeout(raft: Raft) -> None:
     if raft.now < leading_of(raft).work_due:
         return  # only something that `flush` has held back is due
     if not has_quorum(raft):
-        raft.become_follower(raft.term, NOBODY, "no quorum answered for an election timeout")
+        raft.become_follower(raft.term, NOBODY, Reason.QUORUM_LOST)
         return
     stamp(raft)
     raft.clock.led_at = _quorum_heard_at(raft)

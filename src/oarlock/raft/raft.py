@@ -48,6 +48,7 @@ from oarlock.raft.messages import (
 from oarlock.raft.outbox import Outbox
 from oarlock.raft.progress import Progress
 from oarlock.raft.ready import Ready
+from oarlock.raft.reasons import Reason
 from oarlock.raft.roles import TRANSITIONS, Role
 from oarlock.raft.snapshots import SnapshotState
 from oarlock.raft.types import (
@@ -178,6 +179,11 @@ class Raft:
         """The member to which this leader is handing over, or `NOBODY`."""
         leading = self.leading
         return NOBODY if leading is None or leading.transfer is None else leading.transfer.target
+
+    @property
+    def unverified(self) -> bool:
+        """Whether the state machine may be corrupt: see `set_unverified`."""
+        return self.snapshots.in_doubt
 
     @property
     def alone(self) -> bool:
@@ -394,6 +400,14 @@ class Raft:
         if peer == self.leader_id and self.role is Role.FOLLOWER and not self.config.lease_reads:
             self.timer.lost_leader(now, self.may_stand())
 
+    def set_disk_full(self, full: bool) -> None:
+        """Report whether the disk is too full to apply entries. While it is, the member accepts none."""
+        self.durable.out_of_space = full
+
+    def set_unverified(self, unverified: bool) -> None:
+        """Report whether the state machine may be corrupt, so that peers prefer other members' snapshots."""
+        self.snapshots.in_doubt = unverified
+
     def read(self, context: int, now: float) -> None:
         """Ask for an index at which a read is linearizable (ReadIndex, dissertation 6.4).
 
@@ -447,8 +461,13 @@ class Raft:
 
     # ── transitions ────────────────────────────────────────────────────────────────────────────────
 
-    def become_follower(self, term: Term, leader_id: NodeId, reason: str) -> None:
-        """Follow a leader in `term`, or wait for one if `leader_id` is `NOBODY`."""
+    def become_follower(self, term: Term, leader_id: NodeId, reason: str, detail: str = "") -> None:
+        """Follow a leader in `term`, or wait for one if `leader_id` is `NOBODY`.
+
+        Args:
+            reason: a `Reason`, or the driver's own text.
+            detail: fills the placeholder of a `Reason`.
+        """
         invariant(term >= self.term, f"the term would decrease from {self.term} to {term}")
         invariant(
             term > self.term or self.leader_id in (NOBODY, leader_id) or leader_id == NOBODY,
@@ -466,7 +485,7 @@ class Raft:
             self.rearm_election()
         self._set_leader(leader_id)
         if changed:
-            self._trace_role(reason)
+            self._trace_role(reason, detail)
 
     def become_pre_candidate(self) -> None:
         """Ask whether this member could win an election, before a new term disturbs the others (9.6)."""
@@ -487,8 +506,7 @@ class Raft:
         self.voted_for = self.id
         self._set_leader(NOBODY)
         self.rearm_election()
-        chosen_by = "the leader hands over to" if transfer else "a quorum would vote for"
-        self._trace_role(f"{chosen_by} this member")
+        self._trace_role(Reason.TRANSFER_TARGET if transfer else Reason.PRE_VOTE_WON)
         candidate.ask_for_votes(self, transfer)
 
     def become_leader(self) -> None:
@@ -497,7 +515,7 @@ class Raft:
         invariant(self.durable.voted_for == self.id, "a leader's own vote is durable before it leads")
         self._leave_for(Role.LEADER)
         self._set_leader(self.id)
-        self._trace_role("elected")
+        self._trace_role(Reason.ELECTED)
         leader.start(self)
 
     def _leave_for(self, role: Role) -> None:
@@ -545,10 +563,12 @@ class Raft:
         elif self.timer.deadline == math.inf:
             self.rearm_election()
 
-    def _trace_role(self, reason: str) -> None:
+    def _trace_role(self, reason: str, detail: str = "") -> None:
+        cause = reason if isinstance(reason, Reason) else None
+        text = reason if cause is None else cause.format(detail)
         if self.leader_id == NOBODY and not self.leaderless_because:
-            self.leaderless_because = reason
-        self.tell(trace.RoleChanged(self.id, self.role.value, self.term, self.leader_id, reason))
+            self.leaderless_because = text
+        self.tell(trace.RoleChanged(self.id, self.role.value, self.term, self.leader_id, text, cause))
 
     def tell(self, event: trace.Event) -> None:
         """Trace a turning point: an event that is rare in a healthy cluster, however busy it is.

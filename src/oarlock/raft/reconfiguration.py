@@ -17,6 +17,7 @@ from oarlock.raft.membership import after_joint, encode_configuration, planned
 from oarlock.raft.messages import TimeoutNow
 from oarlock.raft.progress import Progress, ProgressState
 from oarlock.raft.quorum import majority
+from oarlock.raft.reasons import Reason
 from oarlock.raft.types import NOBODY, Change, Configuration, Entry, EntryKind, Index, NodeId
 
 if TYPE_CHECKING:
@@ -159,4 +160,4 @@ def _step_down(raft: Raft) -> None:
     if target != NOBODY:
         leading_of(raft).lease_given_up = True
         raft.send(TimeoutNow(raft.term, raft.id, target))
-    raft.become_follower(raft.term, NOBODY, "not a voter any more")
+    raft.become_follower(raft.term, NOBODY, Reason.NOT_A_VOTER)

@@ -29,6 +29,7 @@ from oarlock.raft.messages import (
     SnapshotPermit,
     TimeoutNow,
 )
+from oarlock.raft.reasons import Reason
 from oarlock.raft.types import NOBODY
 
 if TYPE_CHECKING:
@@ -44,17 +45,17 @@ def handle_later_term(raft: Raft, message: Message) -> bool:
         return False
     leads = isinstance(message, AppendEntries | InstallSnapshot | TimeoutNow)
     leader_id = message.sender if leads else NOBODY
-    reason = f"{type(message).__name__} of a later term"
+    reason = Reason.LATER_TERM
     if isinstance(message, RequestVote):
-        reason = "the leader hands over" if message.transfer else "another member stands for election"
-    raft.become_follower(message.term, leader_id, reason)
+        reason = Reason.LEADERSHIP_TRANSFER if message.transfer else Reason.OTHER_CANDIDATE
+    raft.become_follower(message.term, leader_id, reason, type(message).__name__)
     return True
 
 
 def handle_earlier_term(raft: Raft, message: Message) -> bool:
     """Answer a message of an earlier term with the current one. Return whether the role has to handle it."""
     if isinstance(message, PreVote | RequestVote):
-        votes.refuse(raft, message, "the term has passed")
+        votes.refuse(raft, message, Reason.STALE_TERM)
         return False
     if isinstance(message, AppendEntries):
         # Index 0, because the sender may lead the current term by the time that it gets this answer. It must

@@ -9,6 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from oarlock.raft.messages import Message
+from oarlock.raft.reasons import Reason
 from oarlock.raft.types import Configuration, Index, NodeId, Term
 
 
@@ -25,6 +26,9 @@ class RoleChanged(Event, frozen=True, tag=True):
     term: Term
     leader_id: NodeId
     reason: str
+    """For display only. Code branches on `cause`."""
+    cause: Reason | None = None
+    """None if the driver gave a reason of its own."""
 
 
 class VoteCast(Event, frozen=True, tag=True):
@@ -35,6 +39,8 @@ class VoteCast(Event, frozen=True, tag=True):
     granted: bool
     pre: bool
     reason: str
+    cause: Reason | None = None
+    """None if the vote was granted."""
 
 
 class EntriesAppended(Event, frozen=True, tag=True):
@@ -96,6 +102,7 @@ class TransferGivenUp(Event, frozen=True, tag=True):
 
     target: NodeId
     reason: str
+    cause: Reason | None = None
 
 
 class ReadConfirmed(Event, frozen=True, tag=True):

@@ -28,6 +28,7 @@ from oarlock.raft import trace
 from oarlock.raft.leader_state import Transfer, leading_of
 from oarlock.raft.messages import Propose, ProposeReply, TimeoutNow
 from oarlock.raft.progress import Progress, ProgressState
+from oarlock.raft.reasons import Reason
 from oarlock.raft.types import NOBODY, NodeId
 
 if TYPE_CHECKING:
@@ -75,7 +76,7 @@ def advance(raft: Raft) -> None:
         return
     progress = leading.progress.get(transfer.target)
     if progress is None or transfer.target not in raft.configuration.voters:
-        cancel(raft, "the target was removed")
+        cancel(raft, Reason.TARGET_REMOVED)
     elif progress.match_index == raft.log.last_index and not transfer.told:
         transfer.told = True
         leading.lease_given_up = True
@@ -91,9 +92,9 @@ def timeout(raft: Raft) -> None:
             advance(raft)
             return
         if leading.transfer.disk_hangs and not raft.alone:
-            raft.become_follower(raft.term, NOBODY, "the disk hangs, and nobody took over")
+            raft.become_follower(raft.term, NOBODY, Reason.DISK_STALLED)
         else:
-            cancel(raft, "the target did not take over in time")
+            cancel(raft, Reason.TARGET_TIMED_OUT)
         return
     if raft.durable.stalled(raft.now):
         target = best_target(raft)
@@ -118,13 +119,13 @@ def hold(raft: Raft, message: Propose) -> None:
     transfer.held_bytes += size
 
 
-def cancel(raft: Raft, reason: str) -> None:
+def cancel(raft: Raft, reason: Reason) -> None:
     """Cancel the transfer, continue to lead, and append the commands that were held."""
     leading = leading_of(raft)
     transfer, leading.transfer = leading.transfer, None
     if transfer is None:
         return
-    raft.tell(trace.TransferGivenUp(raft.id, transfer.target, reason))
+    raft.tell(trace.TransferGivenUp(raft.id, transfer.target, reason.value, reason))
     for message in transfer.held:
         raft.step(message, raft.now)
 
@@ -133,7 +134,7 @@ def peer_lost(raft: Raft, peer: NodeId) -> None:
     """Cancel the transfer at once if its target's process has ended."""
     transfer = leading_of(raft).transfer
     if transfer is not None and transfer.target == peer:
-        cancel(raft, "the target's process has ended")
+        cancel(raft, Reason.TARGET_DOWN)
 
 
 def refuse_held(raft: Raft) -> None:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from oarlock.raft import leader, trace
 from oarlock.raft.messages import PreVote, PreVoteReply, RequestVote, RequestVoteReply
+from oarlock.raft.reasons import Reason
 from oarlock.raft.roles import Role
 from oarlock.raft.types import NOBODY
 
@@ -16,8 +17,6 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 LOG_IS_BEHIND = "the log is behind"
-"""How the reason for a refusal begins if the candidate's log is too old. It must never change, because
-`oarlock doctor` recognizes it, also from members of another release."""
 
 
 def judge(raft: Raft, message: PreVote | RequestVote) -> None:
@@ -26,28 +25,28 @@ def judge(raft: Raft, message: PreVote | RequestVote) -> None:
         refuse(raft, message, reason)
     elif isinstance(message, PreVote):
         raft.send(PreVoteReply(message.term, raft.id, message.sender, True))
-        _trace(raft, message, True, "")
+        _trace(raft, message)
     else:
         raft.voted_for = message.sender
         raft.rearm_election()
         raft.send_after_stored(RequestVoteReply(raft.term, raft.id, message.sender, True))
-        _trace(raft, message, True, "")
+        _trace(raft, message)
 
 
-def reason_to_keep_leader(raft: Raft, message: PreVote | RequestVote) -> str:
-    """Return why this member stays with its leader, whatever the candidate's log and term, or "" (4.2.3).
+def reason_to_keep_leader(raft: Raft, message: PreVote | RequestVote) -> Reason | None:
+    """Return why this member stays with its leader, whatever the candidate's log and term, or None (4.2.3).
 
     A member that lost its connection must not depose a leader that the others can hear. With lease reads, a
     previous leader may also still rely on this member, even if it was deposed or this member has just started
     (6.4.1). A candidate that the leader itself has chosen is not refused.
     """
     if isinstance(message, RequestVote) and message.transfer:
-        return ""
+        return None
     if hears_leader(raft):
-        return "a leader is alive"
+        return Reason.LEADER_ALIVE
     if raft.now < raft.timer.lease_granted_until:
-        return "a leader may still hold a lease"
-    return ""
+        return Reason.LEASE_HELD
+    return None
 
 
 def hears_leader(raft: Raft) -> bool:
@@ -57,31 +56,32 @@ def hears_leader(raft: Raft) -> bool:
     return raft.now - raft.timer.heard_leader_at < raft.config.election_timeout
 
 
-def refuse(raft: Raft, message: PreVote | RequestVote, reason: str) -> None:
+def refuse(raft: Raft, message: PreVote | RequestVote, reason: Reason) -> None:
     """Refuse a vote. The answer has this member's term, so that an outdated sender learns it."""
     reply = PreVoteReply if isinstance(message, PreVote) else RequestVoteReply
-    raft.send(reply(raft.term, raft.id, message.sender, False, reason))
-    _trace(raft, message, False, reason)
+    details: tuple[int, ...] = (raft.term, raft.voted_for)
+    if reason is Reason.LOG_BEHIND:
+        details = (message.last_log_index, message.last_log_term, raft.log.last_index, raft.log.last_term)
+    text = reason.format(*details)
+    raft.send(reply(raft.term, raft.id, message.sender, False, text))
+    _trace(raft, message, reason, text)
 
 
-def _reason_to_refuse(raft: Raft, message: PreVote | RequestVote) -> str:
+def _reason_to_refuse(raft: Raft, message: PreVote | RequestVote) -> Reason | None:
     if isinstance(message, PreVote):
         if message.term <= raft.term:
-            return "the term has passed"
+            return Reason.STALE_TERM
         if reason := reason_to_keep_leader(raft, message):
             return reason
     elif raft.voted_for not in (NOBODY, message.sender):
-        return f"the vote of term {raft.term} went to {raft.voted_for:x}"
+        return Reason.ALREADY_VOTED
     elif raft.voted_for == NOBODY and raft.now < raft.timer.lease_granted_until and not message.transfer:
-        return "a leader may still hold a lease"
+        return Reason.LEASE_HELD
     if not raft.log.up_to_date(message.last_log_index, message.last_log_term):
-        return (
-            f"{LOG_IS_BEHIND}: it ends at index {message.last_log_index} of term {message.last_log_term}, "
-            f"the voter's at index {raft.log.last_index} of term {raft.log.last_term}"
-        )
-    return ""
+        return Reason.LOG_BEHIND
+    return None
 
 
-def _trace(raft: Raft, message: PreVote | RequestVote, granted: bool, reason: str) -> None:
+def _trace(raft: Raft, message: PreVote | RequestVote, cause: Reason | None = None, text: str = "") -> None:
     pre = isinstance(message, PreVote)
-    raft.tell(trace.VoteCast(raft.id, message.term, message.sender, granted, pre, reason))
+    raft.tell(trace.VoteCast(raft.id, message.term, message.sender, cause is None, pre, text, cause))

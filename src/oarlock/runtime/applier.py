@@ -250,14 +250,14 @@ class Applier:
                     if not durable.out_of_space:
                         _log.error("this member takes no part until there is space again: %s", obstacle)
                         self._turning_points.add("disk", "takes no part, because its disk is out of space")
-                        durable.out_of_space = True
+                        self._raft.set_disk_full(True)
                     await asyncio.sleep(_SPACE_SECONDS)
                     results = self._machine.apply(commands, index)
             except (TakesLong, DiskFull) as another:
                 obstacle = another
                 continue
             if durable.out_of_space:
-                durable.out_of_space = False
+                self._raft.set_disk_full(False)
                 _log.warning("there is space again: this member takes part")
                 self._turning_points.add("disk", "takes part again, because there is space on its disk")
             return results

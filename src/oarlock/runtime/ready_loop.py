@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from oarlock.errors import LogForked, OarlockError, WireError, invariant
 from oarlock.raft import Message, Raft, Ready
 from oarlock.raft.messages import PreVoteReply, RequestVoteReply
+from oarlock.raft.reasons import Reason
 from oarlock.raft.types import NOBODY, CompactedPrefix
 from oarlock.runtime.applier import Applier
 from oarlock.runtime.changes import ChangeRequests
@@ -126,7 +127,7 @@ class ReadyLoop:
                 except LogForked as error:
                     if self._on_fork is None:
                         raise
-                    self.raft.become_follower(self.raft.term, NOBODY, "the leader lacks committed entries")
+                    self.raft.become_follower(self.raft.term, NOBODY, Reason.LOG_FORKED)
                     self._on_fork(message.sender, error)
                     break
         except Exception as error:

@@ -324,7 +324,7 @@ class Runtime:
         await self._storage.close()
 
     async def _write_last_snapshot(self) -> None:
-        sound = self.halted is None and not self.raft.snapshots.in_doubt
+        sound = self.halted is None and not self.raft.unverified
         if self.snapshot_at_close and sound and not self.failed.done() and not self.removed.done():
             self._proposals.close()  # their callers need not wait for it
             self._reads.close()
@@ -527,7 +527,7 @@ class Runtime:
 
     def doubt_state(self, in_doubt: bool) -> None:
         """Say whether this member's state may be wrong. Then others get no snapshot of it, if possible."""
-        self.raft.snapshots.in_doubt = in_doubt
+        self.raft.set_unverified(in_doubt)
 
     def leave(self, error: OarlockError) -> None:
         """Stop this member because of an error, after another one has taken over its leadership."""

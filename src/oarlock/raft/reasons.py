@@ -1,0 +1,50 @@
+"""The reasons that trace events give, and the sentence for each."""
+
+from __future__ import annotations
+
+import enum
+
+
+class Reason(enum.StrEnum):
+    """Why a member changed its role, rejected a vote or aborted a leadership transfer.
+
+    Code compares members of this enum, never their text. The values are templates for `str.format`, and are
+    frozen: vote rejections are sent to peers, and the digests of lab runs cover the others.
+    """
+
+    # ---- Role changes
+    NO_LEADER_AT_START = "no leader was heard since the start"
+    ELECTION_TIMEOUT = "no leader was heard for an election timeout"
+    LEADER_DOWN = "the leader's process has ended"
+    PRE_VOTE_WON = "a quorum would vote for this member"
+    TRANSFER_TARGET = "the leader hands over to this member"
+    ELECTED = "elected"
+    ELECTION_LOST = "the election was lost"
+    LEADER_FOUND = "heard the leader"
+    LATER_TERM = "{} of a later term"
+    OTHER_CANDIDATE = "another member stands for election"
+    LEADERSHIP_TRANSFER = "the leader hands over"
+    QUORUM_LOST = "no quorum answered for an election timeout"
+    NOT_A_VOTER = "not a voter any more"
+    DISK_STALLED = "the disk hangs, and nobody took over"
+    LOG_FORKED = "the leader lacks committed entries"
+
+    # ---- Rejected votes
+    STALE_TERM = "the term has passed"
+    ALREADY_VOTED = "the vote of term {} went to {:x}"
+    LOG_BEHIND = "the log is behind: it ends at index {} of term {}, the voter's at index {} of term {}"
+    LEADER_ALIVE = "a leader is alive"
+    LEASE_HELD = "a leader may still hold a lease"
+
+    # ---- Aborted transfers
+    TARGET_REMOVED = "the target was removed"
+    TARGET_TIMED_OUT = "the target did not take over in time"
+    TARGET_DOWN = "the target's process has ended"
+
+    @classmethod
+    def of_rejection(cls, text: str) -> Reason | None:
+        """Decode the `reason` field of a vote reply. Return None if the text is unknown."""
+        rejections = (cls.STALE_TERM, cls.ALREADY_VOTED, cls.LOG_BEHIND, cls.LEADER_ALIVE, cls.LEASE_HELD)
+        return next(
+            (each for each in rejections if text.startswith(each.partition(":")[0].partition("{")[0])), None
+        )
