@@ -1,4 +1,4 @@
-"""The engine plays production cores, and the recorder writes down exactly what they do."""
+"""The engine runs production cores, and the recorder captures exactly what they do."""
 
 from __future__ import annotations
 
@@ -53,10 +53,10 @@ def test_the_state_read_from_a_run_equals_that_of_the_cores(seed: int) -> None:
         for member in engine.members.values():
             expected = actual(member)
             assert {name: told(state, member.id)[name] for name in expected} == expected, (moment, member.id)
-        assert sorted(state.on_their_way) == sorted(engine.network.in_flight)
+        assert sorted(state.in_flight) == sorted(engine.network.in_flight)
 
 
-def test_no_promise_is_broken_while_all_rules_are_in_force() -> None:
+def test_no_property_is_violated_with_all_rules_enabled() -> None:
     done = 0
     for seed in range(100, 120):
         events = advance(storm(seed), 40, seed)["events"]
@@ -128,7 +128,7 @@ def test_what_makes_no_sense_now_is_said_and_changes_nothing() -> None:
     stories = [event[3] for event in run["events"] if event[1] == "story" and event[0] == 1]
     assert stories == [
         "Nothing happens: there is no member n7.",
-        "Nothing happens: n2 runs already.",
+        "Nothing happens: n2 is already running.",
         "transfer 1: refused. 1 is already the leader.",
         "add 2: refused. 2 is already a member.",
         "Nothing happens: n1 has no election timer.",

@@ -76,7 +76,7 @@ def test_a_failure_is_the_last_event_and_shows_the_members_as_they_were() -> Non
     assert "leader" in [fields["role"] for fields in state.members.values()]
 
 
-def test_links_that_are_cut_are_mended_at_the_end() -> None:
+def test_links_that_are_cut_are_restored_at_the_end() -> None:
     run = record(11)[0]
     links = [event[2:] for event in run["events"] if event[1] == "link"]
     assert [3, 4, "cut"] in links

@@ -1,4 +1,4 @@
-"""Each rule keeps a promise: without it, and only without it, the promise breaks."""
+"""Each rule upholds a property, which is violated if and only if the rule is disabled."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import oarlock.lab.advance as advance_module
 from oarlock.errors import UsageError
 from oarlock.lab.advance import advance
 from oarlock.lab.examples import EXAMPLES
-from oarlock.lab.promises import PROMISES
+from oarlock.lab.promises import PROPERTIES
 from oarlock.lab.rules import RULES
 from oarlock.lab.run import Run
 
@@ -21,23 +21,23 @@ def broken(run: Run) -> set[str]:
 
 
 @pytest.mark.parametrize("name", RULES)
-def test_without_the_rule_its_promise_breaks(name: str) -> None:
+def test_without_the_rule_its_property_is_violated(name: str) -> None:
     example = EXAMPLES[name]
     assert broken(advance(example.commands, example.until)) == set()
     run = advance([*example.commands, (0, f"without {name}")], example.until)
     assert RULES[name].promise in broken(run)
-    assert broken(run) <= {*PROMISES}
+    assert broken(run) <= {*PROPERTIES}
     assert run["settings"]["without"] == [name]
 
 
-def test_a_rule_that_is_taken_away_is_still_in_force_here() -> None:
+def test_a_rule_that_is_disabled_is_still_in_force_here() -> None:
     example = EXAMPLES["no_pre_vote"]
     before = advance(example.commands, example.until)
     advance([*example.commands, (0, "without no_pre_vote")], example.until)
     assert advance(example.commands, example.until)["digest"] == before["digest"]
 
 
-def test_all_rules_can_be_taken_away_at_once() -> None:
+def test_all_rules_can_be_disabled_at_once() -> None:
     """Some are in the same function. To name a rule twice changes nothing."""
     commands = [(0, "cluster 3"), *((0, f"without {name}") for name in [*RULES, *RULES])]
     assert advance(commands, 1)["settings"]["without"] == [*RULES]

@@ -111,7 +111,7 @@ async def test_a_form_of_another_site_cannot_ask_for_a_run(site: Site) -> None:
         (" " * 300_000, "the request body is too large"),
     ],
 )
-async def test_wrong_wishes_are_refused_with_the_reason(site: Site, body: str, reason: str) -> None:
+async def test_invalid_requests_are_rejected_with_the_reason(site: Site, body: str, reason: str) -> None:
     status, answer = await ask(site, "POST", "/advance", body)
     assert status in (400, 413)
     assert reason in answer

@@ -22,7 +22,7 @@ _ACTS = {
     "start": MemberProcess.start,
 }
 _POSSIBLE = {"running": ("kill", "pause"), "paused": ("kill", "continue"), "stopped": ("start",)}
-"""State of a process → what can be done to it."""
+"""The actions that are available in each process state."""
 
 
 @asynccontextmanager
@@ -46,7 +46,7 @@ class Buttons:
         self._members = {member.name: member for member in cluster.members}
 
     def processes(self) -> list[dict[str, Any]]:
-        """The processes with their state, and what can be done to each."""
+        """Return each process with its state and available actions."""
         states = {name: _state(member) for name, member in self._members.items()}
         return [{"name": name, "state": state, "acts": _POSSIBLE[state]} for name, state in states.items()]
 
@@ -55,14 +55,14 @@ class Buttons:
         if not is_json_post(exchange):
             return
         try:
-            wish = msgspec.json.decode(exchange.body, type=_Action)
+            action = msgspec.json.decode(exchange.body, type=_Action)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            return say(exchange, 400, f"this is no wish of a button: {error}")
-        member = self._members.get(wish.name)
-        if member is None or wish.act not in _POSSIBLE[_state(member)]:
+            return say(exchange, 400, f"invalid request: {error}")
+        member = self._members.get(action.name)
+        if member is None or action.act not in _POSSIBLE[_state(member)]:
             return say(exchange, 409, "there is no such process, or it is in another state")
         try:
-            _ACTS[wish.act](member)
+            _ACTS[action.act](member)
         except (OarlockError, OSError) as error:
             return say(exchange, 500, str(error))
         say(exchange, 200, "done")

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from oarlock.rpc.http2.exchange import Handler
 
 PORT = 2390
-"""The usual port: links to a run lead to it."""
+"""The default port. Shared links contain it."""
 
 
 @command("lab")
@@ -34,7 +34,7 @@ PORT = 2390
     help="Port; 0 selects a free one.",
 )
 @click.option("--no-browser", is_flag=True, help="Only print the address.")
-@click.option("--lesson", type=click.IntRange(1), metavar="N", help="Begin with this lesson.")
+@click.option("--lesson", type=click.IntRange(1), metavar="N", help="Start with this lesson.")
 @click.option(
     "--endpoints",
     multiple=True,
@@ -47,10 +47,10 @@ def lab_command(
 ) -> int:
     """Watch Raft run, break it, and understand why: in the browser, until Ctrl-C.
 
-    The members run on virtual time with the core that runs in production. Nothing is written to disk.
+    The members run the production Raft core in virtual time. Nothing is written to disk.
 
-    With --endpoints, the page shows a running cluster: what is wrong, who leads, who is behind, and what
-    happened before. It changes nothing, and shows no keys and values.
+    With --endpoints, the page shows a running cluster: problems, the leader, replication lag and recent
+    events. The page is read-only, and shows no keys or values.
     """
     if endpoints:
         from oarlock.cli.connection import HTTP1, tls_context
@@ -77,7 +77,7 @@ async def _watch(port: int, browser: bool, endpoints: list[str], ssl: SSLContext
 
 
 async def until_stopped() -> None:
-    """Wait for Ctrl-C, or for another signal to end."""
+    """Wait for Ctrl-C, SIGTERM or SIGHUP."""
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
@@ -88,7 +88,7 @@ async def until_stopped() -> None:
 async def open_lab(
     port: int, browser: bool, pages: Mapping[str, Handler] | None = None, fragment: str = ""
 ) -> AsyncIterator[str]:
-    """Serve the lab's page, open it in the browser if there is a screen, and yield its address.
+    """Serve the lab's page, open it in the browser if there is a display, and yield its address.
 
     Args:
         pages: further pages, see `oarlock.lab.site.Site`.
@@ -105,7 +105,7 @@ async def open_lab(
     try:
         if pages is None:
             load_simulator()
-        # Without a screen, the standard library would start a browser for terminals here.
+        # Without a display, `webbrowser` would start a text-mode browser in this terminal.
         if browser and (os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")):
             import webbrowser
 

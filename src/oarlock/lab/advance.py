@@ -1,4 +1,4 @@
-"""Simulates a cluster for the lab's page, with given commands and up to a given time."""
+"""Computes the run for a list of commands, in a subprocess if the commands disable a rule."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ from oarlock.lab.play import play
 from oarlock.lab.run import Run
 
 SECONDS_MAX = 30.0
-"""Time that a process may take to play a run without a rule."""
+"""Timeout for the subprocess that simulates a run with a rule disabled."""
 
 
 def advance(
     commands: Sequence[Sequence[object]], until: float, seed: int = 1, since: float | None = None
 ) -> Run:
-    """Return what happens if these commands are given to a new cluster.
+    """Simulate a new cluster with the given commands, and return the run.
 
-    The same arguments give the same run. So to go on from a past moment, call this again with the commands up
-    to then and other ones after them. The call blocks while it computes (half a second for a minute with five
-    members): a server calls it in a worker thread.
+    The result is deterministic, so to branch off from an earlier moment, call this function again with
+    different commands after that moment. The call blocks (half a second per simulated minute with five
+    members), so a server has to use a worker thread.
 
     Args:
         commands: pairs of a time in seconds and a text: see `oarlock.lab.commands`.
-        until: up to when to play, in seconds from the start.
-        seed: decides delays and election timeouts.
-        since: leaves out the events up to this time, for a caller that has them. `digest` covers them, too.
+        until: the end of the run, in seconds.
+        seed: determines message delays and election timeouts.
+        since: omit the events up to this time, which the caller already has. `digest` still covers them.
 
     Raises:
-        UsageError: an argument is not valid. The message is meant for the person who typed it.
+        UsageError: an argument is invalid. The message can be shown to the user.
     """
     rules = rules_of(parse_all(commands))
     run = _play_without(commands, until, seed) if rules else play(commands, until, seed)
@@ -44,14 +44,14 @@ def advance(
 
 
 def _play_without(commands: Sequence[Sequence[object]], until: float, seed: int) -> Run:
-    """Play in a process of its own: taking a rule away changes the functions of the core."""
+    """Simulate in a subprocess, because disabling a rule patches the core's functions."""
     with subprocess.Popen(
         [sys.executable, "-P", "-m", "oarlock.lab.worker"],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
-        start_new_session=True,  # Ctrl-C at the terminal must not reach it directly
+        start_new_session=True,  # keep the terminal's Ctrl-C away from the worker
     ) as worker:
-        atexit.register(worker.kill)  # it must not go on without us
+        atexit.register(worker.kill)  # the worker must not outlive this process
         try:
             request = msgspec.json.encode([commands, until, seed])
             output, _ = worker.communicate(request, timeout=SECONDS_MAX)
@@ -61,7 +61,7 @@ def _play_without(commands: Sequence[Sequence[object]], until: float, seed: int)
             worker.kill()
             atexit.unregister(worker.kill)
     if not output:
-        raise UsageError("the run ended with an error: see the terminal")
+        raise UsageError("the simulation failed: see the terminal for the traceback")
     answer: Run = msgspec.json.decode(output)
     if "refused" in answer:
         raise UsageError(answer["refused"])

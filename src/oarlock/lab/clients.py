@@ -1,4 +1,4 @@
-"""The simulated clients of the lab. Each sends one request to one member, and waits for the answer."""
+"""The simulated clients of the lab. Each sends one request to one member and waits for the response."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Request(msgspec.Struct):
-    """A request of a simulated client, which waits for its answer."""
+    """A pending request of a simulated client."""
 
     member: NodeId
     key: str
@@ -25,17 +25,17 @@ class Request(msgspec.Struct):
     """The value to write, or None to read."""
     term: Term
     committed: Index
-    """How far the log was committed when the request came: an answer must not be older."""
+    """The commit index when the request arrived. A read must reflect at least this index."""
 
 
 def command_text(data: bytes) -> str:
-    """Return a command of the log as people read it: "x=1"."""
+    """Format a log command for display: "x=1"."""
     _, key, value = data.decode().split(" ")
     return f"{key}={value}"
 
 
 class Clients:
-    """The requests of all simulated clients that have no answer yet."""
+    """The pending requests of all simulated clients."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -43,19 +43,21 @@ class Clients:
         self._last = 0
 
     def ask(self, command: Command, member: NodeId, raft: Raft | None, data: dict[str, str]) -> None:
-        """Send a `put` or a `read` to a member, of which `raft` is the core and `data` the state machine."""
+        """Send a `put` or a `read` to a member, whose core is `raft` and whose state machine is `data`."""
         world = self._world
         self._last = number = self._last + 1
         world.recorder.add("client", number, {"member": member, "text": command.text, "outcome": None})
         if raft is None:
-            self._answer(number, f"refused: n{member} is stopped" if member else "refused: nobody leads")
+            self._answer(
+                number, f"refused: n{member} is stopped" if member else "refused: there is no leader"
+            )
             return
         if command.local:
             self._answer(number, _value(command.key, data))
             return
         reads = command.verb == "read"
         self._waiting[number] = Request(
-            member, command.key, None if reads else command.value, raft.term, world.promises.committed
+            member, command.key, None if reads else command.value, raft.term, world.safety.committed
         )
         entry = f"{number} {command.key} {command.value}".encode()
         try:
@@ -69,37 +71,37 @@ class Clients:
             self._answer(number, f"refused: {error}")
 
     def refused(self, ready: Ready) -> None:
-        """Tell clients what a member's core cannot do for them."""
+        """Fail the requests that a member's core has rejected."""
         for number in ready.rejected_reads:
             self._answer(number, "refused: no leader confirmed the read")
         for refusal in ready.rejected_batches:
-            self._answer(refusal.batch, f"refused: n{refusal.sender} does not lead")
+            self._answer(refusal.batch, f"refused: n{refusal.sender} is not the leader")
 
     def applied(self, member: NodeId, entry: Entry) -> None:
-        """Answer the client that waits for an entry which a member has applied."""
+        """Respond to the client that is waiting for a member to apply `entry`."""
         if entry.kind is EntryKind.COMMAND:
             number = int(entry.data.split(b" ")[0])
             if number in self._waiting and self._waiting[number].member == member:
                 self._answer(number, "done")
-        # What was proposed in a term is appended in that term or never.
+        # A proposal is appended in the term in which it was sent, or not at all.
         lost = [
             number
             for number, request in self._waiting.items()
             if request.member == member and request.value is not None and request.term < entry.term
         ]
         for number in lost:
-            self._answer(number, "refused: another leader came first, and the command is lost")
+            self._answer(number, "refused: the leader changed, and the command was discarded")
 
     def read_done(self, number: int, index: Index, data: dict[str, str]) -> None:
-        """Answer a confirmed read, from a state machine that holds `index`."""
+        """Serve a confirmed read from a state machine that has applied `index`."""
         request = self._waiting.get(number)
         if request is not None:
             self._answer(number, _value(request.key, data))
-            self._world.promises.read(request.member, request.key, request.committed, index)
+            self._world.safety.read(request.member, request.key, request.committed, index)
 
     def member_stopped(self, member: NodeId) -> None:
         for number in [number for number, request in self._waiting.items() if request.member == member]:
-            self._answer(number, f"unknown: n{member} stopped before it answered")
+            self._answer(number, f"unknown: n{member} stopped before responding")
 
     def _answer(self, number: int, outcome: str) -> None:
         self._waiting.pop(number, None)
@@ -107,4 +109,4 @@ class Clients:
 
 
 def _value(key: str, data: dict[str, str]) -> str:
-    return f"{key} is {data[key]}" if key in data else f"there is no {key}"
+    return f"{key} is {data[key]}" if key in data else f"{key} is not set"

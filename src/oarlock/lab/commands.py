@@ -1,25 +1,21 @@
-"""The commands of the lab: short texts that say what happens to a cluster, and when.
+"""The lab's command language: timed faults, client requests and operator actions.
 
 A run is given as a list of commands with their times in seconds::
 
     [[0, "cluster 5"], [2.3, "crash 1"], [2.9, "cut 2 4"]]
 
-`FORMS` lists all commands. Parts in brackets may be left out. Words in capital letters are placeholders:
+`FORMS` lists all commands. Parts in brackets are optional, and uppercase words are placeholders:
 
-==========  ==================================================================================
-word        what it stands for
-==========  ==================================================================================
-SIZE        how many members the cluster has at first, from 1 to 9
-MEMBER      the number of a member, from 1 to 9
-MEMBERS     the numbers of one or more members, with spaces between
-KEY, VALUE  up to 12 letters, digits, ``_`` or ``-``
-SECONDS     a time, from 0.001 to 60
-MESSAGE     the number of a message, as in the run's `send` events
-OPTIONS     one or more keys of the dictionary `OPTIONS`, with spaces between
-RULE        the name of a rule in `oarlock.lab.rules`
-==========  ==================================================================================
+==========  ================================================================================== word
+what it stands for ==========
+================================================================================== SIZE        the initial
+number of members, from 1 to 9 MEMBER      the number of a member, from 1 to 9 MEMBERS     one or more member
+numbers, separated by spaces KEY, VALUE  up to 12 letters, digits, ``_`` or ``-`` SECONDS     a time, from
+0.001 to 60 MESSAGE     the number of a message, as in the run's `send` events OPTIONS     one or more keys of
+the dictionary `OPTIONS`, separated by spaces RULE        the name of a rule in `oarlock.lab.rules` ==========
+==================================================================================
 
-Every command is checked here. An invalid one is refused with the reason.
+This module validates all commands.
 """
 
 from __future__ import annotations
@@ -42,46 +38,45 @@ TIME_MAX = 3600.0
 KEYS_MAX = 16
 
 FORMS = {
-    "cluster": ("SIZE [OPTIONS]", "Start with this many members. Always the first command."),
-    "without": ("RULE", "Take a rule of the algorithm away, for the whole run."),
-    "put": ("KEY VALUE [MEMBER]", "A client writes, through a member or else through the leader."),
+    "cluster": ("SIZE [OPTIONS]", "Bootstrap a cluster. Always the first command."),
+    "without": ("RULE", "Disable a rule of the algorithm for the whole run."),
+    "put": ("KEY VALUE [MEMBER]", "A client writes through a member, by default the leader."),
     "read": (
         "KEY [MEMBER] [local]",
-        "A client reads. With `local` the member answers without asking anyone.",
+        "A client reads. With `local`, the member skips the quorum check.",
     ),
-    "crash": ("MEMBER", "End a member's process. What it has written to its disk stays."),
-    "power_cut": ("MEMBER", "Pull the plug. Whatever is not durable is lost."),
-    "restart": ("MEMBER", "Start a member again, with what is on its disk."),
+    "crash": ("MEMBER", "Kill a member's process. Writes in progress still reach the disk."),
+    "power_cut": ("MEMBER", "Cut a member's power. Writes that are not yet durable are lost."),
+    "restart": ("MEMBER", "Restart a member from the state on its disk."),
     "cut": ("MEMBER [MEMBER]", "Cut the link between two members, or all links of one."),
-    "split": ("MEMBERS | MEMBERS …", "Make groups of members that reach each other and nobody else."),
-    "slow": ("MEMBER MEMBER [SECONDS]", "Messages between two members take longer."),
-    "heal": ("[MEMBER] [MEMBER]", "Mend all links, those of one member, or the one between two."),
-    "drop": ("MESSAGE", "Lose a message that is on its way."),
-    "slow_disk": ("MEMBER [SECONDS]", "Each write to this member's disk takes so long."),
-    "fast_disk": ("MEMBER", "The disk is as fast as before."),
-    "time_out": ("MEMBER", "This member's election timer runs out now."),
-    "transfer": ("MEMBER", "Ask the leader to hand over to this member."),
-    "add": ("MEMBERS", "Start new members, which learn first and then vote."),
-    "learn": ("MEMBERS", "Start new members, which learn and do not vote."),
+    "split": ("MEMBERS | MEMBERS …", "Partition the network into these groups."),
+    "slow": ("MEMBER MEMBER [SECONDS]", "Delay the messages between two members."),
+    "heal": ("[MEMBER] [MEMBER]", "Restore all links, a member's links, or one link."),
+    "drop": ("MESSAGE", "Drop a message in flight."),
+    "slow_disk": ("MEMBER [SECONDS]", "Set the latency of a member's disk."),
+    "fast_disk": ("MEMBER", "Restore the normal disk latency."),
+    "time_out": ("MEMBER", "Expire a member's election timer."),
+    "transfer": ("MEMBER", "Transfer leadership to a member."),
+    "add": ("MEMBERS", "Add learners, and promote them once they have caught up."),
+    "learn": ("MEMBERS", "Add learners."),
     "remove": ("MEMBERS", "Remove members from the cluster."),
-    "replace": ("MEMBERS | MEMBERS", "Learners take the place of voters, all at once."),
-    "snapshot": ("MEMBER", "This member writes a snapshot of its state."),
+    "replace": ("MEMBERS | MEMBERS", "Replace voters with learners in a single change."),
+    "snapshot": ("MEMBER", "Make a member take a snapshot."),
 }
-"""Every command: what follows its name, and what it does."""
+"""The arguments and the description of each command."""
 
 OPTIONS: dict[str, dict[str, int | bool]] = {
     "leases": {"lease_reads": True},
     "short_logs": {"log_entries_kept": 4},
     "single_entries": {"append_bytes_max": 1},
 }
-"""Words that may follow `cluster SIZE`, and the core's settings for each: leaders answer reads by lease;
-members keep only a few applied entries; a message carries one entry."""
+"""The options of `cluster`, and the core settings that each stands for."""
 
 _NAME = re.compile(r"[A-Za-z0-9_-]+")
 
 
 class Command(msgspec.Struct, frozen=True):
-    """One command of the lab, such as `crash 1`, parsed and checked. Only the fields that it uses are set."""
+    """A parsed and validated command, such as `crash 1`. Unused fields keep their defaults."""
 
     verb: str
     text: str
@@ -97,10 +92,10 @@ class Command(msgspec.Struct, frozen=True):
 
 
 def parse(text: str) -> Command:
-    """Return the command that `text` says.
+    """Parse one command.
 
     Raises:
-        UsageError: it is not one; the message names the problem and the right form.
+        UsageError: the command is invalid. The message states the problem and the expected syntax.
     """
     if not isinstance(text, str) or len(text) > TEXT_MAX:
         raise UsageError(f"a command is a text of at most {TEXT_MAX} characters")
@@ -109,7 +104,7 @@ def parse(text: str) -> Command:
         raise UsageError(f"there is no command {verb[:20]!r}; there are: {', '.join(FORMS)}")
     try:
         return _parse(verb, words, " ".join([verb, *words]))
-    except _Wrong as wrong:
+    except _InvalidArguments as wrong:
         raise UsageError(f"{text!r}: {wrong}. The form is: {verb} {FORMS[verb][0]}") from None
 
 
@@ -117,7 +112,7 @@ def parse_all(commands: Sequence[Sequence[object]]) -> list[tuple[float, Command
     """Return the commands of a run, ordered by time.
 
     Raises:
-        UsageError: one is wrong, there are too many, or the first does not start a cluster.
+        UsageError: a command is invalid, there are too many, or the first is not `cluster`.
     """
     if not isinstance(commands, Sequence) or isinstance(commands, str) or len(commands) > COMMANDS_MAX:
         raise UsageError(f"a run is a list of at most {COMMANDS_MAX} commands")
@@ -132,18 +127,18 @@ def parse_all(commands: Sequence[Sequence[object]]) -> list[tuple[float, Command
     if sum(command.verb == "cluster" for _, command in result) > 1:
         raise UsageError("a run has one 'cluster' command")
     if any(time and command.verb == "without" for time, command in result):
-        raise UsageError("a rule is taken away for the whole run: 'without' stands at time 0")
+        raise UsageError("a rule is disabled for the whole run, so 'without' must be at time 0")
     if len({command.key for _, command in result if command.key}) > KEYS_MAX:
         raise UsageError(f"a run has at most {KEYS_MAX} keys")
     return result
 
 
 def rules_of(commands: Sequence[tuple[float, Command]]) -> list[str]:
-    """Return the names of the rules that are switched off."""
+    """Return the names of the rules that the commands disable."""
     return list(dict.fromkeys(command.rule for _, command in commands if command.verb == "without"))
 
 
-class _Wrong(Exception):
+class _InvalidArguments(Exception):
     pass
 
 
@@ -161,7 +156,7 @@ def _parse(verb: str, words: list[str], text: str) -> Command:
         case "cluster", [size, *options]:
             for option in options:
                 if option not in OPTIONS:
-                    raise _Wrong(f"there is no option {option!r}; there are: {', '.join(OPTIONS)}")
+                    raise _InvalidArguments(f"there is no option {option!r}; there are: {', '.join(OPTIONS)}")
             return Command(verb, text, (_member(size),), options=tuple(options))
         case "without", [rule]:
             return Command(verb, text, rule=rule_named(rule).name)
@@ -171,7 +166,7 @@ def _parse(verb: str, words: list[str], text: str) -> Command:
             local = rest[-1:] == ["local"]
             member = rest[:-1] if local else rest
             if len(member) > 1:
-                raise _Wrong("it is read at one member")
+                raise _InvalidArguments("a read goes to a single member")
             return Command(verb, text, _members(member), key=_name(key), local=local)
         case "crash" | "power_cut" | "restart" | "fast_disk" | "time_out" | "transfer" | "snapshot", [member]:
             return Command(verb, text, (_member(member),))
@@ -189,28 +184,30 @@ def _parse(verb: str, words: list[str], text: str) -> Command:
             groups = tuple(_members(group.split()) for group in " ".join(words).split("|"))
             _members([str(member) for group in groups for member in group])
             if not all(groups) or len(groups) < 2 or (verb == "replace" and len(groups) > 2):
-                raise _Wrong("it takes groups of members with | between them")
+                raise _InvalidArguments("expected groups of members separated by |")
             return Command(verb, text, groups=groups)
         case _:
-            raise _Wrong("it has too few or too many words, or one that does not fit")
+            raise _InvalidArguments("wrong number or type of arguments")
 
 
 def _member(word: str) -> int:
     if len(word) != 1 or word not in "123456789":
-        raise _Wrong(f"{word[:20]!r} is not a number from 1 to {MEMBERS_MAX}")
+        raise _InvalidArguments(f"{word[:20]!r} is not a number from 1 to {MEMBERS_MAX}")
     return int(word)
 
 
 def _members(words: Sequence[str]) -> tuple[int, ...]:
     members = tuple(map(_member, words))
     if len({*members}) < len(members):
-        raise _Wrong("it names a member twice")
+        raise _InvalidArguments("a member is listed twice")
     return members
 
 
 def _name(word: str) -> str:
     if len(word) > NAME_MAX or not _NAME.fullmatch(word):
-        raise _Wrong(f"{word[:20]!r} is not a name of up to {NAME_MAX} letters, digits, '_' or '-'")
+        raise _InvalidArguments(
+            f"{word[:20]!r} is not a name of up to {NAME_MAX} letters, digits, '_' or '-'"
+        )
     return word
 
 
@@ -222,5 +219,7 @@ def _seconds(words: Sequence[str]) -> float | None:
     except ValueError:
         seconds = math.nan
     if not 0 < seconds <= SECONDS_MAX:
-        raise _Wrong(f"{words[0][:20]!r} is not a number of seconds from 0.001 to {SECONDS_MAX:.0f}")
+        raise _InvalidArguments(
+            f"{words[0][:20]!r} is not a number of seconds from 0.001 to {SECONDS_MAX:.0f}"
+        )
     return seconds

@@ -1,6 +1,6 @@
-"""The lab's engine: simulates a cluster of production cores, and carries out commands such as `crash 1`.
+"""The lab's engine: simulates a cluster of production cores and executes commands such as `crash 1`.
 
-To go back in time, the same commands are played again from the start: see `oarlock.lab.world`.
+Going back in time replays the same commands from the start: see `oarlock.lab.world`.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ SLOW_DISK_SECONDS = 0.5
 
 
 class Engine(World):
-    """A simulated cluster, which carries out each command at its time.
+    """A simulated cluster that executes each command at its scheduled time.
 
     Args:
-        seed: determines everything random, such as delays and election timeouts.
+        seed: determines all randomness, such as delays and election timeouts.
         commands: the commands with their times in seconds, as `oarlock.lab.commands.parse_all` returns them.
     """
 
@@ -35,24 +35,24 @@ class Engine(World):
         self.network = Network(self, lambda message: self.members[message.to].step(message))
         self.clients = Clients(self)
         for when, command in commands:
-            self.after(when, lambda command=command: self._obey(command))  # type: ignore[misc]
+            self.after(when, lambda command=command: self._try_command(command))  # type: ignore[misc]
 
-    def _obey(self, command: Command) -> None:
+    def _try_command(self, command: Command) -> None:
         unknown = [member for member in command.members if member not in self.members]
         if unknown and command.verb not in ("cluster", "add", "learn"):
-            self.tell(NOBODY, f"Nothing happens: there is no member n{unknown[0]}.")
+            self.narrate(NOBODY, f"Nothing happens: there is no member n{unknown[0]}.")
             return
         try:
-            self._carry_out(command)
+            self._execute(command)
         except OarlockError as error:
-            self.tell(NOBODY, f"{command.text}: refused. {str(error)[:1].upper()}{str(error)[1:]}.")
+            self.narrate(NOBODY, f"{command.text}: refused. {str(error)[:1].upper()}{str(error)[1:]}.")
 
-    def _carry_out(self, command: Command) -> None:
+    def _execute(self, command: Command) -> None:
         first = command.members[0] if command.members else NOBODY
         member = self.members.get(first)
         match command.verb:
             case "cluster":
-                self._found(command)
+                self._bootstrap(command)
             case "put" | "read":
                 self._ask(command)
             case "cut" | "heal" | "slow" | "split":
@@ -60,28 +60,28 @@ class Engine(World):
             case "drop":
                 self.network.lose(command.message, "you dropped it")
             case "add" | "learn" | "remove" | "replace" | "transfer":
-                self._ask_leader(command)
+                self._administer(command)
             case "restart" if member is not None and member.raft is None:
-                self.tell(first, f"You start n{first} again.")
+                self.narrate(first, f"You restart n{first}.")
                 member.start()
             case "slow_disk" | "fast_disk" if member is not None:
                 slow = command.verb == "slow_disk"
                 member.slow_disk = (command.seconds or SLOW_DISK_SECONDS) if slow else 0.0
                 member.act()
             case _ if member is None or member.raft is None:
-                self.tell(NOBODY, f"Nothing happens: n{first} is stopped.")
+                self.narrate(NOBODY, f"Nothing happens: n{first} is stopped.")
             case "crash" | "power_cut":
                 power_cut = command.verb == "power_cut"
-                self.tell(first, f"You pull the plug of n{first}." if power_cut else f"You stop n{first}.")
+                self.narrate(first, f"You cut n{first}'s power." if power_cut else f"You stop n{first}.")
                 member.stop(power_cut=power_cut)
             case "time_out":
                 self._time_out(member)
             case "snapshot":
                 member.use(lambda raft: raft.snapshots.request_permit(self.now))
             case _:
-                self.tell(NOBODY, f"Nothing happens: n{first} runs already.")
+                self.narrate(NOBODY, f"Nothing happens: n{first} is already running.")
 
-    def _found(self, command: Command) -> None:
+    def _bootstrap(self, command: Command) -> None:
         for option in command.options:
             self.settings.update(OPTIONS[option])
         ids = tuple(range(1, command.members[0] + 1))
@@ -95,7 +95,7 @@ class Engine(World):
         return Member(self, self.network, self.clients, self.members, node_id, disk)
 
     def _ask(self, command: Command) -> None:
-        """Let a client ask the member that it names, or the leader."""
+        """Send a client request to the member that the command names, or else to the leader."""
         node_id = command.members[0] if command.members else self.leader
         member = self.members.get(node_id)
         if member is None:
@@ -105,20 +105,20 @@ class Engine(World):
             member.act()
 
     def _time_out(self, member: Member) -> None:
-        def runs_out(raft: Raft) -> None:
+        def expire(raft: Raft) -> None:
             raft.timer.deadline = self.now
             raft.timeout(self.now)
 
         if member.raft is not None and member.raft.leading is None and member.raft.may_stand():
-            member.use(runs_out)
+            member.use(expire)
         else:
-            self.tell(NOBODY, f"Nothing happens: n{member.id} has no election timer.")
+            self.narrate(NOBODY, f"Nothing happens: n{member.id} has no election timer.")
 
-    def _ask_leader(self, command: Command) -> None:
-        """Ask the leader for something, as an operator does."""
+    def _administer(self, command: Command) -> None:
+        """Send an operator's request to the leader."""
         leader = self.members.get(self.leader)
         if leader is None or leader.raft is None:
-            self.tell(NOBODY, f"{command.text}: refused. Nobody leads.")
+            self.narrate(NOBODY, f"{command.text}: refused. There is no leader.")
             return
         if command.verb == "transfer":
             leader.raft.transfer_leadership(command.members[0], self.now)

@@ -1,6 +1,6 @@
-"""Runs in which a promise of Raft breaks, because the lab has switched off one of Raft's rules.
+"""For each rule of Raft, a run that violates a property when the rule is disabled.
 
-If the rule is not switched off, the same commands break nothing.
+With the rule enabled, the same commands violate nothing.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from oarlock.lab.lessons.lesson import Commands
 
 
 class Example(msgspec.Struct, frozen=True):
-    """A run of the lab in which Raft keeps its promises, unless one of its rules is switched off."""
+    """A scenario that is only safe because of one particular rule."""
 
     commands: Commands
-    """The events of the run, with the rule on. To switch it off, the lab adds a command."""
+    """The scenario without the `without` command, which the lab adds."""
     until: float
 
 
@@ -80,4 +80,4 @@ EXAMPLES = {
         5,
     ),
 }
-"""By the name of the rule."""
+"""The examples, by rule name."""

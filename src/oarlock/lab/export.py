@@ -1,8 +1,8 @@
-"""Writes a run as one HTML file that plays offline, also from ``file://``.
+"""Writes a run as a single HTML file that plays offline, even from ``file://``.
 
 The page's JavaScript modules are inlined as data URLs in an import map, because browsers do not let a page
-from ``file://`` import other files. Texts in the run cannot become markup, because its JSON contains no
-``<``.
+from ``file://`` import other files. Strings in the run cannot become markup, because ``<`` is escaped in the
+JSON.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from oarlock.lab.run import Run
 
 _IMPORT = re.compile(r'(from |import\()"\./(\w+\.js)"')
 _SAFE = " !$&'()*+,-./:;=?@[]^_`{|}~"
-"""Characters that a data URL may contain as they are: fewer escapes make a smaller file."""
+"""Characters that a data URL may contain unescaped, which keeps the file small."""
 
 
 def page_files() -> dict[str, str]:
@@ -28,12 +28,12 @@ def page_files() -> dict[str, str]:
 
 
 def modules_of(page: Iterable[str]) -> list[str]:
-    """Return the names of the files with JavaScript that play a run."""
+    """Return the names of the JavaScript modules that are needed to play a run."""
     return [name for name in page if name.endswith(".js") and not name.startswith("live")]
 
 
 def render_page(run: Run) -> str:
-    """Return a page that plays this run, without any other file or server."""
+    """Return a self-contained page that plays `run`."""
     page = page_files()
     html = page["index.html"]
     modules = {
@@ -43,8 +43,8 @@ def render_page(run: Run) -> str:
     for line, replacement in {
         '<link rel="stylesheet" href="style.css">': f"<style>\n{page['style.css']}</style>",
         '<script type="module" src="main.js"></script>': (
-            f'<script type="application/json" id="run">{_inert(run)}</script>\n'
-            f'<script type="importmap">{_inert({"imports": modules})}</script>\n'
+            f'<script type="application/json" id="run">{_script_safe_json(run)}</script>\n'
+            f'<script type="importmap">{_script_safe_json({"imports": modules})}</script>\n'
             '<script type="module">import "main.js"</script>'
         ),
     }.items():
@@ -54,7 +54,7 @@ def render_page(run: Run) -> str:
 
 
 def write_page(run: Run, path: Path) -> None:
-    """Write a page that plays this run.
+    """Write a self-contained page that plays `run`.
 
     Raises:
         OSError: the file cannot be written.
@@ -62,6 +62,6 @@ def write_page(run: Run, path: Path) -> None:
     path.write_text(render_page(run), encoding="utf-8")
 
 
-def _inert(value: object) -> str:
-    """Return JSON that cannot end the script element that it stands in."""
+def _script_safe_json(value: object) -> str:
+    """Return JSON that cannot close the enclosing script element."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).replace("<", "\\u003c")

@@ -1,8 +1,8 @@
-"""Shows a running cluster: what is wrong, who leads, who is behind, and what happened lately.
+"""Shows a running cluster: problems, the leader, replication lag and recent events.
 
-The lab's page fetches the result of `Live.view` once a second. If a member does not answer, the result
-contains the reason (`problem`), and what was last known about the member. The page cannot show keys and
-values, because members do not publish them.
+The lab's page fetches the result of `Live.view` once a second. For an unresponsive member, the result
+contains the error (`problem`) and the last known state. The page cannot show keys and values, because members
+do not publish them.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ from oarlock.runtime.cluster_events import ClusterEvent
 from oarlock.runtime.status import PeerReport, Status
 
 STORY_MAX: Final = 300
-"""Turning points on the page; the file for a ticket has all."""
+"""Maximum number of cluster events on the page. The ticket file has all of them."""
 TEXT_MAX: Final = 2_000
-"""Characters of one text on the page, whatever a member says."""
+"""Maximum length of a string that a member can put on the page."""
 _ID_MIN: Final = 8
-"""Shorter IDs, which only tests have, could be any number in a text."""
-_ALONE: Final = "The only known member does not answer."
+"""Shorter IDs, which only occur in tests, could match any number in a message."""
+_ONLY_MEMBER_DOWN: Final = "The only known member does not answer."
 
 
 class Live:
     """The state of a running cluster, as the lab's page shows it.
 
     Args:
-        endpoints: client addresses of one or several members. Their answers name the other members.
+        endpoints: client addresses of one or more members. The other members are discovered from these.
         ssl: the TLS context for https addresses. If given, addresses without a scheme use TLS, too.
         processes: returns the members' processes that the page may stop and start. By default, there are
             none.
@@ -65,17 +65,15 @@ class Live:
         return {"/index.html": _index, "/live": self._answer, "/ticket": self._save}
 
     def view(self) -> dict[str, Any]:
-        """Return what is known now.
+        """Return the current view of the cluster.
 
-        ==========  ===========================================================================
-        headline    the most important fact, in a sentence
-        severity    of the headline: ``fine``, ``info``, ``warning`` or ``critical``
-        advice      what to do about it
-        findings    the other findings of `oarlock doctor`: ``severity``, ``text``, ``advice``
-        members     a row per member, see `_row` and `_silent_row`
-        processes   those that the page may stop and start: ``name``, ``state``, ``acts``
-        story       the turning points of all members, the latest first: ``time``, ``last``,
-                    ``times``, ``kind``, ``text``. Times are seconds since 1970 on our clock
+        ==========  =========================================================================== headline
+        the most important fact, in a sentence severity    of the headline: ``fine``, ``info``, ``warning`` or
+        ``critical`` advice      what to do about it findings    the other findings of `oarlock doctor`:
+        ``severity``, ``text``, ``advice`` members     a row per member, see `_row` and `_silent_row`
+        processes   those that the page may stop and start: ``name``, ``state``, ``acts`` story       the
+        cluster events of all members, newest first: ``time``, ``last``,
+                    ``times``, ``kind``, ``text``. Times are Unix times on the local clock
         ==========  ===========================================================================
         """
         now = asyncio.get_running_loop().time()
@@ -92,13 +90,15 @@ class Live:
             "findings": [_plain(finding) for finding in findings],
             "processes": self._processes(),
             "members": self._rows(now, leader),
-            "story": [self._told(point) for point in nlargest(STORY_MAX, self._past(), key=lambda p: p.last)],
+            "story": [
+                self._event_row(point) for point in nlargest(STORY_MAX, self._past(), key=lambda p: p.last)
+            ],
         }
 
-    # ── what the members say ───────────────────────────────────────────────────────────────────────
+    # ---- Member statuses
 
     def _statuses(self, now: float) -> dict[str, Status | str]:
-        """Each member's current status, or why there is none, under an address that names the member."""
+        """Return each member's current status or error, by the member's address."""
         statuses: dict[str, Status | str] = {}
         for source in self.polling.sources:
             url = self._address(source)
@@ -109,19 +109,19 @@ class Live:
     def _headline(
         self, statuses: Mapping[str, Status | str], findings: list[Finding], leader: Status | None
     ) -> tuple[str, str, str, list[Finding]]:
-        """Return how bad it is, the most important fact, what to do about it, and the other findings."""
+        """Return the severity, the headline, the advice, and the remaining findings."""
         if not statuses:
-            return "info", "The members are being asked.", "", []
+            return "info", "Querying the members…", "", []
         if all(isinstance(status, str) for status in statuses.values()):
-            advice = "see which processes run, and whether this machine may connect to them"
+            advice = "check that the processes are running and reachable from this machine"
             none = f"None of {len(statuses)} members answers."
-            return "critical", none if len(statuses) > 1 else _ALONE, advice, []
+            return "critical", none if len(statuses) > 1 else _ONLY_MEMBER_DOWN, advice, []
         worst = findings[0] if findings else None
         if worst is not None and (worst.severity is Severity.CRITICAL or leader is None):
             text = self._with_names(worst.text)
             return worst.severity.name.lower(), text[:1].upper() + text[1:], worst.advice, findings[1:]
         if leader is None:
-            return "info", "The leader is not among the members that answer.", "", []
+            return "info", "The leader is not among the responding members.", "", []
         leads = f"{leader.name or leader.id} leads in term {leader.term}"
         if worst is None or worst.severity is Severity.INFO:
             return "fine", f"{leads}, and nothing is wrong.", "", findings
@@ -133,14 +133,14 @@ class Live:
         return "warning", f"{leads}, but {self._with_names(worst.text)}", worst.advice, findings[1:]
 
     def _with_names(self, text: str) -> str:
-        """Write names instead of IDs."""
+        """Replace the member IDs in `text` with names."""
         for member in self.polling.members.values():
             if member.name and len(member.id) >= _ID_MIN:
                 text = text.replace(f"{member.name} ({member.id})", member.name)
                 text = text.replace(member.id, member.name)
         return text
 
-    def _told(self, point: ClusterEvent) -> dict[str, Any]:
+    def _event_row(self, point: ClusterEvent) -> dict[str, Any]:
         told = {name: getattr(point, name) for name in ("time", "last", "times", "kind")}
         return {**told, "text": self._with_names(point.text)[:TEXT_MAX]}
 
@@ -150,7 +150,7 @@ class Live:
         return next(named, "") or url
 
     def _address(self, source: Source) -> str:
-        """The address by which the cluster knows this member, if it does."""
+        """The member's advertised client URL, or else the address that is polled."""
         member = self.polling.members.get(source.id)
         return member.client_urls[0] if member is not None and member.client_urls else source.urls[0]
 
@@ -171,7 +171,7 @@ class Live:
         return member.name if member is not None and member.name else source.id
 
     def _past(self) -> Iterator[ClusterEvent]:
-        """The turning points of all members, and the votes of those that remember none."""
+        """Yield the cluster events of all members, and the votes of members that report no events."""
         remembering = {source.id for source in self.polling.sources if source.past}
         for source in self.polling.sources:
             yield from source.past.values()
@@ -180,7 +180,7 @@ class Live:
                 continue
             answered = time.time() - (asyncio.get_running_loop().time() - source.answered_at)
             for vote in status.votes:
-                if vote.member not in remembering:
+                if vote.member not in remembering:  # compat: 0.1
                     voter = self.polling.members.get(vote.member)
                     name = voter.name if voter is not None and voter.name else vote.member
                     verb = "agreed" if vote.granted else "refused"
@@ -189,13 +189,13 @@ class Live:
                     at = answered - vote.age
                     yield ClusterEvent(number=0, time=at, last=at, kind="vote", text=text, changed=0)
 
-    # ── pages ──────────────────────────────────────────────────────────────────────────────────────
+    # ---- Pages
 
     def _answer(self, exchange: Exchange) -> None:
         exchange.respond(200, [("content-type", "application/json")], msgspec.json.encode(self.view()))
 
     def _save(self, exchange: Exchange) -> None:
-        """Everything that is known, as a file to attach to a ticket."""
+        """Respond with all collected data, as a file to attach to a ticket."""
         now = asyncio.get_running_loop().time()
         ticket = {
             "saved": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
@@ -226,10 +226,10 @@ class Live:
 def _row(
     source: Source, status: Status, now: float, leader: Status | None, report: PeerReport | None
 ) -> dict[str, Any]:
-    """A member that answers; `seconds_ago` is the age of all that is in the row.
+    """Return the row of a responsive member. `seconds_ago` is the age of the row's data.
 
-    `missing` entries of the leader's log are not on this member, and `heard` is how many seconds ago the
-    leader heard from it: None if no leader says so.
+    `missing` is the number of entries by which the member lags, and `heard` is the number of seconds since
+    the leader last heard from the member. Both are None without a report from a leader.
     """
     progress = None if report is None or leader is None else report.progress
     leads = leader is not None and leader.id == status.id
@@ -250,7 +250,7 @@ def _row(
 
 
 def _silent_row(source: Source, problem: str, now: float, name: str) -> dict[str, Any]:
-    """A member that does not answer: nothing in the row is about now, except the problem."""
+    """Return the row of an unresponsive member. Only `problem` is current."""
     status = source.status
     before = ""
     if status is not None:
@@ -274,6 +274,6 @@ def _plain(finding: Finding) -> dict[str, str]:
 
 
 def _index(exchange: Exchange) -> None:
-    """The lab's page, told to show a cluster instead of a run."""
+    """Serve the lab's page in the mode that shows a running cluster."""
     page = page_files()["index.html"].replace('<html lang="en">', '<html lang="en" data-source="live">', 1)
     exchange.respond(200, [("content-type", "text/html; charset=utf-8")], page.encode())

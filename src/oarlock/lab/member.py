@@ -1,4 +1,4 @@
-"""A member in the lab: a production core, a disk that can lose what is not durable, and a state machine."""
+"""A member in the lab: a production core, a disk that can lose unsynced writes, and a state machine."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from oarlock.errors import InvariantViolated, WireError
+from oarlock.lab.promises import INVARIANTS
 from oarlock.raft.config import Config
 from oarlock.raft.messages import InstallSnapshot, Message
 from oarlock.raft.raft import Raft
@@ -34,7 +35,7 @@ class Disk(msgspec.Struct):
     base: CompactedPrefix = CompactedPrefix()
     snapshot: StoredSnapshot | None = None
     data: dict[str, str] = {}
-    """The state machine, as the snapshot has it."""
+    """The state machine's contents in the snapshot."""
 
     @property
     def covered(self) -> int:
@@ -51,12 +52,12 @@ class Disk(msgspec.Struct):
             self.entries.extend(ready.entries)
 
     def keep(self, stored: StoredSnapshot, data: dict[str, str]) -> None:
-        """Keep a snapshot, and drop the entries that it covers if the log goes on from it."""
+        """Store a snapshot, and compact the log if the log contains the snapshot's last entry."""
         self.snapshot, self.data = stored, data
         self._drop_covered(stored)
 
     def recover(self) -> None:
-        """Make the log begin after the snapshot, which may have become durable before it."""
+        """Make the log start after the snapshot, which may have become durable before the log was reset."""
         if self.snapshot is not None and not self._drop_covered(self.snapshot):
             self.entries = []
             self.base = CompactedPrefix(self.snapshot.snapshot.index, self.snapshot.snapshot.term)
@@ -73,7 +74,7 @@ class Disk(msgspec.Struct):
 
 
 class Member:
-    """One member of the lab's simulated cluster. Every method acts at the present virtual time.
+    """One member of the lab's simulated cluster. Every method acts at the current virtual time.
 
     Args:
         members: all members by ID. This member can fetch a snapshot from any other.
@@ -96,18 +97,18 @@ class Member:
         self.disk = disk
         self.raft: Raft | None = None
         self.starts = 0
-        """How often it was started. Whatever was meant for an earlier process is ignored."""
+        """The number of starts. Callbacks that an earlier process scheduled are ignored."""
         self.slow_disk = 0.0
         self.data: dict[str, str] = {}
         self._writing: deque[Ready] = deque()
-        """Readys whose stored part is not durable yet, oldest first."""
+        """Readys that are not yet durable, oldest first."""
         self._synced = 0
-        """How many of them the write under way covers; 0 if there is none."""
+        """The number of Readys that the write in progress covers; 0 if the disk is idle."""
         self._wakes_at = math.inf
         self._reads: list[tuple[int, int]] = []
         """Confirmed reads that wait for an index to be applied: index, request."""
 
-    # ── start and stop ────────────────────────────────────────────────────────────────────────────
+    # ---- Start and stop
 
     def start(self) -> None:
         world, disk = self._world, self.disk
@@ -118,7 +119,7 @@ class Member:
             Config(id=self.id, **world.settings),
             disk.state,
             tuple(disk.entries),
-            random=_Waits(lambda: world.chance(b"wait %d %d" % (self.id, round(world.now * 1000)))),
+            random=_TimeoutRandom(lambda: world.random(b"wait %d %d" % (self.id, round(world.now * 1000)))),
             now=world.now,
             applied_index=disk.covered,
             base=disk.base,
@@ -130,7 +131,7 @@ class Member:
         self.act()
 
     def stop(self, *, power_cut: bool = False) -> None:
-        """End the process. A write that it had begun is completed, unless the power is cut."""
+        """Kill the process. A write in progress completes, unless the power is cut."""
         if not power_cut:
             for _ in range(self._synced):
                 self.disk.write(self._writing.popleft())
@@ -156,34 +157,34 @@ class Member:
         )
         self._clients.member_stopped(self.id)
 
-    # ── the driver: see `oarlock.raft.ready` ──────────────────────────────────────────────────────
+    # ---- The driver: see `oarlock.raft.ready`
 
     def step(self, message: Message) -> None:
-        """Take a message that has arrived."""
+        """Deliver a message to the core."""
         if self.raft is not None:
             self.use(lambda raft: raft.step(message, self._world.now))
 
-    def use(self, door: Callable[[Raft], object]) -> None:
-        """Call the core, and do what it asks for in consequence."""
+    def use(self, call: Callable[[Raft], object]) -> None:
+        """Call the core, then process the resulting Readys."""
         if self.raft is None:
             return
         try:
-            door(self.raft)
+            call(self.raft)
         except WireError as error:
-            self._world.recorder.add("story", self.id, f"n{self.id} refuses a message: {error}.", "")
+            self._world.recorder.add("story", self.id, f"n{self.id} rejects a message: {error}.", "")
         except InvariantViolated as error:
-            self._found_itself_broken(error)
+            self._invariant_violated(error)
             return
         self.act()
 
     def act(self) -> None:
-        """Take what is ready until there is nothing more, then set the timer."""
+        """Process all pending Readys, then set the timer."""
         raft = self.raft
         try:
             while raft is not None and raft is self.raft and (ready := raft.ready()) is not None:
-                self._fulfil(raft, ready)
+                self._process(raft, ready)
         except InvariantViolated as error:
-            self._found_itself_broken(error)
+            self._invariant_violated(error)
         if raft is None or raft is not self.raft:
             return
         if raft.leading is not None and raft.commit_index < raft.log.stored_index:
@@ -196,7 +197,7 @@ class Member:
             self._wakes_at = due
             self._later(due - self._world.now, lambda: self._wake(due))
 
-    def _fulfil(self, raft: Raft, ready: Ready) -> None:
+    def _process(self, raft: Raft, ready: Ready) -> None:
         network, clients = self._network, self._clients
         for message in ready.messages:
             network.send(message)
@@ -232,30 +233,30 @@ class Member:
         self._clients.applied(self.id, entry)
 
     def _show(self, raft: Raft) -> None:
-        self._world.recorder.look(raft, data=dict(self.data), slow_disk=self.slow_disk)
+        self._world.recorder.poll(raft, data=dict(self.data), slow_disk=self.slow_disk)
 
-    def _found_itself_broken(self, error: InvariantViolated) -> None:
-        """Stop a member that finds its state impossible. That happens only without a rule."""
-        self._world.broken("a member's own checks", f"n{self.id} stops: {error}")
+    def _invariant_violated(self, error: InvariantViolated) -> None:
+        """Stop a member whose core reports a violated invariant, which requires a disabled rule."""
+        self._world.broken(INVARIANTS, f"n{self.id} stops: {error}")
         self.stop()
 
     def _later(self, seconds: float, action: Callable[[], None]) -> None:
         process = self.starts
         self._world.after(seconds, lambda: action() if self.raft and self.starts == process else None)
 
-    # ── timer, disk, snapshots ────────────────────────────────────────────────────────────────────
+    # ---- Timer, disk, snapshots
 
     def _wake(self, due: float) -> None:
         if due == self._wakes_at:
             self._wakes_at = math.inf
             now = self._world.now
-            # Times are rounded: what is due within this millisecond is due now.
+            # Times are rounded: a deadline within this millisecond counts as reached.
             self.use(lambda raft: raft.timeout(max(now, min(raft.deadline, now + 0.0005))))
             if self.raft is not None:
-                self._world.promises.timed_out(self.raft)
+                self._world.safety.timed_out(self.raft)
 
     def _write(self) -> None:
-        """Begin to write all that waits, unless the disk is busy."""
+        """Start writing all queued Readys, unless the disk is busy."""
         if self._writing and not self._synced:
             self._synced = len(self._writing)
             self._later(self.slow_disk or WRITE_SECONDS, self._written)
@@ -264,7 +265,7 @@ class Member:
         count, self._synced = self._synced, 0
         number = 0
         while self._writing and (count > 0 or not self._writing[0].must_store):
-            # Readys that only waited for their turn are done with what was before them.
+            # A Ready with nothing to store completes with the previous write.
             ready = self._writing.popleft()
             number, count = ready.number, count - 1
             self.disk.write(ready)
@@ -304,7 +305,7 @@ class Member:
         self._network.send_snapshot(source.id, self.id, content, arrives)
 
     def _fetched(self, message: InstallSnapshot, data: dict[str, str] | None) -> None:
-        """Take the offered snapshot; without `data` it did not arrive."""
+        """Install the offered snapshot. `data` is None if the transfer failed."""
         now = self._world.now
         if data is None:
             self.use(lambda raft: raft.snapshots.fetch_failed(now))
@@ -315,7 +316,7 @@ class Member:
         self.use(lambda raft: raft.snapshots.fetched(stored, now))
 
 
-class _Waits(Random):
+class _TimeoutRandom(Random):
     """Random numbers for election timeouts, derived from the lab's seed, the member and the time."""
 
     def __init__(self, draw: Callable[[], float]) -> None:

@@ -1,4 +1,4 @@
-"""The lab's network: messages that travel for a while, and links that can be slow or cut.
+"""The lab's network: delayed messages, and links that can be slow or cut.
 
 Each delay depends only on the seed, the link and the message's number on that link. So an additional message
 on one link does not change the delays on other links.
@@ -18,18 +18,18 @@ if TYPE_CHECKING:
     from oarlock.lab.world import World
 
 DELAY = (0.020, 0.050)
-"""Bounds of the time that a message travels, in seconds: long enough to be watched."""
+"""Minimum and maximum message delay in seconds: long enough to watch."""
 SLOW_LINK_SECONDS = 0.3
 FETCH_SECONDS = 0.2
 
 Link = tuple[NodeId, NodeId]
-"""The two members, the lower one first."""
+"""Two member IDs in ascending order."""
 Arrives = Callable[[bool], object]
-"""Told whether a message has arrived; else it was lost."""
+"""Called with True when a message arrives, or with False when it is lost."""
 
 
 class Network:
-    """The links between the lab's members, and the messages on their way.
+    """The links between the lab's members, and the messages in flight.
 
     Args:
         receive: called with each message that arrives at a running member.
@@ -39,9 +39,9 @@ class Network:
         self._world = world
         self._receive = receive
         self.in_flight: dict[int, tuple[Link, NodeId, Arrives]] = {}
-        """Messages on their way, by number: the link, the receiver, and what happens at the end."""
+        """The link, receiver and callback of each message in flight, by message number."""
         self._sent: dict[tuple[NodeId, NodeId], int] = {}
-        """How many messages went from one member to another."""
+        """The number of messages sent, by sender and receiver."""
         self._cut: dict[Link, None] = {}
         self._slow: dict[Link, float] = {}
 
@@ -56,7 +56,7 @@ class Network:
         self._dispatch(world.recorder.sent(message, world.now + delay), sender, to, delay, arrives)
 
     def send_snapshot(self, sender: NodeId, to: NodeId, content: dict[str, Any], arrives: Arrives) -> None:
-        """Send the bytes of a snapshot, which travel like a message."""
+        """Send a snapshot's data, modelled as one slow message."""
         world, delay = self._world, FETCH_SECONDS + self._delay(sender, to)
         number = world.recorder.sent_as("Snapshot", sender, to, world.now + delay, content)
         self._dispatch(number, sender, to, delay, arrives)
@@ -64,13 +64,13 @@ class Network:
     def _delay(self, sender: NodeId, to: NodeId) -> float:
         count = self._sent[sender, to] = self._sent.get((sender, to), 0) + 1
         low, high = DELAY
-        drawn = low + (high - low) * self._world.chance(b"link %d %d %d" % (sender, to, count))
+        drawn = low + (high - low) * self._world.random(b"link %d %d %d" % (sender, to, count))
         return round(drawn + self._slow.get(_link(sender, to), 0.0), 3)
 
     def _dispatch(self, number: int, sender: NodeId, to: NodeId, delay: float, arrives: Arrives) -> None:
         self.in_flight[number] = _link(sender, to), to, arrives
         if _link(sender, to) in self._cut:
-            # It gets half of the way, so that it can be seen.
+            # The message travels halfway, so that the loss is visible.
             self._world.after(delay / 2, lambda: self.lose(number, "the link is cut"))
         else:
             self._world.after(delay, lambda: self._arrive(number))
@@ -86,14 +86,14 @@ class Network:
             arrives(True)
 
     def lose(self, number: int, reason: str) -> None:
-        """Lose a message, if it is still on its way."""
+        """Drop a message if it is still in flight."""
         if number in self.in_flight:
             _, _, arrives = self.in_flight.pop(number)
             self._world.recorder.add("lost", number, reason)
             arrives(False)
 
     def change_links(self, command: Command, members: Sequence[NodeId]) -> None:
-        """Carry out `cut`, `split`, `slow` or `heal` between these members, which are in order."""
+        """Execute `cut`, `split`, `slow` or `heal`. `members` must be sorted."""
         group = {member: number for number, each in enumerate(command.groups) for member in each}
         for link in combinations(members, 2):
             if command.verb == "split":

@@ -1,4 +1,4 @@
-"""Plays the lab's commands on a new simulated cluster, from its start to a given time."""
+"""Executes the lab's commands on a new simulated cluster, and returns the run."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from oarlock.lab.world import SETTINGS
 
 
 def play(commands: Sequence[Sequence[object]], until: float, seed: int = 1) -> Run:
-    """Return the run that `commands` lead to, from 0 to `until` seconds, by the rules of this process.
+    """Simulate `commands` for `until` seconds. The caller has to disable the rules that `without` names.
 
     Raises:
-        UsageError: a command, `until` or `seed` is not valid.
+        UsageError: a command, `until` or `seed` is invalid.
     """
     parsed = parse_all(commands)
     if isinstance(until, bool) or not isinstance(until, int | float) or not 0 <= until <= TIME_MAX:
@@ -46,5 +46,5 @@ def play(commands: Sequence[Sequence[object]], until: float, seed: int = 1) -> R
         "captions": [],
     }
     if not complete:
-        run["ended"] = f"The run has {EVENTS_MAX} events, which is the limit."
+        run["ended"] = f"The run has reached the limit of {EVENTS_MAX} events."
     return run

@@ -1,8 +1,7 @@
-"""Asks the members of a running cluster for their status and their turning points, again and again.
+"""Polls the members of a running cluster for their status and their cluster events.
 
-Turning points are rare events, such as a change of leader. The address of one member is enough, because each
-answer names the other members. If a member stops answering, its latest answer is kept, with the time of that
-answer.
+One member's address is enough, because each status lists the other members. If a member stops responding, its
+last response is kept with a timestamp.
 """
 
 from __future__ import annotations
@@ -24,27 +23,26 @@ PERIOD: Final = 0.5
 """Seconds between two requests to a member."""
 TIMEOUT: Final = 1.0
 CURRENT: Final = 2.0
-"""Seconds for which an answer counts as current."""
+"""Seconds for which a response counts as current."""
 MEMBERS_MAX: Final = 64
 _LATEST: Final = 2.0**32
-"""In the year 2106: a browser cannot write every number as a date."""
+"""Upper bound for timestamps (the year 2106), because browsers cannot format arbitrary numbers as dates."""
 
 Answer = TypeVar("Answer")
 
 
 class Source:
-    """A member that is asked for its status. Before its first answer, possibly only its address is known.
+    """A polled member. Until it first responds, its address may be all that is known.
 
     Attributes:
         id: the member's ID; "" if it is unknown.
-        urls: the member's addresses. The first one is asked, and moves to the end if there is no answer.
-        given: whether the user gave the address. Otherwise, another member named it.
-        status: the member's latest answer; None before the first one.
-        answered_at: the time of the latest answer, on the event loop's clock.
-        problem: why the latest request failed; "" if it was answered.
-        past: the member's turning points (rare events, such as a change of leader), with their times
-            converted to this machine's clock. Each key is a pair: the process that recorded the turning
-            point, and the number that this process gave it.
+        urls: the member's addresses. The first is polled, and moves to the end after a failure.
+        given: whether the user supplied the address, as opposed to another member.
+        status: the member's latest response, if any.
+        answered_at: the time of the latest response, on the event loop's clock.
+        problem: why the latest request failed; "" if it succeeded.
+        past: the member's cluster events, with times converted to the local clock, by recording process and
+            event number.
     """
 
     def __init__(self, urls: Sequence[str], *, given: bool = False, member_id: str = "") -> None:
@@ -59,31 +57,31 @@ class Source:
 
     @property
     def asked(self) -> bool:
-        """Whether there was an answer or a failure."""
+        """Whether at least one request has completed or failed."""
         return self.status is not None or self.problem != "not asked yet"
 
     def current(self, now: float) -> Status | str:
-        """Return what the member says now, or why that is not known."""
+        """Return the member's current status, or the reason why it is unknown."""
         if self.status is None or self.problem:
             return self.problem
         return self.status if now - self.answered_at < CURRENT else "no answer in time"
 
     def remember(self, history: EventHistory) -> None:
-        """Keep turning points, also those of earlier processes."""
+        """Merge new cluster events with those already collected, even from earlier processes."""
         ahead = history.now - time.time()
         process = history.mark.partition(".")[0]
         for point in history.points[-REMEMBERED:]:
             point.time = min(max(point.time - ahead, 0.0), _LATEST)
             point.last = min(max(point.last - ahead, 0.0), _LATEST)
             point.text = point.text[:TEXT_CHARACTERS_MAX]
-            self.past.pop((process, point.number), None)  # it moves to the end
+            self.past.pop((process, point.number), None)  # reinsert at the end
             self.past[process, point.number] = point
         for key in list(self.past)[:-REMEMBERED]:
             del self.past[key]
         self._mark = history.mark[:50]
 
     async def ask(self, fetch: Fetch) -> None:
-        """Ask once for everything that is new."""
+        """Fetch the status and any new cluster events."""
         url = self.urls[0]
         status = await fetch(f"{url}/status", Status)
         if isinstance(status, str):
@@ -93,7 +91,7 @@ class Source:
         self.id, self.status, self.problem = status.id, status, ""
         self.answered_at = asyncio.get_running_loop().time()
         history = await fetch(f"{url}/turning-points?since={self._mark}", EventHistory)
-        if isinstance(history, EventHistory):  # an older release has none
+        if isinstance(history, EventHistory):  # compat: 0.1 (early builds lack this route)
             self.remember(history)
 
 
@@ -113,14 +111,14 @@ class Fetch:
 
 
 class Polling:
-    """Keeps asking all members of one cluster for their status, from `start` to `close`.
+    """Polls all members of one cluster between `start` and `close`.
 
     Args:
-        endpoints: client addresses of one or several members. Their answers name the other members.
+        endpoints: client addresses of one or more members. The other members are discovered from these.
         ssl: the TLS context for https addresses. If given, addresses without a scheme use TLS, too.
 
     Attributes:
-        sources: the members and addresses that are asked.
+        sources: the members and addresses that are polled.
         members: the cluster's members by ID, from the newest configuration that any of them has reported.
 
     Raises:
@@ -136,7 +134,7 @@ class Polling:
         self._tasks: dict[Source, asyncio.Task[None]] = {}
 
     def start(self) -> None:
-        """Ask everyone who is not being asked yet."""
+        """Start a polling task for each source that has none."""
         for source in self.sources:
             if source not in self._tasks:
                 self._tasks[source] = asyncio.get_running_loop().create_task(self._follow(source))
@@ -157,13 +155,13 @@ class Polling:
         del self._tasks[source]
 
     def _learn(self, status: Status) -> None:
-        """Follow the newest configuration: ask its members, and forget those that are gone from it."""
+        """Follow the newest configuration: poll its members, and drop the removed ones."""
         configuration = status.configuration
         if configuration.index > self._configuration_index and configuration.members:
             self._configuration_index = configuration.index
             self.members = {member.id: member for member in configuration.members[:MEMBERS_MAX]}
         if not all(source.asked for source in self.sources if source.given):
-            return  # one of them may be a member that we would otherwise ask twice
+            return  # an unidentified endpoint may be one of these members, which would be polled twice
         reached = {source.id for source in self.sources if source.given}
         self.sources = [
             source

@@ -1,7 +1,6 @@
-"""Raft's promises for the whole cluster, checked by an observer that sees all members.
+"""Checks Raft's safety properties, and two availability properties, across all members of a cluster.
 
-The core keeps these promises as long as it follows all of Raft's rules. So a promise can only break after the
-lab has switched off a rule (`oarlock.lab.rules`).
+A property can only be violated after the lab has disabled a rule (`oarlock.lab.rules`).
 """
 
 from __future__ import annotations
@@ -19,28 +18,28 @@ LOG_MATCHING = "log matching"
 LEADER_COMPLETENESS = "leader completeness"
 STATE_MACHINE_SAFETY = "state machine safety"
 LINEARIZABLE_READS = "linearizable reads"
-STEADY_LEADERS = "steady leaders"
-LEADERS_IN_TOUCH = "leaders in touch"
-OWN_CHECKS = "a member's own checks"
+STEADY_LEADERS = "leader stability"
+LEADERS_IN_TOUCH = "leader step-down"
+INVARIANTS = "internal invariants"
 
-PROMISES = {
+PROPERTIES = {
     ELECTION_SAFETY: "A term has at most one leader.",
     LOG_MATCHING: "Two logs with an entry of the same index and term are equal up to it.",
     LEADER_COMPLETENESS: "Every leader has all entries that were committed before its term.",
     STATE_MACHINE_SAFETY: "No two members apply different entries at the same index.",
     LINEARIZABLE_READS: "A read sees everything that was committed before it began.",
-    STEADY_LEADERS: "A member that lost touch does not unseat a leader that a majority follows.",
-    LEADERS_IN_TOUCH: "A leader that no majority answers steps down within an election timeout.",
-    OWN_CHECKS: "No member finds itself in a state that is impossible.",
+    STEADY_LEADERS: "A rejoining member does not depose a leader that a majority follows.",
+    LEADERS_IN_TOUCH: "A leader that cannot reach a majority steps down within an election timeout.",
+    INVARIANTS: "No member detects an impossible state in its own core.",
 }
 
 
-class Promises:
-    """Observes all members of a simulated cluster, and reports each promise of Raft that is broken.
+class SafetyChecker:
+    """Observes all members of a simulated cluster, and reports each violated property.
 
     Args:
         cores: returns the cores of the running members, by ID.
-        broken: called each time that a promise is broken, with its name in `PROMISES` and what happened.
+        broken: called for each violation, with the property's name in `PROPERTIES` and a description.
     """
 
     def __init__(
@@ -50,21 +49,21 @@ class Promises:
         """The highest index that any member knew to be committed."""
         self._cores = cores
         self._report = broken
-        self._told: dict[tuple[str, int], None] = {}
+        self._reported: dict[tuple[str, int], None] = {}
         self._leaders: dict[Term, NodeId] = {}
         self._entries: dict[tuple[Index, Term], tuple[bytes, Term | None]] = {}
         self._applied: dict[Index, tuple[Entry, NodeId]] = {}
         self._would_vote: dict[tuple[Term, NodeId], dict[NodeId, bool]] = {}
-        self._unasked: dict[Term, NodeId] = {}
-        """Terms that a member began although no majority would have voted for it."""
+        self._without_pre_vote: dict[Term, NodeId] = {}
+        """Terms that a candidate started without having won a pre-vote."""
 
-    def _broken(self, promise: str, occasion: int, text: str) -> None:
-        if (promise, occasion) not in self._told:
-            self._told[promise, occasion] = None
-            self._report(promise, text)
+    def _broken(self, violated: str, occasion: int, text: str) -> None:
+        if (violated, occasion) not in self._reported:
+            self._reported[violated, occasion] = None
+            self._report(violated, text)
 
     def take(self, event: trace.Event) -> None:
-        """Take an event of a core, in the middle of its step."""
+        """Check a trace event. The core is in the middle of a step."""
         raft = self._cores().get(event.node)
         if raft is None:
             return
@@ -75,7 +74,7 @@ class Promises:
                 votes = self._would_vote.get((event.term, event.node), {}) | {event.node: True}
                 handed_over = "hands over" in event.reason
                 if not handed_over and vote_result(raft.configuration, votes) is not VoteResult.WON:
-                    self._unasked[event.term] = event.node
+                    self._without_pre_vote[event.term] = event.node
             case trace.RoleChanged(role="follower"):
                 self._follows(raft)
             case trace.VoteCast(pre=True, granted=True):
@@ -103,8 +102,8 @@ class Promises:
                 return
 
     def _follows(self, raft: Raft) -> None:
-        """Check whether a member that led until now was unseated for nothing."""
-        candidate = self._unasked.get(raft.term, NOBODY)
+        """Check whether a leader was deposed needlessly."""
+        candidate = self._without_pre_vote.get(raft.term, NOBODY)
         followers = {
             node_id: True for node_id, each in self._cores().items() if each.leader_id == raft.id != node_id
         }
@@ -117,16 +116,16 @@ class Promises:
             self._broken(
                 STEADY_LEADERS,
                 raft.term,
-                f"A majority followed n{raft.id}, and n{candidate} unseated it with term {raft.term}.",
+                f"A majority followed n{raft.id}, and n{candidate} deposed it with term {raft.term}.",
             )
 
     def timed_out(self, raft: Raft) -> None:
-        """Check a member that has acted on its timer."""
+        """Check a member after its timer has fired."""
         if raft.leading is not None and not has_quorum(raft):
             self._broken(
                 LEADERS_IN_TOUCH,
                 raft.term,
-                f"n{raft.id} leads term {raft.term}, and no majority answers it.",
+                f"n{raft.id} leads term {raft.term}, but cannot reach a majority.",
             )
 
     def _appended(self, raft: Raft, first: Index, last: Index) -> None:
@@ -137,13 +136,13 @@ class Promises:
                 self._broken(
                     LOG_MATCHING,
                     entry.index,
-                    f"n{raft.id} has entry {entry.index} of term {entry.term}, as another member has, "
-                    "but not the same entries before it.",
+                    f"n{raft.id} and another member both have entry {entry.index} of term {entry.term}, "
+                    "but their logs differ up to that entry.",
                 )
             previous = entry.term
 
     def applied(self, member: NodeId, entry: Entry, text: Callable[[Entry], str]) -> None:
-        """Check an entry that a state machine takes."""
+        """Check an entry that a member applies."""
         first, by = self._applied.setdefault(entry.index, (entry, member))
         if first != entry:
             self._broken(
@@ -153,11 +152,11 @@ class Promises:
             )
 
     def read(self, member: NodeId, key: str, committed_before: Index, index: Index) -> None:
-        """Check a read that was answered as of `index`."""
+        """Check a read that was served at `index`."""
         if index < committed_before:
             self._broken(
                 LINEARIZABLE_READS,
                 index,
-                f"n{member} answers a read of {key} as of index {index}, but {committed_before} "
+                f"n{member} serves a read of {key} at index {index}, but {committed_before} "
                 "was committed before the read began.",
             )

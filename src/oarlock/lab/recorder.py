@@ -1,9 +1,8 @@
 """Records what Raft cores do, as the events of a run (see `oarlock.lab.run`).
 
-The recorder works for the lab's engine and for the simulator. The program that runs a core passes
-`Recorder.trace` to the `Raft` object. The program also calls the recorder's methods: `started` when the core
-starts, `look` after each step of the core, `sent` for each message, and `stopped` at the end. `add` records
-any other event. The recorder never changes a core.
+Both the lab's engine and the simulator use the recorder. The driver of a core passes `Recorder.trace` to
+`Raft`, and calls `started` when the core starts, `poll` after each step, `sent` for each message, and
+`stopped` at the end. `add` records any other event. The recorder never modifies a core.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ class Recorder:
         self.events.append([round(self._clock(), self._digits), kind, *fields])
 
     def trace(self, event: trace.Event) -> None:
-        """Take an event of a core."""
+        """Record a core's trace event."""
         match event:
             case trace.EntriesAppended():
                 self._log_changes(event.node, event.first)
@@ -68,8 +67,8 @@ class Recorder:
     def _log_changes(self, member: NodeId, index: Index) -> None:
         self._log_changed[member] = min(index, self._log_changed.get(member, index))
 
-    def look(self, raft: Raft, **more: object) -> None:
-        """Write down what is new about a running member. `more` is what its driver knows: see `run`."""
+    def poll(self, raft: Raft, **more: object) -> None:
+        """Record changes in a running member's state. `more` has the fields that only the driver knows."""
         self._member(raft.id, {**fields(raft), **more})
         changed = self._log_changed.pop(raft.id, None)
         if changed is not None:
@@ -77,12 +76,12 @@ class Recorder:
             self._log(raft.id, first, raft.log.slice(first, raft.log.last_index))
 
     def started(self, raft: Raft, **more: object) -> None:
-        """Write down all about a member that has just started."""
+        """Record the full state of a member that has just started."""
         self._log_changes(raft.id, raft.log.first_index)
-        self.look(raft, **more)
+        self.poll(raft, **more)
 
     def stopped(self, member: NodeId, entries: Sequence[Entry], base: Index, **more: object) -> None:
-        """Write down that a member stopped, and what is on its disk."""
+        """Record that a member has stopped, and the contents of its disk."""
         nothing: dict[str, Any] = {"leader": 0, "due": None, "votes": [], "peers": [], "transfer": 0}
         self._member(member, {"role": "stopped", "base": base, **nothing, **more})
         self._log_changed.pop(member, None)
@@ -101,10 +100,10 @@ class Recorder:
     def _entry(self, entry: Entry) -> list[Any]:
         return [entry.term, entry.kind.name.lower(), entry_text(entry, self.text)]
 
-    # ── messages ──────────────────────────────────────────────────────────────────────────────────
+    # ---- Messages
 
     def sent(self, message: Message, arrival: float) -> int:
-        """Write down that a message leaves. Returns its number."""
+        """Record a sent message, and return its number."""
         return self.sent_as(
             type(message).__name__,
             message.sender,
@@ -114,14 +113,14 @@ class Recorder:
         )
 
     def sent_as(self, kind: str, sender: NodeId, to: NodeId, arrival: float, content: dict[str, Any]) -> int:
-        """Write down what travels like a message, such as the bytes of a snapshot."""
+        """Record a transfer that is drawn as a message, such as snapshot data."""
         self._messages += 1
         self.add("send", self._messages, sender, to, round(arrival, self._digits), kind, content)
         return self._messages
 
 
 def fields(raft: Raft) -> dict[str, Any]:
-    """Return what a core says about itself, as the fields of a `member` event."""
+    """Return a core's state as the fields of a `member` event."""
     configuration = raft.configuration
     due = raft.deadline if raft.role is not Role.LEADER else math.inf
     newest = raft.snapshots.newest
@@ -150,7 +149,7 @@ def fields(raft: Raft) -> dict[str, Any]:
 
 
 def message_fields(message: Message, text: Callable[[bytes], str] = decoded) -> dict[str, Any]:
-    """Return what a message says: its fields by name, entries as ``[index, term, text]``."""
+    """Return a message's fields by name, with entries as ``[index, term, text]``."""
     match message:
         case AppendEntries():
             return {
@@ -171,7 +170,7 @@ def message_fields(message: Message, text: Callable[[bytes], str] = decoded) -> 
 
 
 def entry_text(entry: Entry, text: Callable[[bytes], str] = decoded) -> str:
-    """Return what an entry says, for people."""
+    """Format a log entry for display."""
     if entry.kind is EntryKind.COMMAND:
         return text(entry.data)
     if entry.kind is EntryKind.CONFIGURATION:
@@ -180,7 +179,7 @@ def entry_text(entry: Entry, text: Callable[[bytes], str] = decoded) -> str:
 
 
 def configuration_text(configuration: Configuration) -> str:
-    """Return who takes part: "voters 1 2 3, learners 4"."""
+    """Format a configuration for display: "voters 1 2 3, learners 4"."""
     parts = (
         ("voters", configuration.voters),
         ("outgoing", configuration.outgoing),

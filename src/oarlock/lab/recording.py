@@ -1,8 +1,7 @@
 """Records a simulation as a run, which the lab's page plays.
 
-A `Recording` only observes, and does not change the simulation's course. A received message does not tell
-which `send` event it belongs to. So the recording looks for an equal message that was sent to the same
-member.
+A `Recording` only observes, and does not affect the simulation. A received message carries no reference to
+its `send` event, so the two are matched by link and by equality.
 """
 
 from __future__ import annotations
@@ -30,12 +29,12 @@ from oarlock.sim.engine.member import SimMember
 from oarlock.sim.plan import Plan
 
 TEXT_MAX: Final = 60
-"""Characters of a command."""
+"""Maximum length of a command's text."""
 OUTCOME_MAX: Final = 200
 _DIGITS: Final = 5
-"""Of times in seconds: a message takes half a millisecond."""
+"""Decimal places of times in seconds. A simulated message takes only half a millisecond."""
 _UNMATCHED_MAX: Final = 1_000
-"""Messages of one link that may still arrive. Older ones are lost."""
+"""Maximum number of unmatched messages per link. Older messages count as lost."""
 
 _UNUSED: Final[dict[str, Any]] = {
     **dict.fromkeys(("term", "vote", "commit", "applied", "stored", "snapshot", "slow_disk"), 0),
@@ -45,7 +44,7 @@ _UNUSED: Final[dict[str, Any]] = {
 
 
 class Recording:
-    """Records one simulation, as an `Observer` that passes everything on to the simulator's checkers.
+    """Records one simulation, as an `Observer` that forwards every call to the simulator's checkers.
 
     Use: `Simulation(plan, log=EventLog(sink=recording.line), observe=recording.observe)`.
     """
@@ -55,15 +54,15 @@ class Recording:
         self._now = 0.0
         self._recorder = Recorder(lambda: self._now, command_text, digits=_DIGITS)
         self._known: dict[NodeId, None] = {}
-        """Everyone who was ever started."""
+        """All members that have ever been started."""
         self._running: dict[str, Raft] = {}
         self._stops = -1.0, 0
-        """The latest moment in which processes stopped, and the number of events before."""
+        """The last time at which processes stopped, and the number of events before that time."""
         self._is_over = False
-        """Whether the final accident has begun. The page cannot show several histories."""
+        """Whether the final `accident` phase has started. The page cannot show more than one history."""
         self._requests = 0
         self._open: dict[tuple[str, str], int] = {}
-        """Requests without an answer: by client and text, their numbers."""
+        """The numbers of pending requests, by client and text."""
         self._sent: dict[tuple[NodeId, NodeId], deque[tuple[Message, Event]]] = {}
         """By link: messages that have not arrived, with their events."""
         self._lost: list[Event] = []
@@ -74,7 +73,7 @@ class Recording:
         return self
 
     def line(self, text: str) -> None:
-        """Take a line of the simulation's event log: it has what no core knows."""
+        """Record a line of the simulation's event log, which covers what happens outside the cores."""
         line = Line.parse(text)
         if line.kind == "plan" or (self._is_over and line.kind != "check"):
             return
@@ -83,17 +82,17 @@ class Recording:
         if line.kind == "fault":
             self._recorder.add("story", 0, f"Fault: {line.text.partition(', ')[0]}.", "")
         elif line.kind == "phase":
-            self._recorder.add("story", 0, f"The phase {line.text!r} of the simulation begins.", "")
+            self._recorder.add("story", 0, f"The simulation enters the {line.text!r} phase.", "")
         elif line.kind == "check":
-            promise, colon, text = line.text.partition(": ")
-            self._recorder.add("broken", promise if colon else "a check failed", text or promise)
+            violated, colon, text = line.text.partition(": ")
+            self._recorder.add("broken", violated if colon else "a check failed", text or violated)
         elif line.kind in ("call", "reply", "fail"):
             self._request(line)
         elif line.kind in ("start", "stop", "disk", "admin"):
-            self._life(line)
+            self._life_cycle(line)
 
-    def _life(self, line: Line) -> None:
-        """Take a line about a member's process or disk."""
+    def _life_cycle(self, line: Line) -> None:
+        """Record a line about a member's process or disk."""
         if line.kind == "stop" and self._now != self._stops[0]:
             self._stops = self._now, len(self._recorder.events)
         member = int(line.who[1:]) if line.who[1:].isdecimal() else 0
@@ -105,7 +104,7 @@ class Recording:
             self._stopped(raft)
 
     def _request(self, line: Line) -> None:
-        """Take a line about a client's request: its answer repeats its text."""
+        """Record a line about a client request. A response line starts with the request's text."""
         if line.kind == "call":
             self._requests += 1
             self._open[line.who, line.text.strip()] = self._requests
@@ -132,7 +131,7 @@ class Recording:
             stored=log.stored_index,
         )
 
-    # ── Observer ───────────────────────────────────────────────────────────────────────────────────
+    # ---- Observer
 
     def traced(self, member: SimMember, event: trace.Event) -> None:
         self._inner.traced(member, event)
@@ -145,7 +144,7 @@ class Recording:
             return
         if not isinstance(event, trace.MessageQueued):
             self._recorder.trace(event)
-        self._recorder.look(raft)
+        self._recorder.poll(raft)
 
     def started(self, member: SimMember) -> None:
         self._inner.started(member)
@@ -170,7 +169,7 @@ class Recording:
         self._inner.stepped(member)
         if member.name in self._running:
             self._now = member.world.now
-            self._recorder.look(self._running[member.name])
+            self._recorder.poll(self._running[member.name])
 
     def watch(self, member: SimMember, machine: Machine) -> Machine:
         return self._inner.watch(member, machine)
@@ -181,7 +180,7 @@ class Recording:
     def applied_commands(self) -> Iterable[tuple[Command, Any]]:
         return self._inner.applied_commands()
 
-    # ── the network ────────────────────────────────────────────────────────────────────────────────
+    # ---- The network
 
     def _left(self, message: Message) -> None:
         self._recorder.sent(message, self._now)
@@ -199,18 +198,18 @@ class Recording:
                 return
 
     def _lose(self, event: Event) -> None:
-        """A message that did not arrive is seen for a millisecond."""
+        """Mark a message as lost. It stays visible for a millisecond."""
         event[5] = round(event[0] + 0.002, _DIGITS)
         self._lost.append([round(event[0] + 0.001, _DIGITS), "lost", event[2], "it did not arrive"])
 
     def _link_changed(self, source: str, target: str, state: str) -> None:
-        """One direction of a link is now ``fine``, ``slow`` or ``cut``; a run has one state for both."""
+        """Record the new state of one direction of a link. A run has a single state for both directions."""
         if not (source[1:].isdecimal() and target[1:].isdecimal()):
             return  # a link to the clients
         one, other = sorted((int(source[1:]), int(target[1:])))
         self._recorder.add("link", one, other, state)
 
-    # ── the run ────────────────────────────────────────────────────────────────────────────────────
+    # ---- The run
 
     def run(self, digest: str, first: float = 0.0, until: float = math.inf) -> Run:
         """Return what was recorded from `first` to `until` seconds: at most the last `EVENTS_MAX` events."""
@@ -220,7 +219,7 @@ class Recording:
                 self._lose(event)
         self._sent.clear()
         events = self._recorder.events
-        if self._stops[0] == self._now:  # the simulation is over, and ends all processes
+        if self._stops[0] == self._now:  # the simulation has finished and is stopping all processes
             last = self._stops[1]
             events = events[:last] + [event for event in events[last:] if event[1] == "broken"]
         events = sorted([*events, *self._lost], key=_time)
@@ -247,7 +246,7 @@ class Recording:
 
 
 def without_first(events: list[Event], cut: int) -> list[Event]:
-    """Return a run's events without the first ones. The state that those led to comes in their place."""
+    """Replace the first `cut` events with events that describe the resulting state."""
     if cut <= 0:
         return events
     state = State()
@@ -255,7 +254,7 @@ def without_first(events: list[Event], cut: int) -> list[Event]:
         state.take(event)
     time = state.time
     before: list[Event] = [
-        [time, "story", 0, f"The first {cut:,} events of this run, up to {time:.3f} s, are left out.", ""]
+        [time, "story", 0, f"The first {cut:,} events of this run, up to {time:.3f} s, are omitted.", ""]
     ]
     for member, fields in state.members.items():
         before.append([time, "member", member, fields])
@@ -271,11 +270,11 @@ def _time(event: Event) -> float:
 
 
 def command_text(data: bytes) -> str:
-    """Return what a command in a simulated member's log says, for people."""
+    """Format a command from a simulated member's log for display."""
     data = data[TAG_BYTES:]
     try:
         return _request_text(decode(data))[:TEXT_MAX]
-    except KvError:  # of another state machine
+    except KvError:  # a command of another state machine
         return " ".join(word.decode() for word in re.findall(rb"[ -~]{2,}", data))[:TEXT_MAX]
 
 

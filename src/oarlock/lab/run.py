@@ -7,13 +7,13 @@ The lab's engine and the simulator produce runs, and the lab's page shows them. 
      "commands": [[0, "cluster 5"], [2.31, "crash 1"]],
      "events": […], "captions": [[2.344, "Members 1, 2 and 3 hold x.", ["n1", "3"]]]}
 
-`commands` lists what was done to the lab's cluster, and when (see `oarlock.lab.commands`). `until` is the
-time up to which the run was played. `digest` is a hash of the events: if the run is played again with the
-same seed and commands, the digest is the same. A caption has a time, a text, and a list of what to highlight:
-``n1`` stands for member 1, and ``3`` for index 3 of the logs. If the run stopped early, `ended` says why.
+`commands` lists what was done to the lab's cluster, and when (see `oarlock.lab.commands`). `until` is the end
+of the run. `digest` is a hash of the events: the same seed and commands always give the same digest. A
+caption has a time, a text, and a list of what to highlight: ``n1`` stands for member 1, and ``3`` for index 3
+of the logs. If the run stopped early, `ended` says why.
 
-Every event is a list that begins with the event's time, in seconds, and its type. The events are in the order
-in which they happened.
+Every event is a list that begins with the event's time, in seconds, and its type. Events are in chronological
+order.
 
 ``[time, "send", message, from, to, arrival, type, fields]``
     A message is sent. `message` is its number, from 1. `arrival` is the time when it arrives, unless a `lost`
@@ -28,41 +28,36 @@ in which they happened.
     ============  ==========================================================================================
     role          ``follower``, ``pre-candidate``, ``candidate``, ``leader`` or ``stopped``.
                   While it is stopped, the other fields and the log say what is on its disk
-    term, vote    its term, and the candidate that got its vote in this term (0: none)
-    durable       ``[term, vote]``, as stored on its disk
-    leader        the leader that it knows (0: none)
-    commit        the last index that it knows to be committed
-    applied       the last index that its state machine holds
-    stored        the last index of its log that is durable
-    base          its log begins after this index; the entries up to it have been removed
-    due           when its election timer runs out (null: it has none). Every restart of the timer changes it
-    votes         the answers that a candidate has received: ``[[member, granted], …]``
-    peers         a leader's view of the others: ``[[member, match, next, state], …]``; `state` is
+    term, vote    its term, and the candidate that got its vote in this term (0: none) durable
+    ``[term, vote]``, as stored on its disk leader        the leader that it knows (0: none) commit        the
+    last index that it knows to be committed applied       the last index that its state machine holds stored
+    the last index of its log that is durable base          its log starts after this index; earlier entries
+    have been compacted due           when its election timer expires (null: no timer). Changes whenever the
+    timer is reset votes         the responses that a candidate has received: ``[[member, granted], …]`` peers
+    a leader's view of the others: ``[[member, match, next, state], …]``; `state` is
                   ``probe``, ``replicate`` or ``snapshot``
-    voters        the voting members, in the configuration that this member uses
-    outgoing      during a joint phase: the voters of the old configuration; otherwise empty
-    learners      the members that get the log, but do not vote
-    transfer      the member to which this leader hands over (0: none)
-    snapshot      the last index that its newest snapshot covers (0: it has none)
-    data          its state machine: ``{"x": "1"}``
-    slow_disk     seconds that each write takes, if its disk was made slow; else 0
-    ============  ==========================================================================================
+    voters        the voting members, in the configuration that this member uses outgoing      during a joint
+    phase: the voters of the old configuration; otherwise empty learners      the members that receive the log
+    but do not vote transfer      the target of this leader's leadership transfer (0: none) snapshot      the
+    last index that its newest snapshot covers (0: it has none) data          its state machine:
+    ``{"x": "1"}`` slow_disk     seconds that each write takes, if its disk was made slow; else 0 ============
+    ==========================================================================================
 ``[time, "log", member, index, entries]``
     The member's log from `index` on is replaced by `entries` (maybe none): ``[[term, kind, text], …]``.
     `kind` is ``command`` ("x=1"), ``noop`` or ``configuration`` ("voters 1 2 3, learners 4").
 ``[time, "link", member, member, state]``
     The link between two members is ``cut``, ``slow`` or ``fine``. All begin as ``fine``.
 ``[time, "client", request, fields]``
-    A client sends a request, or the request ends. `request` is its number, from 1. When it is sent, `fields`
-    has the ``text`` ("put x 1"), the ``member`` that gets it (0: there is no leader), and null as the
-    ``outcome``. When it ends, `fields` has only the ``outcome``: "done", "x is 1", "refused: …" (certainly
-    not done) or "unknown: …". Recordings of simulations omit ``member``.
+    A client sends a request, or the request completes. `request` is its number, from 1. When it is sent,
+    `fields` has the ``text`` ("put x 1"), the ``member`` that gets it (0: there is no leader), and null as
+    the ``outcome``. On completion, `fields` has only the ``outcome``: "done", "x is 1", "refused: …"
+    (definitely not applied) or "unknown: …". Recordings of simulations omit ``member``.
 ``[time, "story", member, text, section]``
     A sentence about what happened and why, with the section of Ongaro's dissertation ("": none). `member`
     is 0 in sentences about the whole cluster, and in those that say why a command had no effect.
-``[time, "broken", promise, text]``
-    A promise of Raft is broken. This only happens if the lab has switched off a rule, or if the run records a
-    simulation that failed.
+``[time, "broken", property, text]``
+    A property of Raft is violated. This only happens if a rule is disabled, or in a recording of a failed
+    simulation.
 
 Programs that read runs must ignore unknown types, fields and keys, because more may be added to format 1.
 """
@@ -73,7 +68,7 @@ from typing import Any
 
 FORMAT = 1
 EVENTS_MAX = 200_000
-"""Events of a run that the page can show."""
+"""Maximum number of events that the page can show."""
 
 Event = list[Any]
 Run = dict[str, Any]
@@ -92,18 +87,18 @@ class State:
         self.logs: dict[int, dict[int, list[Any]]] = {}
         """Each member's entries, by index."""
         self.links: dict[tuple[int, int], str] = {}
-        """Links that are not fine, by the two members, the lower one first."""
+        """Links that are not fine, by their two member IDs in ascending order."""
         self.requests: dict[int, dict[str, Any]] = {}
         self._sent: dict[int, Event] = {}
 
     @property
-    def on_their_way(self) -> dict[int, Event]:
+    def in_flight(self) -> dict[int, Event]:
         """The `send` events of the messages that have not arrived."""
         self._sent = {number: event for number, event in self._sent.items() if event[5] > self.time}
         return self._sent
 
     def take(self, event: Event) -> None:
-        """Go on by one event."""
+        """Apply one event."""
         self.time = event[0]
         match event[1:]:
             case "send", number, *_:

@@ -1,6 +1,6 @@
 """The lab's web server, for browsers on this machine. `oarlock.lab.answers` simulates what the page shows.
 
-Requests with the ``Host`` or ``Origin`` of another site are refused. `_LIMITS` bounds the size of requests,
+Requests with the ``Host`` or ``Origin`` of another site are rejected. `_LIMITS` bounds the size of requests,
 and `oarlock.lab.commands` checks the commands in them.
 """
 
@@ -24,10 +24,9 @@ from oarlock.rpc.http2.limits import Limits
 
 HOST: Final = "127.0.0.1"
 _OWN_HOST: Final = re.compile(r"(localhost|127\.0\.0\.1|\[::1\])(:\d+)?", re.IGNORECASE)
-"""The ``Host`` that browsers send for pages of their own machine. Its port can be any: a tunnel may begin at
-another one, and browsers leave out the usual one."""
+"""A loopback ``Host`` header. Any port is accepted, because a tunnel may use a different one."""
 _LIMITS: Final = Limits(max_http_body=256 * 1024, max_connections=256)
-"""A body has room for 500 commands of 200 characters. A browser keeps six connections open."""
+"""A body can hold 500 commands of 200 characters. A browser keeps six connections open."""
 _TYPES: Final = {"html": "text/html", "js": "text/javascript", "css": "text/css"}
 _HEADERS: Final = (
     ("cache-control", "no-store"),
@@ -56,7 +55,8 @@ class Site:
         self.url = ""
         self._port = port
         files = page_files()
-        # The browser asks for all modules at once, and not for each when it has read the one that imports it.
+        # Preloading lets the browser fetch all modules in parallel, instead of discovering them import by
+        # import.
         modules = ", ".join(f"<{name}>; rel=modulepreload" for name in modules_of(files))
         self._pages: dict[str, Handler] = {
             "/contents": _compute,
@@ -80,7 +80,7 @@ class Site:
         self.url = f"http://{HOST}:{port}/"
 
     async def close(self) -> None:
-        """Stop listening. Runs that are being played are forgotten."""
+        """Stop listening. Simulations in progress are abandoned."""
         await self._listener.close(grace=0.5)
 
     def _answer(self, exchange: Exchange) -> None:
@@ -98,7 +98,7 @@ class Site:
 
 
 def load_simulator() -> None:
-    """Load what the answers need, in a thread, while the browser loads the page."""
+    """Import the simulator in a background thread while the browser loads the page."""
     threading.Thread(target=import_module, args=["oarlock.lab.answers"], daemon=True).start()
 
 
@@ -108,11 +108,11 @@ def _play(exchange: Exchange) -> None:
 
 
 def _compute(exchange: Exchange) -> None:
-    """Let `oarlock.lab.answers` compute the answer in a thread."""
+    """Let `oarlock.lab.answers` compute the response in a thread."""
     loop = asyncio.get_running_loop()
 
     def work() -> None:
-        answer = partial(say, exchange, 500, "the lab has failed: see the terminal")
+        answer = partial(say, exchange, 500, "internal error: see the terminal for the traceback")
         try:
             from oarlock.lab.answers import answer_to
 
@@ -124,7 +124,7 @@ def _compute(exchange: Exchange) -> None:
             with suppress(RuntimeError):  # the loop is closed, and so is the site
                 loop.call_soon_threadsafe(answer)
 
-    # A daemon: a long run does not hold up the end of the process.
+    # A daemon thread, so that a long simulation does not delay the process's exit.
     threading.Thread(target=work, name="oarlock-lab", daemon=True).start()
 
 
@@ -136,16 +136,16 @@ def _file(name: str, content: str, *headers: tuple[str, str]) -> Handler:
 
 
 def is_json_post(exchange: Exchange) -> bool:
-    """Whether this is a POST of JSON, which no other site's form can send. Anything else is refused here."""
+    """Check that the request is a JSON POST, which a cross-site form cannot send. If not, respond 405."""
     kind = exchange.header("content-type").partition(";")[0].strip()
     if exchange.method == "POST" and kind == "application/json":
         return True
-    say(exchange, 405, "this needs a POST of JSON")
+    say(exchange, 405, "expected a POST with a JSON body")
     return False
 
 
 def say(exchange: Exchange, status: int, text: str) -> None:
-    """Answer with a line of text."""
+    """Respond with a line of plain text."""
     exchange.respond(status, [("content-type", "text/plain; charset=utf-8")], f"{text}\n".encode())
 
 

@@ -1,4 +1,4 @@
-"""Explains in sentences what a Raft core has done and why, with the section of Ongaro's dissertation."""
+"""Describes a core's trace events in plain sentences, with references to Ongaro's dissertation."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from oarlock.raft.raft import Raft
 from oarlock.raft.types import NOBODY, Index, NodeId
 from oarlock.raft.votes import LOG_IS_BEHIND
 
-Told = tuple[str, str]
+Sentence = tuple[str, str]
 """A sentence, and the section that explains it."""
 
 _ROLE_REASONS = {
@@ -26,8 +26,8 @@ def name(member: NodeId) -> str:
     return f"n{member:x}"
 
 
-def of(event: trace.Event) -> Told | None:
-    """Return what there is to tell about an event of a core, if anything."""
+def of(event: trace.Event) -> Sentence | None:
+    """Describe a trace event, or return None if the story omits it."""
     who = name(event.node)
     match event:
         case trace.RoleChanged():
@@ -35,53 +35,53 @@ def of(event: trace.Event) -> Told | None:
         case trace.VoteCast():
             return _vote(who, event)
         case trace.LogTruncated():
-            return f"{who} cuts its log from {event.index} on: the leader has other entries there.", "3.5"
+            return f"{who} truncates its log at index {event.index}: it conflicts with the leader's.", "3.5"
         case trace.Committed():
-            return f"{who} knows that everything up to {event.index} is committed.", "3.5"
+            return f"{who} advances its commit index to {event.index}.", "3.5"
         case trace.SnapshotTaken():
-            return f"{who} has written a snapshot of everything up to {event.index}.", "5.1"
+            return f"{who} takes a snapshot up to index {event.index}.", "5.1"
         case trace.SnapshotInstalled():
-            return f"{who} has a snapshot. Its log goes on after {event.index}.", "5.1"
+            return f"{who} installs a snapshot. Its log continues after index {event.index}.", "5.1"
         case trace.ConfigurationChanged():
             return _configuration(who, event)
         case trace.TransferBegan():
-            return f"{who} hands over to {name(event.target)}, once that one has all entries.", "3.10"
+            return f"{who} starts to transfer leadership to {name(event.target)}.", "3.10"
         case trace.TransferGivenUp():
-            return f"{who} leads on and does not hand over to {name(event.target)}: {event.reason}.", "3.10"
+            return f"{who} aborts the leadership transfer to {name(event.target)}: {event.reason}.", "3.10"
         case _:
             return None
 
 
-def _role(who: str, event: trace.RoleChanged) -> Told:
+def _role(who: str, event: trace.RoleChanged) -> Sentence:
     term = f"term {event.term}"
     match event.role:
         case "pre-candidate":
-            return f"{who} asks whether it could win an election: {event.reason}.", "9.6"
+            return f"{who} starts a pre-vote: {event.reason}.", "9.6"
         case "candidate" if "hands over" in event.reason:
-            return f"{who} stands for election in {term}: the leader asked it to.", "3.10"
+            return f"{who} campaigns in {term} at the leader's request.", "3.10"
         case "candidate":
-            return f"{who} stands for election in {term}: a majority would vote for it.", "3.4"
+            return f"{who} campaigns in {term}: a majority would vote for it.", "3.4"
         case "leader":
-            return f"{who} is elected and leads {term}.", "3.4"
+            return f"{who} is elected leader of {term}.", "3.4"
         case _ if event.leader_id != NOBODY:
             return f"{who} follows {name(event.leader_id)} in {term}.", "3.4"
         case _:
             section = _ROLE_REASONS.get(event.reason, "3.3")
-            return f"{who} is a follower in {term} and knows no leader: {event.reason}.", section
+            return f"{who} is a follower in {term} with no known leader: {event.reason}.", section
 
 
-def _vote(who: str, event: trace.VoteCast) -> Told:
+def _vote(who: str, event: trace.VoteCast) -> Sentence:
     candidate, term = name(event.candidate), f"term {event.term}"
     section = "9.6" if event.pre else "3.4"
     if event.granted:
         return f"{who} {'would vote' if event.pre else 'votes'} for {candidate} in {term}.", section
     reason = event.reason.replace("went to ", "went to n").replace("ours", f"that of {who}")
-    refusal = f"{who} would not vote for {candidate}" if event.pre else f"{who} refuses {candidate} its vote"
+    refusal = f"{who} would not vote for {candidate}" if event.pre else f"{who} denies {candidate} its vote"
     return f"{refusal} in {term}: {reason}.", _refusal(event.reason, section)
 
 
-def not_committed(raft: Raft, index: Index) -> Told:
-    """Return why an entry of a leader's log is not committed yet."""
+def not_committed(raft: Raft, index: Index) -> Sentence:
+    """Explain why an entry in a leader's log is not committed yet."""
     held = {peer: progress.match_index >= index for peer, progress in raft.progress.items()}
     held[raft.id] = raft.log.stored_index >= index
     voters = [voter for voter in raft.configuration.ids if raft.configuration.is_voter(voter)]
@@ -89,13 +89,13 @@ def not_committed(raft: Raft, index: Index) -> Told:
     if vote_result(raft.configuration, held) is VoteResult.WON:
         term = raft.log.term_at(index)
         return (
-            f"Entry {index} is on a majority, {holders}, and not committed: it is of term {term}, "
-            f"and {name(raft.id)} leads term {raft.term}. The next entry of term {raft.term} commits it, too."
+            f"Entry {index} is on a majority, {holders}, but not committed: it is from term {term}, "
+            f"and {name(raft.id)} leads term {raft.term}. It commits with the next entry of that term."
         ), "3.6.2"
     if raft.configuration.joint:
-        return f"Entry {index} is not committed: it is on {holders}, and it takes two majorities.", "4.3"
+        return f"Entry {index} is not committed: it is on {holders}, but needs two majorities.", "4.3"
     needed = f"{majority(len(voters))} of {len(voters)}"
-    return f"Entry {index} is not committed: it is on {holders}, and it takes {needed}.", "3.5"
+    return f"Entry {index} is not committed: it is on {holders}, but needs {needed}.", "3.5"
 
 
 def _refusal(reason: str, otherwise: str) -> str:
@@ -106,11 +106,11 @@ def _refusal(reason: str, otherwise: str) -> str:
     return "6.4.1" if "lease" in reason else otherwise
 
 
-def _configuration(who: str, event: trace.ConfigurationChanged) -> Told:
+def _configuration(who: str, event: trace.ConfigurationChanged) -> Sentence:
     configuration = event.configuration
     voters = " ".join(map(name, configuration.voters))
     if configuration.joint:
         outgoing = " ".join(map(name, configuration.outgoing))
-        return f"For {who}, agreement takes a majority of {voters} and one of {outgoing}.", "4.3"
+        return f"{who} enters joint consensus: a majority of {voters} and a majority of {outgoing}.", "4.3"
     learners = " ".join(map(name, configuration.learners))
-    return f"For {who}, the voters are {voters}" + (f"; learning: {learners}." if learners else "."), "4.1"
+    return f"{who} switches to the voters {voters}" + (f"; learners: {learners}." if learners else "."), "4.1"

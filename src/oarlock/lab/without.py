@@ -1,8 +1,4 @@
-"""Switches off a rule of the Raft algorithm, by changing the core's code in this process.
-
-The source code that implements the rule is replaced. If the core does not contain this code, an error is
-raised.
-"""
+"""Disables a rule of the Raft algorithm by patching the core's code in this process."""
 
 from __future__ import annotations
 import __future__
@@ -17,8 +13,8 @@ from types import FunctionType
 from oarlock.lab.rules import Rule
 
 
-def take_away(rule: Rule) -> None:
-    """Let every core of this process run without a rule, from now on."""
+def disable(rule: Rule) -> None:
+    """Disable a rule for all cores in this process."""
     function = function_of(rule)
     function.__code__ = edited(function, rule.old, rule.new, rule.name).__code__
 
@@ -35,10 +31,10 @@ def function_of(rule: Rule) -> FunctionType:
 
 
 def edited(function: Callable[..., object], old: str, new: str, name: str) -> FunctionType:
-    """Return a function whose source code has `new` in place of `old`, which it has to contain once.
+    """Recompile a function with `old`, which must occur exactly once in its source, replaced by `new`.
 
     Args:
-        name: what the edit is called, in errors and tracebacks.
+        name: identifies the edit in errors and tracebacks.
     """
     source = textwrap.dedent(inspect.getsource(function))
     if source.count(old) != 1:
@@ -48,12 +44,12 @@ def edited(function: Callable[..., object], old: str, new: str, name: str) -> Fu
         )
     source, file = source.replace(old, new), f"<{name}>"
     code = compile(source, file, "exec", flags=__future__.annotations.compiler_flag)
-    # The result can be edited too, and tracebacks show its lines.
+    # Register the source, so that the result can be edited again and appears in tracebacks.
     linecache.cache[file] = len(source), None, source.splitlines(keepends=True), file
     namespace: dict[str, object] = {}
     exec(code, function.__globals__, namespace)
     result = namespace[function.__name__]
     result = getattr(result, "fget", getattr(result, "__func__", result))  # a property, a class method
     if not isinstance(result, FunctionType):
-        raise LookupError(f"the edit {name} makes {function.__qualname__} something else than a function")
+        raise LookupError(f"the edit {name} makes {function.__qualname__} something other than a function")
     return result

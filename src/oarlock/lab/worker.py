@@ -1,8 +1,7 @@
-"""A process that plays one run with a rule of Raft switched off. `oarlock.lab.advance` starts it.
+"""A subprocess that simulates one run with rules of Raft disabled. `oarlock.lab.advance` starts it.
 
-Switching off a rule changes the core's code in the whole process, so the run needs a process of its own. The
-process reads the arguments of `oarlock.lab.play.play` as a JSON list, and writes the run as JSON, or
-``{"refused": reason}``.
+Disabling a rule patches the core for the whole process. The process reads the arguments of
+`oarlock.lab.play.play` as a JSON list, and writes the run as JSON, or ``{"refused": reason}``.
 """
 
 from __future__ import annotations
@@ -15,14 +14,14 @@ from oarlock.errors import OarlockError
 from oarlock.lab.commands import parse_all, rules_of
 from oarlock.lab.play import play
 from oarlock.lab.rules import rule_named
-from oarlock.lab.without import take_away
+from oarlock.lab.without import disable
 
 
 def main() -> None:
     commands, until, seed = msgspec.json.decode(sys.stdin.buffer.read())
     try:
         for name in rules_of(parse_all(commands)):
-            take_away(rule_named(name))
+            disable(rule_named(name))
         answer = play(commands, until, seed)
     except OarlockError as error:
         answer = {"refused": str(error)}

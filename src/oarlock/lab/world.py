@@ -1,7 +1,7 @@
-"""The world that the lab's members share: virtual time, chance, and observers that see all of them.
+"""The environment that the lab's members share: virtual time, randomness, and global observers.
 
-Nothing here waits for real time, and all chance comes from a seed: the same seed and commands give the same
-run. Times are whole milliseconds.
+All randomness derives from a seed, so the same seed and commands give the same run. Times are whole
+milliseconds.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from hashlib import blake2b
 from typing import Any
 
 from oarlock.lab import story
-from oarlock.lab.promises import Promises
+from oarlock.lab.promises import SafetyChecker
 from oarlock.lab.recorder import Recorder, entry_text
 from oarlock.lab.run import EVENTS_MAX
 from oarlock.raft import trace
@@ -20,17 +20,17 @@ from oarlock.raft.quorum import agreed
 from oarlock.raft.raft import Raft
 from oarlock.raft.types import NOBODY, Entry, Index, NodeId, Term
 
-PATIENCE = 0.5
-"""Seconds until the story says why an entry is not committed."""
+EXPLAIN_AFTER = 0.5
+"""Seconds after which the story explains why an entry is not committed."""
 SETTINGS: dict[str, Any] = {"election_timeout": 1.0, "heartbeat_interval": 0.2, "log_entries_kept": 100}
-"""The cores' settings, unless a run's options say otherwise."""
+"""The cores' settings, unless a run's options override them."""
 
 
 class World:
-    """The virtual time, chance and observers that all members of the lab's cluster share.
+    """The virtual time, randomness and observers that all members of the lab's cluster share.
 
     Args:
-        seed: determines everything random, such as delays and election timeouts.
+        seed: determines all randomness, such as delays and election timeouts.
         text: returns a readable form of a command in the log.
 
     Attributes:
@@ -43,15 +43,15 @@ class World:
         self.settings = dict(SETTINGS)
         self.cores: dict[NodeId, Raft] = {}
         self.recorder = Recorder(lambda: self.now, text)
-        self.promises = Promises(lambda: self.cores, self.broken)
+        self.safety = SafetyChecker(lambda: self.cores, self.broken)
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._serial = 0
         self._explained: dict[tuple[Term, Index], None] = {}
 
-    # ── time and chance ───────────────────────────────────────────────────────────────────────────
+    # ---- Time and randomness
 
     def run(self, until: float) -> bool:
-        """Let time pass up to `until`. Returns whether it got there, within `EVENTS_MAX` events."""
+        """Advance virtual time to `until`. Return False if the run reaches `EVENTS_MAX` events first."""
         while self._heap and self._heap[0][0] <= until:
             if len(self.recorder.events) >= EVENTS_MAX:
                 return False
@@ -64,12 +64,12 @@ class World:
         self._serial += 1
         heapq.heappush(self._heap, (round(self.now + seconds, 3), self._serial, action))
 
-    def chance(self, occasion: bytes) -> float:
-        """Return a number from 0 to 1, the same one for the same occasion."""
+    def random(self, occasion: bytes) -> float:
+        """Return a pseudorandom number in [0, 1) that depends only on the seed and `occasion`."""
         digest = blake2b(b"%d %b" % (self.seed, occasion), digest_size=6).digest()
         return int.from_bytes(digest) / (1 << 48)
 
-    # ── observers ─────────────────────────────────────────────────────────────────────────────────
+    # ---- Observers
 
     @property
     def leader(self) -> NodeId:
@@ -78,33 +78,33 @@ class World:
         return max(leaders)[1] if leaders else NOBODY
 
     def traced(self, event: trace.Event) -> None:
-        """Take an event of a core."""
+        """Pass a core's trace event to the observers."""
         if not isinstance(event, trace.MessageReceived | trace.MessageQueued | trace.Stored):
             self.recorder.trace(event)
-            self.promises.take(event)
+            self.safety.take(event)
         if isinstance(event, trace.EntriesAppended):
-            self.after(PATIENCE, lambda: self._explain(event.node, event.last, event.term))
+            self.after(EXPLAIN_AFTER, lambda: self._explain(event.node, event.last, event.term))
 
     def _explain(self, leader: NodeId, index: Index, term: Term) -> None:
-        """Say why an entry that a leader appended a while ago is not committed."""
+        """Explain why an entry that a leader appended a while ago is still uncommitted."""
         raft = self.cores.get(leader)
         if raft is not None and raft.leading and raft.term == term and raft.commit_index < index:
-            self.tell(leader, *story.not_committed(raft, index))
+            self.narrate(leader, *story.not_committed(raft, index))
 
     def counted(self, raft: Raft) -> None:
-        """Say why a leader does not commit an entry that a majority holds: it is of an earlier term."""
+        """Explain why a leader does not commit an entry from an earlier term that a majority holds."""
         matches = {peer: progress.match_index for peer, progress in raft.progress.items()}
         index = agreed(raft.configuration, matches | {raft.id: raft.log.stored_index}, 0)
         if index > raft.commit_index and (raft.term, index) not in self._explained:
             self._explained[raft.term, index] = None
-            self.tell(raft.id, *story.not_committed(raft, index))
+            self.narrate(raft.id, *story.not_committed(raft, index))
 
     def applied(self, member: NodeId, entry: Entry) -> None:
-        """Check an entry that a state machine takes."""
-        self.promises.applied(member, entry, lambda entry: entry_text(entry, self.recorder.text))
+        """Check an entry that a member applies."""
+        self.safety.applied(member, entry, lambda entry: entry_text(entry, self.recorder.text))
 
-    def broken(self, promise: str, text: str) -> None:
-        self.recorder.add("broken", promise, text)
+    def broken(self, violated: str, text: str) -> None:
+        self.recorder.add("broken", violated, text)
 
-    def tell(self, member: NodeId, text: str, section: str = "") -> None:
+    def narrate(self, member: NodeId, text: str, section: str = "") -> None:
         self.recorder.add("story", member, text, section)

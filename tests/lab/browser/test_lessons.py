@@ -62,7 +62,7 @@ def test_by_keyboard_alone(lab: str, open_page: Pages) -> None:
     press("Try it")
     expect(page.get_by_role("button", name="Back to the lesson")).to_be_visible()
     page.keyboard.press("End")
-    expect(page.locator("#caption")).to_contain_text("Broken: leaders in touch")
+    expect(page.locator("#caption")).to_contain_text("Broken: leader step-down")
     press("‹ Back to the lesson")
     expect(page.locator("#caption")).to_have_text(LESSON.question)
 

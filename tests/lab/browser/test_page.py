@@ -152,7 +152,7 @@ def as_json(state: State) -> dict[str, Any]:
             [[index, entry] for index, entry in sorted(log.items())] for _, log in sorted(state.logs.items())
         ],
         "links": sorted([f"{one}-{other}", link] for (one, other), link in state.links.items()),
-        "flying": list(state.on_their_way),
+        "flying": list(state.in_flight),
     }
 
 
@@ -184,7 +184,7 @@ def test_axe_finds_nothing_on_any_tab(lab: str, open_page: Pages, scheme: str, w
     assert found.violations_count == 0, found.generate_report()
 
 
-def test_a_wish_that_cannot_be_fulfilled_is_explained(lab: str, open_page: Pages) -> None:
+def test_a_request_that_cannot_be_fulfilled_is_explained(lab: str, open_page: Pages) -> None:
     page = open_page(link(lab, [(0, "cluster 3")], 3))
     for text, wrong in (("<b>=1", "<b>"), ("x", '""'), ("=1", '""'), ("x=1=2", "1=2")):
         page.get_by_label("key=value to put").fill(text)
@@ -193,7 +193,7 @@ def test_a_wish_that_cannot_be_fulfilled_is_explained(lab: str, open_page: Pages
     open_page.errors.clear()  # the browser reports the refusal too
 
 
-def test_a_wish_that_the_cluster_refuses_is_explained(lab: str, open_page: Pages) -> None:
+def test_a_request_that_the_cluster_refuses_is_explained(lab: str, open_page: Pages) -> None:
     page = open_page(link(lab, [(0, "cluster 3"), (0.05, "time_out 1"), (2, "add 4")], 2.01))
     page.get_by_role("button", name="add n5").click()
     expect(page.get_by_role("alert")).to_contain_text("Another membership change is in progress.")

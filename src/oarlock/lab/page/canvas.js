@@ -1,4 +1,4 @@
-// The two pictures on canvas: the time line of the whole run, and the space-time diagram around one moment.
+// The two canvas drawings: the timeline of the whole run, and the space-time diagram around one moment.
 
 import { colourOf } from "./colours.js";
 import { firstAfter } from "./run.js";

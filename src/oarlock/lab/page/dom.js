@@ -21,7 +21,7 @@ function build(element, properties, children) {
   return element;
 }
 
-/** Set an attribute, unless it has this value. Null, undefined and false remove it. */
+/** Set an attribute if its value differs. Null, undefined and false remove it. */
 export function set(element, name, value) {
   if (value === null || value === undefined || value === false) {
     if (element.hasAttribute(name)) element.removeAttribute(name);
@@ -30,12 +30,12 @@ export function set(element, name, value) {
   }
 }
 
-/** Set an element's text, unless it has it. */
+/** Set an element's text if it differs. */
 export function say(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** Give a parent one child per item. Children are used again, so that the focus stays where it is. */
+/** Give a parent one child per item. Existing children are reused, which preserves the focus. */
 export function each(parent, items, make, update) {
   while (parent.children.length > items.length) parent.lastElementChild.remove();
   items.forEach((item, place) => {
@@ -44,7 +44,7 @@ export function each(parent, items, make, update) {
   });
 }
 
-/** Let the arrow keys move between the buttons of a table or list, which is then one stop of the tab key. */
+/** Let the arrow keys move between the buttons of a table or list, so that it needs only one tab stop. */
 export function moveByArrows(parent) {
   const steps = {
     ArrowUp: (item) => neighbour(item, "previousElementSibling"),

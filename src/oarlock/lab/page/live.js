@@ -1,6 +1,6 @@
-// The view of a running cluster: asks for `oarlock.lab.live.Live.view` once a second, and draws it.
+// The view of a running cluster: fetches `oarlock.lab.live.Live.view` once a second, and draws it.
 //
-// Every fact has its age. What a silent member said before is a sentence about the past, never a current value.
+// Every value is shown with its age. An unresponsive member's last known state is never shown as current.
 
 import { each, html, say, set } from "./dom.js";
 
@@ -8,7 +8,7 @@ const PERIOD = 1000;
 const TIMEOUT = 3000; // milliseconds until the lab itself counts as gone
 const ELECTIONS_MAX = 12;
 const ELECTIONS = new Set(["election", "vote", "leader"]);
-const COLUMNS = ["Member", "Role", "Term", "Log up to", "Committed", "Missing entries", "Leader heard it", "Answered"];
+const COLUMNS = ["Member", "Role", "Term", "Last index", "Committed", "Missing entries", "Last contact with leader", "Last response"];
 
 /** Replace the content of `app` by the cluster, and keep it up to date. */
 export function start(app) {
@@ -43,8 +43,8 @@ class View {
       html("section", { "aria-label": "What is wrong" }, this.headline, this.advice, this.findings),
       section("Processes", this.processes),
       section("Members", html("div", { class: "wide-table", tabindex: 0 }, html("table", {}, html("thead", {}, head), this.rows))),
-      section("The latest elections", this.elections),
-      section("What happened before", this.story),
+      section("Recent elections", this.elections),
+      section("Recent events", this.story),
     );
   }
 
@@ -96,15 +96,15 @@ class View {
       each(item.children[1], process.acts, () => html("button", { type: "button", onclick: press }), (button, act) => {
         say(button, act);
         set(button, "aria-label", `${act} ${process.name}`);
-        button.wish = { name: process.name, act };
+        button.action = { name: process.name, act };
       });
     });
   }
 }
 
-/** Pass the wish of a button on. The next answer shows what became of it. */
+/** Send a button's action. The next poll shows the result. */
 function press(event) {
-  const body = JSON.stringify(event.target.wish);
+  const body = JSON.stringify(event.target.action);
   fetch("process", { method: "POST", headers: { "content-type": "application/json" }, body }).catch(() => {});
 }
 

@@ -1,6 +1,6 @@
-// A run: a list of events, reduced to what was true at any moment. Nothing here touches the document.
+// A run: a list of events, and the state that they reduce to at any moment. This module does not touch the DOM.
 
-const STATE_EVERY = 200; // events between two states that are kept whole
+const STATE_EVERY = 200; // events between two cached states
 const REQUESTS_KEPT = 8; // finished requests that are still shown
 
 const NEW_MEMBER = {
@@ -23,7 +23,7 @@ export class Run {
     this.append(data);
   }
 
-  /** Take over how the run goes on: `data` has the events after those that are here. */
+  /** Extend the run with later events. */
   append({ events, until, ended }) {
     for (const event of events) {
       const [time, kind, subject, changes] = event;
@@ -35,7 +35,7 @@ export class Run {
         this.turns.push([time, subject, changes]);
       }
     }
-    this.ended = ended; // why it cannot go on, if it cannot
+    this.ended = ended; // why the run cannot be extended, if it cannot
     this.end = Math.max(until ?? 0, this.events.at(-1)?.[0] ?? 0, this.captions.at(-1)?.[0] ?? 0);
   }
 
@@ -73,7 +73,7 @@ export class Run {
   }
 }
 
-/** Return the place of the first event that happens after a time. Events are in the order of time. */
+/** Return the position of the first event after a time. `events` must be sorted by time. */
 export function firstAfter(events, time) {
   let low = 0;
   let high = events.length;
@@ -148,7 +148,7 @@ export function entryAt(member, index) {
   return member.log[index - member.base - 1];
 }
 
-/** Return how the link between two members is: "fine", "slow" or "cut". */
+/** Return the state of the link between two members: "fine", "slow" or "cut". */
 export function linkOf(state, one, other) {
   return state.links[one < other ? `${one}-${other}` : `${other}-${one}`] ?? "fine";
 }

@@ -1,4 +1,4 @@
-// The picture in words: names and sentences for members, messages and entries.
+// Text descriptions of members, messages and entries.
 
 import { entryAt, lastIndex } from "./run.js";
 
@@ -12,7 +12,7 @@ export function seconds(time) {
   return `${time.toFixed(time < 100 ? 2 : 1)} s`;
 }
 
-/** Return the name of a member's button: what the picture shows, for somebody who does not see it. */
+/** Return the accessible name of a member's button. */
 export function memberName(id, member) {
   return `${name(id)}, ${roleOf(id, member)} in term ${member.term}, log to ${lastIndex(member)}, committed ${member.commit}`;
 }
@@ -22,7 +22,7 @@ export function roleOf(id, member) {
   return member.role === "follower" && member.learners.includes(Number(id)) ? "learner" : member.role;
 }
 
-/** Return what a member does, and what it waits for, as sentences. */
+/** Describe a member's state and what it is waiting for. */
 export function memberSentences(id, state, time) {
   const member = state.members[id];
   const me = name(id);
@@ -31,17 +31,17 @@ export function memberSentences(id, state, time) {
     return `${me} is stopped. Its disk holds term ${member.term} and the log to ${last}.`;
   }
   const parts = [position(me, id, member)];
-  parts.push(last ? `Its log reaches ${last}, and it knows ${member.commit} to be committed.` : "Its log is empty.");
-  if (member.stored < last) parts.push(`Its disk has not stored more than ${member.stored} yet.`);
+  parts.push(last ? `Its log ends at index ${last}, and is committed up to ${member.commit}.` : "Its log is empty.");
+  if (member.stored < last) parts.push(`Only the entries up to ${member.stored} are on its disk.`);
   const behind = member.peers.filter(([, match]) => match < last).map(([peer]) => name(peer));
-  if (behind.length) parts.push(`It has not heard that ${list(behind)} ${behind.length > 1 ? "hold" : "holds"} all of it.`);
-  if (member.transfer) parts.push(`It hands over to ${name(member.transfer)}.`);
+  if (behind.length) parts.push(`${list(behind)} ${behind.length > 1 ? "have" : "has"} not acknowledged the last entry.`);
+  if (member.transfer) parts.push(`It is transferring leadership to ${name(member.transfer)}.`);
   if (member.due > time) parts.push(`${WAITS[member.role] ?? WAITS.follower} ${(member.due - time).toFixed(1)} s.`);
   return parts.join(" ");
 }
 
 const WAITS = {
-  follower: "Unless it hears from a leader, it stands for election in",
+  follower: "Unless it hears from a leader, it tries to get elected in",
   "pre-candidate": "It tries again in",
   candidate: "It tries again in",
 };
@@ -52,26 +52,26 @@ function position(me, id, { role, term, leader, vote, votes, learners }) {
     case "leader":
       return `${me} leads term ${term}.`;
     case "candidate":
-      return `${me} stands for election in term ${term}. Votes: ${list(granted) || "none yet"}.`;
+      return `${me} is a candidate in term ${term}. Votes: ${list(granted) || "none yet"}.`;
     case "pre-candidate":
-      return `${me} asks whether it could win term ${term + 1}. Yes, say: ${list(granted) || "none yet"}.`;
+      return `${me} holds a pre-vote for term ${term + 1}. In favour: ${list(granted) || "none yet"}.`;
     default:
-      if (learners.includes(Number(id))) return `${me} learns the log in term ${term}, and does not vote.`;
+      if (learners.includes(Number(id))) return `${me} is a learner in term ${term}: it receives the log but does not vote.`;
       if (leader) return `${me} follows ${name(leader)} in term ${term}.`;
-      return `${me} knows no leader in term ${term}${vote ? `, and voted for ${name(vote)}` : ""}.`;
+      return `${me} has no known leader in term ${term}${vote ? `, and voted for ${name(vote)}` : ""}.`;
   }
 }
 
 const SHORT = {
-  AppendEntriesReply: (fields) => (fields.success ? `holds ${fields.match_index}` : "lacks entries before these"),
-  RequestVote: () => "asks for a vote",
-  PreVote: () => "asks whether it could win",
+  AppendEntriesReply: (fields) => (fields.success ? `acknowledges up to index ${fields.match_index}` : "rejects the entries"),
+  RequestVote: () => "requests a vote",
+  PreVote: () => "requests a pre-vote",
   InstallSnapshot: () => "offers a snapshot",
   InstallSnapshotReply: () => "receives the snapshot",
-  TimeoutNow: () => "hands over: time out now",
-  Ping: () => "asks for a sign of life",
-  ReadIndex: () => "asks up to where it may read",
-  ReadIndexReply: () => "says up to where it may read",
+  TimeoutNow: () => "transfers leadership: campaign now",
+  Ping: () => "pings",
+  ReadIndex: () => "requests a read index",
+  ReadIndexReply: () => "returns a read index",
   Propose: () => "forwards a command",
 };
 
@@ -82,7 +82,7 @@ export function messageVerb({ type, fields }) {
     return entries.length ? `sends ${entries.map((entry) => entry[2]).join(", ")}` : "sends a heartbeat";
   }
   if (type === "RequestVoteReply" || type === "PreVoteReply") {
-    return fields.granted ? (type === "PreVoteReply" ? "would vote for it" : "votes for it") : "refuses its vote";
+    return fields.granted ? (type === "PreVoteReply" ? "would vote for it" : "votes for it") : "denies its vote";
   }
   return SHORT[type]?.(fields) ?? type;
 }
@@ -99,7 +99,7 @@ export function messageFields(fields) {
     .join(", ");
 }
 
-/** Return what a client asks for, and the answer. */
+/** Describe a client request and its outcome. */
 export function requestSentence({ member, text, outcome }) {
   if (member === undefined) return `${text} → ${outcome ?? "waits"}`;
   const [verb, key, value] = text.split(" ");
@@ -127,6 +127,6 @@ export function entrySentences(index, id, state) {
     `${durable.length < holders.length ? `, durable on ${list(durable.map(name)) || "none"}` : ""}. ` +
     (committed.length
       ? `${list(committed.map(name))} ${committed.length === 1 ? "knows" : "know"} that it is committed.`
-      : "Nobody knows it to be committed.")
+      : "No member considers it committed.")
   );
 }
