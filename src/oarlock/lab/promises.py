@@ -11,6 +11,7 @@ from oarlock.raft import trace
 from oarlock.raft.leader import has_quorum
 from oarlock.raft.quorum import VoteResult, vote_result
 from oarlock.raft.raft import Raft
+from oarlock.raft.reasons import Reason
 from oarlock.raft.types import NOBODY, Entry, Index, NodeId, Term
 
 ELECTION_SAFETY = "election safety"
@@ -72,8 +73,8 @@ class SafetyChecker:
                 self._elected(raft)
             case trace.RoleChanged(role="candidate"):
                 votes = self._would_vote.get((event.term, event.node), {}) | {event.node: True}
-                handed_over = "hands over" in event.reason
-                if not handed_over and vote_result(raft.configuration, votes) is not VoteResult.WON:
+                transfer = event.cause is Reason.TRANSFER_TARGET
+                if not transfer and vote_result(raft.configuration, votes) is not VoteResult.WON:
                     self._without_pre_vote[event.term] = event.node
             case trace.RoleChanged(role="follower"):
                 self._follows(raft)

@@ -5,21 +5,28 @@ from __future__ import annotations
 from oarlock.raft import trace
 from oarlock.raft.quorum import VoteResult, majority, vote_result
 from oarlock.raft.raft import Raft
+from oarlock.raft.reasons import Reason
 from oarlock.raft.types import NOBODY, Index, NodeId
-from oarlock.raft.votes import LOG_IS_BEHIND
 
 Sentence = tuple[str, str]
 """A sentence, and the section that explains it."""
 
-_ROLE_REASONS = {
-    "heard the leader": "3.4",
-    "another member stands for election": "3.4",
-    "the leader hands over": "3.10",
-    "the election was lost": "3.4",
-    "no quorum answered for an election timeout": "6.2",
-    "not a voter any more": "4.2.2",
-    "the disk hangs, and nobody took over": "3.10",
+_REASONS: dict[Reason | None, Sentence] = {
+    Reason.NO_LEADER_AT_START: ("it has not heard from a leader since it started", "9.6"),
+    Reason.ELECTION_TIMEOUT: ("its election timer expired", "9.6"),
+    Reason.OTHER_CANDIDATE: ("another member is campaigning", "3.4"),
+    Reason.LEADERSHIP_TRANSFER: ("leadership is being transferred", "3.10"),
+    Reason.ELECTION_LOST: ("it lost the election", "3.4"),
+    Reason.QUORUM_LOST: ("no majority responded within an election timeout", "6.2"),
+    Reason.NOT_A_VOTER: ("it is no longer a voter", "4.2.2"),
+    Reason.DISK_STALLED: ("its disk has stalled", "3.10"),
+    Reason.STALE_TERM: ("the candidate's term is out of date", "3.3"),
+    Reason.ALREADY_VOTED: ("it has already voted for another candidate", "3.4"),
+    Reason.LOG_BEHIND: ("the candidate's log is less up to date than its own", "3.6.1"),
+    Reason.LEADER_ALIVE: ("it has recently heard from a leader", "4.2.3"),
+    Reason.LEASE_HELD: ("a leader may still hold a lease", "6.4.1"),
 }
+"""The wording and the section for each reason. Other reasons keep the core's text."""
 
 
 def name(member: NodeId) -> str:
@@ -54,10 +61,11 @@ def of(event: trace.Event) -> Sentence | None:
 
 def _role(who: str, event: trace.RoleChanged) -> Sentence:
     term = f"term {event.term}"
+    reason, section = _REASONS.get(event.cause, (event.reason, "3.3"))
     match event.role:
         case "pre-candidate":
-            return f"{who} starts a pre-vote: {event.reason}.", "9.6"
-        case "candidate" if "hands over" in event.reason:
+            return f"{who} starts a pre-vote: {reason}.", "9.6"
+        case "candidate" if event.cause is Reason.TRANSFER_TARGET:
             return f"{who} campaigns in {term} at the leader's request.", "3.10"
         case "candidate":
             return f"{who} campaigns in {term}: a majority would vote for it.", "3.4"
@@ -66,8 +74,7 @@ def _role(who: str, event: trace.RoleChanged) -> Sentence:
         case _ if event.leader_id != NOBODY:
             return f"{who} follows {name(event.leader_id)} in {term}.", "3.4"
         case _:
-            section = _ROLE_REASONS.get(event.reason, "3.3")
-            return f"{who} is a follower in {term} with no known leader: {event.reason}.", section
+            return f"{who} is a follower in {term} with no known leader: {reason}.", section
 
 
 def _vote(who: str, event: trace.VoteCast) -> Sentence:
@@ -75,9 +82,9 @@ def _vote(who: str, event: trace.VoteCast) -> Sentence:
     section = "9.6" if event.pre else "3.4"
     if event.granted:
         return f"{who} {'would vote' if event.pre else 'votes'} for {candidate} in {term}.", section
-    reason = event.reason.replace("went to ", "went to n").replace("ours", f"that of {who}")
+    reason, section = _REASONS.get(event.cause, (event.reason, section))
     refusal = f"{who} would not vote for {candidate}" if event.pre else f"{who} denies {candidate} its vote"
-    return f"{refusal} in {term}: {reason}.", _refusal(event.reason, section)
+    return f"{refusal} in {term}: {reason}.", section
 
 
 def not_committed(raft: Raft, index: Index) -> Sentence:
@@ -96,14 +103,6 @@ def not_committed(raft: Raft, index: Index) -> Sentence:
         return f"Entry {index} is not committed: it is on {holders}, but needs two majorities.", "4.3"
     needed = f"{majority(len(voters))} of {len(voters)}"
     return f"Entry {index} is not committed: it is on {holders}, but needs {needed}.", "3.5"
-
-
-def _refusal(reason: str, otherwise: str) -> str:
-    if reason.startswith(LOG_IS_BEHIND):
-        return "3.6.1"
-    if reason == "a leader is alive":
-        return "4.2.3"
-    return "6.4.1" if "lease" in reason else otherwise
 
 
 def _configuration(who: str, event: trace.ConfigurationChanged) -> Sentence:
