@@ -1,9 +1,9 @@
 """Compare Oarlock with etcd: same machine, same load generator, same values, both with fdatasync.
 
-The benchmark starts three members of each program in turn, on the same file system. The programs alternate
-over several rounds, so that a slow minute of the machine affects both. It prints medians and their ratios:
-first the CPU time that all members together spend on one request, which hardly depends on other work on the
-machine, then rates, times and memory. ``--quick`` runs one short round.
+The benchmark runs a three-member cluster of each system on the same file system. The systems alternate over
+several rounds, so that background noise affects both. It prints medians and their ratios: first the total CPU
+time of all members per request, which is insensitive to other load, then throughput, latency and memory.
+``--quick`` runs one short round.
 
     make bench
     .venv/bin/python benchmarks/against_etcd.py --rounds 3 --seconds 4
@@ -11,7 +11,7 @@ machine, then rates, times and memory. ``--quick`` runs one short round.
     .venv/bin/python benchmarks/against_etcd.py --checkout ../before    # another version of Oarlock, too
 
 With ``--etcd-benchmark PATH``, etcd's own load generator (``tools/benchmark`` in its sources) sends the
-requests of the rows that it knows.
+requests for the workloads that it supports.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ SETTLE_SECONDS = 0.5
 
 
 MakeLoad = Callable[[tuple[str, ...], float], Load]
-"""Makes a load from the endpoints and its duration in seconds."""
+"""Builds a workload from the endpoints and a duration in seconds."""
 
 
 @dataclass(frozen=True)
@@ -56,9 +56,9 @@ class Row:
     name: str
     load: MakeLoad
     cpu_goal: str = ""
-    """The ratio to etcd's CPU time that this row should reach."""
+    """The target ratio to etcd's CPU time."""
     goal: str = ""
-    """The same for the figure."""
+    """The target ratio to etcd's result."""
     figure: Callable[[Report], float] = lambda report: report.per_second
     unit: str = "/s"
     everywhere: bool = False
@@ -70,7 +70,7 @@ class Row:
 
 
 def load(operation: Operation, clients: int, connections: int, **more: Any) -> MakeLoad:
-    """Return a function that makes a load with this number of clients; `more` are fields of `Load`."""
+    """Return a workload factory for this number of clients; `more` are fields of `Load`."""
     return lambda endpoints, seconds: Load(
         operation=operation,
         endpoints=endpoints,
@@ -131,7 +131,7 @@ ROWS = (
     Row("2,000 puts/s of 100 clients: p99", _STEADY, "", "≤ 1.0", latency("p99"), "ms"),
     Row("2,000 puts/s of 100 clients: p99.9", _STEADY, "", "≤ 1.0", latency("p999"), "ms"),
 )
-"""Rows with the same load share one run of it. Without another number in the name, 1,000 clients send it."""
+"""Rows with the same load share one run. A row has 1,000 clients unless its name says otherwise."""
 MEMORY = "resident memory of the leader after all that"
 KILLED = "leader killed → next acknowledged write"
 STOPPED = "leader stopped: longest gap of writes"
@@ -160,7 +160,7 @@ class MembersCpu:
 
     @property
     def microseconds(self) -> float:
-        """Return the CPU seconds per request, or 0 if none was answered."""
+        """Return the CPU seconds per request, or 0 if no request completed."""
         answered, seconds = self._first or (0, 0.0)
         requests = self._last[0] - answered
         return (self._last[1] - seconds) / requests * 1e6 if requests else 0.0
@@ -178,19 +178,19 @@ class Plan:
 
     rows: Sequence[Row]
     seconds: float
-    """For each load."""
+    """Duration of each workload."""
     failovers: int
     """Number of leaders to kill, and to stop, in each round."""
     etcds_benchmark: Path | None
-    """etcd's own load generator, for the rows that it knows."""
+    """etcd's own load generator, for the workloads that it supports."""
 
 
 Figures = dict[str, float]
-"""Name of a row → its figure."""
+"""The result of each row, by name."""
 
 
 async def measure(program: tuple[str, ...], plan: Plan, directory: Path) -> tuple[Figures, Figures]:
-    """Measure one program once: the figures, and for loads the members' CPU time per request."""
+    """Run one round on one system, and return its results and CPU times per request."""
     usual = replace(plan, rows=[row for row in plan.rows if not row.settings])
     figures, cpu = await measure_cluster(program, usual, directory / "usual") if usual.rows else ({}, {})
     for number, row in enumerate(row for row in plan.rows if row.settings):
@@ -245,7 +245,7 @@ def resident_megabytes(pid: int) -> float:
 async def run_etcds(program: Path, row: Row, like: Load) -> tuple[int, float]:
     """Send a load with etcd's own load generator; returns the number of requests and the rate.
 
-    It takes a number of requests instead of a duration. The number here suits a load of `like.seconds`.
+    That tool takes a request count instead of a duration, so the count is scaled to `like.seconds`.
     """
     total = int(like.seconds * (500 if like.clients == 1 else 10_000))
     command, *arguments = row.etcds
@@ -292,7 +292,7 @@ async def again(member: MemberProcess) -> None:
 
 @dataclass
 class Turns:
-    """What one program has shown in each round."""
+    """The results of one system in each round."""
 
     figures: list[Figures]
     cpu: list[Figures]

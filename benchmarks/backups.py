@@ -1,4 +1,4 @@
-"""Measure time and memory of restoring a backup of etcd, and of making one, each in a process of its own.
+"""Measure the time and memory needed to restore and to create an etcd snapshot, in separate processes.
 
 Usage: python benchmarks/backups.py [--keys 1000000] [--rounds 4]
 """
@@ -31,7 +31,7 @@ with open(sys.argv[2], "w+b") as file:
 
 
 def changes(keys: int) -> Iterator[tuple[bytes, bytes]]:
-    """Yield puts of as many keys, in another order than that of the keys."""
+    """Yield one put per key, in shuffled order."""
     for number in range(keys):
         revision = number + 2
         key = b"/registry/%09d" % int.from_bytes(hashlib.sha256(b"%d" % number).digest()[:3], "big")
@@ -47,7 +47,7 @@ def changes(keys: int) -> Iterator[tuple[bytes, bytes]]:
 
 
 def measured(*command: str) -> tuple[float, float, float]:
-    """Run a command, and return its seconds, its processor time in seconds, and its largest memory in MB."""
+    """Run a command, and return its wall time and CPU time in seconds, and its peak memory in MB."""
     began = time.monotonic()
     process = subprocess.Popen([sys.executable, *command], stdout=subprocess.DEVNULL)
     _, status, usage = os.wait4(process.pid, 0)
@@ -77,7 +77,7 @@ def main() -> None:
             subprocess.run(["rm", "-r", data], check=True)
     for what, rounds in figures.items():
         seconds, cpu, memory = (median(column) for column in zip(*rounds, strict=True))
-        print(f"{what:8} {seconds:6.1f} s, processor {cpu:5.1f} s, memory {memory:4.0f} MB")
+        print(f"{what:8} {seconds:6.1f} s, CPU {cpu:5.1f} s, memory {memory:4.0f} MB")
 
 
 if __name__ == "__main__":

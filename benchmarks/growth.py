@@ -1,8 +1,8 @@
 """Measure how the costs of Oarlock and etcd grow with the number of keys and the size of values.
 
-Each program gets a cluster of three members for each number of keys, with values of 100 bytes. All clusters
-are measured in turn, so that a slow minute of the machine affects them alike. Then the same is done for each
-size of values, with 1,000 keys. With 5,000,000 keys, this takes some 25 minutes, on a machine with 24 GB::
+Each system gets a three-member cluster for each key count, with 100-byte values. Rounds are interleaved
+across all clusters, so that background noise affects them equally. The same is then done for each value size,
+with 1,000 keys. With 5,000,000 keys, this takes some 25 minutes, on a machine with 24 GB::
 
     .venv/bin/python benchmarks/growth.py --keys 100000 1000000 5000000 --plots docs/reference/figures
 """
@@ -70,7 +70,7 @@ async def fill(endpoint: str, keys: int, value_bytes: int) -> None:
 
 
 class Measured(NamedTuple):
-    """The figures of one program with a number of keys of one size."""
+    """The results of one system for one key count and value size."""
 
     program: str
     keys: int
@@ -78,7 +78,7 @@ class Measured(NamedTuple):
     puts: float
     """Per second."""
     put: float
-    """Processor time of all members, in microseconds."""
+    """CPU time of all members, in microseconds."""
     reads: float
     read: float
     megabytes: float
@@ -93,7 +93,7 @@ class Measured(NamedTuple):
 
 
 class Store:
-    """A cluster of one program with a number of keys of one size, and the loads that it has had."""
+    """A cluster with a given key count and value size, and its measurements so far."""
 
     def __init__(self, cluster: ProcessCluster, program: str, keys: int, value_bytes: int) -> None:
         self._cluster = cluster
@@ -101,7 +101,7 @@ class Store:
         self._keys = keys
         self._value_bytes = value_bytes
         self._rounds: dict[Operation, list[tuple[float, float]]] = {Operation.PUT: [], Operation.RANGE: []}
-        """Requests per second, and microseconds of processor time for each."""
+        """Requests per second, and CPU microseconds per request."""
 
     async def fill(self) -> None:
         await fill((await leader_of(self._cluster)).endpoint, self._keys, self._value_bytes)
@@ -124,8 +124,8 @@ class Store:
     async def measured(self) -> Measured:
         """Return the means of all requests.
 
-        Medians of rounds would leave out rare work, such as a snapshot or a garbage collection of etcd's
-        index. What a member does between its loads is not counted.
+        Medians of rounds would hide rare work, such as a snapshot or a garbage collection of etcd's index.
+        Background work between rounds is not counted.
         """
         figures: list[float] = []
         for rounds in self._rounds.values():
@@ -138,7 +138,7 @@ class Store:
 
 def plots(measured: Sequence[Measured]) -> dict[str, str]:
     """Return file names and the SVG text of each."""
-    up = Axis("µs of processor time per request", 20, 5000, (20, 50, 100, 200, 500, 1000, 2000, 5000), True)
+    up = Axis("µs of CPU time per request", 20, 5000, (20, 50, 100, 200, 500, 1000, 2000, 5000), True)
     by_keys = [each for each in measured if each.value_bytes == VALUE_BYTES]
     by_size = [each for each in measured if each.value_bytes != VALUE_BYTES]
     drawn = {}
@@ -174,7 +174,7 @@ def _curves(measured: Sequence[Measured], position: Callable[[Measured], float])
 
 
 async def compare(cases: Sequence[tuple[int, int]], options: argparse.Namespace) -> list[Measured]:
-    """Measure both programs with each of these numbers of keys and bytes of a value, and print the result."""
+    """Measure both systems for each key count and value size, and print the results."""
     programs = {"oarlock": OARLOCK, "etcd": (etcd_binary(), "--log-level", "error")}
     async with AsyncExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oarlock-bench-")))
@@ -212,13 +212,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--keys", type=int, nargs="*", default=[100_000, 1_000_000], help="in rising order")
-    parser.add_argument("--sizes", type=int, nargs="*", default=[16, 1000, 100_000], help="bytes of a value")
+    parser.add_argument(
+        "--keys", type=int, nargs="*", default=[100_000, 1_000_000], help="in ascending order"
+    )
+    parser.add_argument(
+        "--sizes", type=int, nargs="*", default=[16, 1000, 100_000], help="value sizes in bytes"
+    )
     parser.add_argument("--rounds", type=int, default=10, help="rounds of puts and reads at each size")
     parser.add_argument("--seconds", type=float, default=4.0, help="seconds for each load")
-    parser.add_argument(
-        "--plots", type=Path, help="also draw the processor times, as SVG files in this directory"
-    )
+    parser.add_argument("--plots", type=Path, help="also plot the CPU times, as SVG files in this directory")
     options = parser.parse_args()
     measured = uvloop.run(run(options))
     if options.plots:

@@ -42,7 +42,7 @@ def cpu() -> float:
 
 
 def serve(pipe: Connection, options: argparse.Namespace) -> None:
-    """Run the server: send its port, then its CPU time when asked, until the pipe is closed."""
+    """Run the server: send its port, then its CPU time on request, until the pipe is closed."""
 
     async def main() -> None:
         server = Server()
@@ -85,7 +85,7 @@ def profiled(work: Callable[[], Any], wanted: bool) -> Any:
 
 
 async def load(port: int, options: argparse.Namespace, seconds: float) -> int:
-    """Keep ``concurrency`` calls in flight for ``seconds``, and return how many were answered."""
+    """Keep ``concurrency`` calls in flight for ``seconds``, and return how many completed."""
     channels = [Channel("127.0.0.1", port) for _ in range(options.connections)]
     for channel in channels:
         await channel.connect()
@@ -136,7 +136,7 @@ def main() -> None:
     parser.add_argument("--size", type=int, default=256, help="size of request and response, in bytes")
     parser.add_argument("--stock", action="store_true", help="use asyncio's own event loop instead of uvloop")
     parser.add_argument(
-        "--later", action="store_true", help="answer in batches 1 ms later, as a Raft leader does"
+        "--later", action="store_true", help="respond in batches 1 ms later, as a Raft leader does"
     )
     parser.add_argument("--profile", choices=["server", "client"])
     options = parser.parse_args()

@@ -1,7 +1,7 @@
-"""Kill all members of a cluster at once, and count the answered commands that are missing afterwards.
+"""Kill all members of a cluster at once, and count the acknowledged commands that were lost.
 
-It runs the programs of docs/guide/from-pysyncobj.md, which do the same with PySyncObj and with Oarlock. Each
-runs in three processes, which work until they are all killed with SIGKILL, and then start again::
+The benchmark runs the PySyncObj and Oarlock programs from docs/guide/from-pysyncobj.md. Each program runs as
+three processes under load, which are killed with SIGKILL and then restarted::
 
     .venv/bin/pip install pysyncobj
     .venv/bin/python benchmarks/kill_all.py --rounds 5
@@ -24,10 +24,10 @@ from oarlock.server.processes import HOST, PortReservation
 PAGE = Path(__file__).resolve().parent.parent / "docs/guide/from-pysyncobj.md"
 LIBRARIES = ("pysyncobj", "oarlock")
 LINES = {"votes": "ann 1", "prices": "{member}{number} 1", "locks": "{member}{number}"}
-"""What the members write to each program."""
+"""The input lines for each program."""
 MEMBERS = "abc"
 PATIENCE = 60.0
-"""Seconds to wait for an answer."""
+"""Seconds to wait for a response."""
 
 
 def programs() -> dict[tuple[str, str], str]:
@@ -38,7 +38,7 @@ def programs() -> dict[tuple[str, str], str]:
 
 
 class Trio:
-    """Three processes of one program, which answer each line of their input."""
+    """Three processes of one program, which respond to each input line."""
 
     def __init__(self, code: str, directory: Path, ports: PortReservation) -> None:
         for host in range(1, len(MEMBERS) + 1):
@@ -66,7 +66,7 @@ class Trio:
                 )
 
     def ask(self, name: str, line: str) -> str:
-        """Return the answer to a line, or "" if there is none in time or the process is killed."""
+        """Return the response to a line, or "" on a timeout or if the process is killed."""
         process = self._processes[name]
         assert process.stdin is not None
         assert process.stdout is not None
@@ -95,7 +95,7 @@ class Trio:
 
 
 def work(trio: Trio, line: str, answers: int) -> Counter[str]:
-    """Let all members work until there are enough answers, then kill them. Return the number of each one."""
+    """Load all members until there are enough responses, kill them, and return each one's count."""
     answered: Counter[str] = Counter()
     enough = threading.Event()
 
@@ -117,9 +117,9 @@ def work(trio: Trio, line: str, answers: int) -> Counter[str]:
 
 
 def missing(trio: Trio, program: str, answered: Counter[str]) -> int:
-    """Return how many answered commands have no effect. Raises `ValueError` if the program does not answer.
+    """Return how many acknowledged commands were lost; raise `ValueError` if there is no response.
 
-    The number is negative if commands took effect whose answers were lost, at most one for each member.
+    The number is negative if commands were applied but not acknowledged (at most one per member).
     """
     if program == "votes":
         return answered.total() - int(trio.ask("a", "ann 0"))
@@ -132,15 +132,16 @@ def missing(trio: Trio, program: str, answered: Counter[str]) -> int:
 
 
 def trial(program: str, library: str, answers: int) -> tuple[int, int | None]:
-    """Kill a program at work, and start it again.
+    """Kill a program under load, and restart it.
 
     Returns:
-        The number of answers before, and how many of them are missing; None if it does not answer any more.
+        The number of acknowledged commands, and how many of them were lost (None if the restarted program
+        does not respond).
     """
     with tempfile.TemporaryDirectory() as directory, contextlib.closing(PortReservation()) as ports:
         trio = Trio(programs()[program, library], Path(directory), ports)
         if library == "pysyncobj":
-            ports.close()  # it listens on all addresses, also on the one that reserves the port
+            ports.close()  # it binds all addresses, including the one that reserves the port
         try:
             trio.start()
             answered = work(trio, LINES[program], answers)
@@ -155,7 +156,7 @@ def trial(program: str, library: str, answers: int) -> tuple[int, int | None]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--answers", type=int, default=60, help="how many to wait for before the kill")
+    parser.add_argument("--answers", type=int, default=60, help="responses to wait for before the kill")
     options = parser.parse_args()
     for program in LINES:
         for library in LIBRARIES:

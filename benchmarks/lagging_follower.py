@@ -1,21 +1,22 @@
-"""Measure what a follower that needs a snapshot costs the leader.
+"""Measure the leader's throughput while a follower catches up from a snapshot.
 
-In each round, three new members get some hundred megabytes. Then clients put small values as fast as they
-can, and a follower stops for so long that it needs a snapshot. The leader's work is measured three times:
-with all members, while the follower is away, and from its return until it has caught up.
-Puts get slower as their history grows, so half of the first two measurements is taken after the third.
+Each round loads a few hundred megabytes into a new three-member cluster. Clients then put small values as
+fast as they can, and a follower is stopped until it needs a snapshot. Throughput is measured in three phases:
+with all members, while the follower is down, and from its restart until it has caught up. Puts slow down as
+the history grows, so half of each baseline is measured after the third phase.
 
-Members usually have machines of their own. Here they share one, where the follower's own work would slow
-the others down. So the leader and the clients get one core, the other members get another one, and the
-follower only runs when that core has nothing else to do. With `--shared`, all processes simply share all
-cores. TMPDIR=/dev/shm also leaves out the disk that they share. They still share caches and memory.
+The members share one machine here, where the follower's own work would slow the others down. So the leader
+and the clients are pinned to one core and the other members to another, where the follower runs at idle
+priority. `--shared` disables the pinning. TMPDIR=/dev/shm also removes disk contention. Caches and memory are
+still shared.
 
-The speed of a virtual core changes by 20 % within seconds, and the system uses the leader's core for the
-other members' files, too. So the result has the leader's puts twice: as counted, and *on a steady core*. The
-clients do the same work for each put, so their CPU time counts puts whatever the core's speed is. The second
-figure divides it by the time of the clients, of all the leader's threads, and in which the core waits for the
-followers or the disk. That holds as long as the follower does not change the clients' CPU time per put, which
-is printed, too. It means nothing with `--shared` or `--rate`. Each result is a mean with its standard error.
+The speed of a virtual core varies by 20 % within seconds, and the kernel also uses the leader's core for the
+other members' I/O. Throughput is therefore reported both raw and normalized (*on a steady core*). The clients
+do constant work per put, so their CPU time is a proxy for the put count that is independent of the core's
+speed. The normalized figure divides it by the sum of client CPU time, leader CPU time, and the time that the
+core waits for followers or the disk. It is valid as long as the clients' CPU time per put, which is also
+printed, stays the same, and is meaningless with `--shared` or `--rate`. Each result is a mean with its
+standard error.
 
     .venv/bin/python benchmarks/lagging_follower.py --rounds 20
     .venv/bin/python benchmarks/lagging_follower.py --checkout ../before    # another version of Oarlock
@@ -52,18 +53,18 @@ ELECTION_TIMEOUT = 3000
 PATIENCE = 300.0
 WARM_UP_SECONDS = 1.0
 QUIET_SECONDS = 2 * ELECTION_TIMEOUT / 1000 + 0.5
-"""A member that has to write a snapshot asks for a permit within this time."""
+"""A member that has to write a snapshot requests a permit within this time."""
 LEVEL = 2000
-"""A follower that lacks fewer entries than this has caught up."""
+"""A follower that lags by fewer entries than this has caught up."""
 WINDOWS = ("all members", "follower away", "follower gets data")
 FIGURES = ("puts", "puts on a steady core", "leader's CPU time per put", "clients' CPU time per put")
 LOWEST_PRIORITY: tuple[str, ...] = ("chrt", "--idle", "0")
-"""Only such processes are interrupted at once when another one has work. A low `nice` value is not enough."""
+"""Only this scheduling class is preempted immediately by other work. A low `nice` value is not enough."""
 
 
 @dataclass(frozen=True)
 class Work:
-    """What the leader and its clients have done: up to a moment, or in some periods of time."""
+    """Counters of the leader and its clients, either cumulative or summed over intervals."""
 
     seconds: float = 0.0
     puts: int = 0
@@ -92,7 +93,7 @@ class Work:
 
 
 Condition = Callable[[dict[str, Any], dict[str, Any]], bool]
-"""Gets the leader's status, and what the leader knows about the follower."""
+"""A predicate on the leader's status and the follower's progress."""
 
 
 class Run:
@@ -129,7 +130,7 @@ class Run:
         return usual + usual_after, without + without_after, during
 
     async def _with_and_without(self, seconds: float) -> tuple[Work, Work]:
-        """Measure with all members, and again when the leader has given up on the killed follower."""
+        """Measure with all members, and again once the leader considers the killed follower down."""
         usual = await self._measure(seconds)
         self.lagging.kill()
         await self._until(lambda status, follower: status["first_index"] > follower["match_index"] + 1)
@@ -137,7 +138,7 @@ class Run:
 
     @asynccontextmanager
     async def _under_load(self) -> AsyncIterator[None]:
-        """Let the clients put values in this context."""
+        """Run the put workload for the duration of the context."""
         running = asyncio.create_task(run_load(self._load, self.progress))
         try:
             await asyncio.sleep(WARM_UP_SECONDS)
@@ -148,7 +149,7 @@ class Run:
                 await running
 
     async def _settle(self) -> None:
-        """Wait until the first data causes no more work, which would make the first two figures worse."""
+        """Wait for background work from the initial load to finish, since it would skew the baselines."""
         quiet_since = time.monotonic()
         while time.monotonic() - quiet_since < QUIET_SECONDS:
             for member in self._members:
@@ -159,7 +160,7 @@ class Run:
         await asyncio.to_thread(os.sync)
 
     async def _measure(self, seconds: float) -> Work:
-        """Measure for a comparison. Regular snapshots are left out: they would make it too easy to beat."""
+        """Measure a baseline, excluding regular snapshots, which would make it too easy to beat."""
         work, before = Work(), self._work
         async for _, _, writing in self._statuses():
             if not writing:
@@ -181,7 +182,7 @@ class Run:
             others = [member for member in self._members if member is not self._leader and member.running]
             pages = [await http_get(member.client_port, "/status") for member in (self._leader, *others)]
             if pages[0][0] != 200:
-                continue  # the leader was too busy to answer in time
+                continue  # the leader was too busy to respond in time
             statuses = [json.loads(body) for code, body in pages if code == 200]
             status = statuses[0]
             if status["role"] != "leader":
@@ -200,7 +201,7 @@ def idle_seconds() -> float:
 
 
 def pin(member: MemberProcess, core: int) -> None:
-    """Let a member run on one core only, with all its threads."""
+    """Pin all of a member's threads to one core."""
     for thread in os.listdir(f"/proc/{member.pid}/task"):
         os.sched_setaffinity(int(thread), {core})
 
@@ -208,7 +209,7 @@ def pin(member: MemberProcess, core: int) -> None:
 async def measure(
     directory: Path, program: tuple[str, ...], options: argparse.Namespace
 ) -> tuple[Work, Work, Work]:
-    """Run one round, and return what it has measured."""
+    """Run one round, and return its measurements."""
     cores = sorted(os.sched_getaffinity(0))
     apart = not options.shared and len(cores) > 1
     flags = ("--election-timeout", str(ELECTION_TIMEOUT))
@@ -266,7 +267,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=8.0, help="seconds with and without the follower")
     parser.add_argument("--megabytes", type=int, default=300, help="size of the data")
     parser.add_argument("--clients", type=int, default=1000)
-    parser.add_argument("--rate", type=float, default=0.0, help="most puts per second; 0: no limit")
+    parser.add_argument("--rate", type=float, default=0.0, help="maximum puts per second; 0: no limit")
     parser.add_argument("--shared", action="store_true", help="let all processes share all cores")
     parser.add_argument("--checkout", type=Path, help="measure the version of Oarlock in this checkout")
     options = parser.parse_args()

@@ -31,7 +31,7 @@ class Large(Parts):
 
     @oarlock.command
     def fill(self, start: int, size: int) -> None:
-        """Make the values here, so that the log stays small."""
+        """Generate the values inside the command, so that the log stays small."""
         self.data.update({f"key{key:09}": f"{key:<{size}}" for key in range(start, start + STEP)})
 
 

@@ -1,8 +1,8 @@
 """Compare commands of a replicated object with those of PySyncObj: the same class in three processes each.
 
-The leader's process calls a method again and again, with many calls under way at the same time. Oarlock syncs
-each command to the disks of a majority before it answers. PySyncObj keeps it in memory, as it does by
-default. PySyncObj has to be installed::
+The leader's process calls a method in a loop, with many calls in flight. Oarlock fsyncs each command on a
+majority before it responds. PySyncObj keeps it in memory, as it does by default. PySyncObj has to be
+installed::
 
     .venv/bin/pip install pysyncobj
     .venv/bin/python benchmarks/library_calls.py [--seconds 5] [--rounds 3] [--under-way 100 1000]
@@ -44,7 +44,7 @@ class Counter(oarlock.StateMachine):
         self.value += number
         return self.value
 
-    def snapshot(self) -> int:  # PySyncObj shortens its log, too
+    def snapshot(self) -> int:  # PySyncObj compacts its log, too
         return self.value
 
     def restore(self, value: int) -> None:
@@ -52,7 +52,7 @@ class Counter(oarlock.StateMachine):
 
 
 async def run_oarlock(name: str, ports: list[int], directory: str, seconds: float, under_way: int) -> None:
-    """Run one member of Oarlock. When it is asked to, the leader calls and prints the number of answers."""
+    """Run one member of Oarlock. On request, the leader runs the load and prints the number of results."""
     peers = {each: f"http://{HOST}:{port}" for each, port in zip(NAMES, ports, strict=True)}
     counter = Counter()
     async with oarlock.Replica(counter, name=name, data_dir=directory, initial_cluster=peers) as replica:
@@ -98,7 +98,7 @@ def run_pysyncobj(name: str, ports: list[int], seconds: float, under_way: int) -
 
 
 def call_pysyncobj(counter: Any, seconds: float, under_way: int) -> int:
-    """Return the number of answers. Each answer leads to the next call."""
+    """Return the number of completed calls. Each completion triggers the next call."""
     answers = 0
     end = time.monotonic() + seconds
     idle = threading.Semaphore(0)
@@ -119,12 +119,12 @@ def call_pysyncobj(counter: Any, seconds: float, under_way: int) -> int:
 
 
 def measure(library: str, seconds: float, under_way: int) -> tuple[float, float]:
-    """Return the calls per second, and the processor time of all processes per call in microseconds."""
+    """Return the calls per second, and the CPU time of all processes per call in microseconds."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="oarlock-bench-")))
         reservation = PortReservation()
         ports = [str(reservation.take()) for _ in NAMES]
-        reservation.close()  # PySyncObj listens on all addresses, also on the one that reserves the port
+        reservation.close()  # PySyncObj binds all addresses, including the one that reserves the port
         members = []
         for name in NAMES:
             arguments = [library, name, ",".join(ports), str(directory / name), str(seconds), str(under_way)]
@@ -151,7 +151,7 @@ def measure(library: str, seconds: float, under_way: int) -> tuple[float, float]
 
 
 def compare(under_way: int, seconds: float, rounds: int) -> None:
-    """Measure the libraries in turn, and print the medians."""
+    """Measure the libraries alternately, and print the medians."""
     found = [{library: measure(library, seconds, under_way) for library in LIBRARIES} for _ in range(rounds)]
     theirs = statistics.median(each["pysyncobj"][0] for each in found)
     for library in LIBRARIES:
@@ -172,7 +172,7 @@ def main() -> None:
         type=int,
         nargs="+",
         default=[1, 100, 500, 1000, 10_000],
-        help="numbers of calls at the same time",
+        help="numbers of concurrent calls",
     )
     parser.add_argument("--member", nargs=6, help=argparse.SUPPRESS)
     options = parser.parse_args()

@@ -1,8 +1,8 @@
 """Show which files use the CPU time of a put, on the leader and on a follower.
 
-The benchmark starts three members, sends them puts and samples each process with py-spy. A sample counts for
-the innermost file of Oarlock on its stack, so a file's time includes the libraries (protobuf, LMDB,
-MessagePack) and system calls that it uses.
+The benchmark starts three members, sends them puts and samples each process with py-spy. A sample is
+attributed to the innermost file of Oarlock on its stack, so a file's time includes the libraries (protobuf,
+LMDB, MessagePack) and system calls that it uses.
 
     pip install py-spy && python benchmarks/profile_put.py
 """

@@ -1,7 +1,7 @@
 """Measure how soon a cluster accepts writes after all its members were killed, compared with etcd.
 
-Both clusters hold the same number of keys. All members are killed with SIGKILL and started again. The time
-counts from the first start to the first acknowledged write. The two programs alternate.
+Both clusters hold the same number of keys. All members are killed with SIGKILL and restarted. The time is
+measured from the first start to the first acknowledged write. The two programs alternate.
 
     .venv/bin/python benchmarks/restart.py --keys 1000000
 """

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Check that members on small disks survive writes without a pause.
+"""Check that members on small disks survive sustained writes.
 
-Each of five members with default settings has its own disk, in memory. Clients write the same keys again and
-again, and the history is compacted every two seconds. The result is "passed" if
+Each of five members with default settings has its own tmpfs. Clients keep overwriting the same keys, and the
+history is compacted every two seconds. The result is "passed" if
 
 - the log never used more than half of a disk,
 - no member exited,
@@ -113,7 +113,7 @@ def size_of(directory: Path) -> int:
 
 
 def mount_disks(directory: Path, options: argparse.Namespace) -> None:
-    """Mount a disk in memory at each directory in which a `ProcessCluster` keeps a member's data."""
+    """Mount a tmpfs at each directory in which a `ProcessCluster` keeps a member's data."""
     for number in range(1, options.members + 1):
         disk = directory / f"m{number}"
         disk.mkdir()

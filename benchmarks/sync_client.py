@@ -1,6 +1,7 @@
-"""Compare the client for threads with etcd3gw, the client for etcd's JSON gateway, on the same cluster.
+"""Compare the blocking client with etcd3gw, the client for etcd's JSON gateway, on the same cluster.
 
-Both write and read in turn with as many threads. etcd3gw has to be installed: ``pip install etcd3gw``.
+Both clients alternate between writes and reads, with the same number of threads. etcd3gw has to be installed:
+``pip install etcd3gw``.
 
 Usage: python benchmarks/sync_client.py [--threads 32] [--seconds 3] [--rounds 5] [--etcd]
 """

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measure what a put costs with many watches, compared with etcd: latency of the events and CPU time.
 
-Each program runs one member, which gets one put at a time. Half of the rows are about watches on other keys.
+Each program runs one member, which gets one put at a time. In half of the rows, the watches are on unrelated
+keys.
 
 Usage: python benchmarks/watch_fanout.py [--etcd PATH] [--watches N] [--puts N]
 """
@@ -49,7 +50,7 @@ class Audience:
             if self._heard == self._expected:
                 self._all.set()
 
-    async def hear(self, put: bytes, count: int) -> float:
+    async def wait_for_events(self, put: bytes, count: int) -> float:
         """Return the seconds from a put until `count` watches have received its event."""
         self._expected = self._heard + count
         self._all.clear()
@@ -79,9 +80,9 @@ async def measure(program: tuple[str, ...], watches: int, puts: int, *, concerne
                 [rpc_pb2.WatchCreateRequest(key=key, range_end=key[:-1] + b"0") for key in prefixes]
             )
             count = watches if concerned else 0
-            await audience.hear(request, count)
+            await audience.wait_for_events(request, count)
             before = cpu_seconds(member.pid)
-            times = [await audience.hear(request, count) for _ in range(puts)]
+            times = [await audience.wait_for_events(request, count) for _ in range(puts)]
             cpu = (cpu_seconds(member.pid) - before) / puts
             await audience.leave()
             for channel in channels:

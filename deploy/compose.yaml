@@ -1,5 +1,5 @@
 # Three members on one machine, for development: docker compose -f deploy/compose.yaml up --build
-# Only this machine can reach them, at 127.0.0.1:2379, 22379 and 32379.
+# They are reachable only on loopback, at 127.0.0.1:2379, 22379 and 32379.
 name: oarlock
 
 x-member: &member

@@ -1,5 +1,5 @@
 # Three members in Kubernetes: kubectl apply -f deploy/kubernetes.yaml
-# Build the image from deploy/Dockerfile first, and push it to a registry that your nodes can read. Clients use
+# Build the image from deploy/Dockerfile first, and push it to a registry that your nodes can pull from. Clients use
 # http://oarlock:2379 in the same namespace.
 apiVersion: v1
 kind: Service
@@ -17,7 +17,7 @@ metadata:
   labels: {app: oarlock}
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true  # the members have to find each other before they are ready
+  publishNotReadyAddresses: true  # the members must resolve each other before they are ready
   selector: {app: oarlock}
   ports: [{name: peer, port: 2380}]
 ---
@@ -37,7 +37,7 @@ metadata:
 spec:
   serviceName: oarlock-peers
   replicas: 3
-  podManagementPolicy: Parallel  # the first start needs all members
+  podManagementPolicy: Parallel  # bootstrap requires all members
   selector:
     matchLabels: {app: oarlock}
   template:

@@ -1,4 +1,4 @@
-"""Count visits with FastAPI, in many processes on three machines, and lose none.
+"""A replicated visit counter for FastAPI, with multiple workers on each of three machines.
 
 Start three servers, each in its own terminal, from this directory::
 
@@ -6,7 +6,7 @@ Start three servers, each in its own terminal, from this directory::
     MEMBER=b uvicorn --workers 4 --port 8002 fastapi_counter:app
     MEMBER=c uvicorn --workers 4 --port 8003 fastapi_counter:app
 
-Then count at any of them::
+Then send requests to any of them::
 
     curl -X POST 127.0.0.1:8001/visits/home     # {"visits":1}
     curl 127.0.0.1:8002/visits/home             # {"visits":1}
@@ -30,7 +30,7 @@ visits = oarlock.Replica(
     name=name,
     data_dir=f"data/{name}",
     initial_cluster=os.environ.get("PEERS", PEERS),
-    shared=True,  # all workers of a machine use one member
+    shared=True,  # all workers on a machine share one member
 )
 
 

@@ -1,4 +1,4 @@
-"""Count visits with Flask, in many processes on three machines, and lose none.
+"""A replicated visit counter for Flask, with multiple workers on each of three machines.
 
 Start three servers, each in its own terminal, from this directory::
 
@@ -6,7 +6,7 @@ Start three servers, each in its own terminal, from this directory::
     MEMBER=b gunicorn -w 4 -b 127.0.0.1:8002 flask_counter:app
     MEMBER=c gunicorn -w 4 -b 127.0.0.1:8003 flask_counter:app
 
-Then count at any of them::
+Then send requests to any of them::
 
     curl -X POST 127.0.0.1:8001/visits/home     # {"visits":1}
     curl 127.0.0.1:8002/visits/home             # {"visits":1}
@@ -29,7 +29,7 @@ visits = Replica(
     name=name,
     data_dir=f"data/{name}",
     initial_cluster=os.environ.get("PEERS", PEERS),
-    shared=True,  # all workers of a machine use one member
+    shared=True,  # all workers on a machine share one member
 )
 visits.start()
 

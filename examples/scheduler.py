@@ -1,12 +1,12 @@
-"""A scheduler that runs on three machines and works on one of them.
+"""A scheduler that is deployed on three machines and runs its jobs on the leader.
 
 Start it on each machine, with that machine's name::
 
     PEERS=a=http://10.0.0.1:7001,b=http://10.0.0.2:7001,c=http://10.0.0.3:7001
     python scheduler.py a $PEERS
 
-If the machine that works fails, another one continues with the next job that is due. While two of the three
-are down, no job runs, and the third machine waits.
+If the leader fails, its successor continues with the next job that is due. No job runs while two of the three
+machines are down.
 """
 
 from __future__ import annotations
@@ -19,30 +19,31 @@ import oarlock
 from oarlock.batteries import Dict
 
 JOBS = {"mail": 60, "report": 3600}
-"""The jobs, and the seconds from one run to the next."""
+"""The interval of each job, in seconds."""
 
 
 def work(job: str, token: int) -> None:
-    """Do one job: put your work here. It runs in a thread, so it may block.
+    """Run one job. Put your own code here; it runs in a thread, so it may block.
 
-    The token grows with each machine that takes over. Pass it to what you write to, such as a database, and
-    refuse a lower token there: then a machine that was frozen in the middle of a job cannot do harm later.
+    The fencing token increases with each new leader. Pass it to the database or service that you write to,
+    and reject lower tokens there, so that a leader that was paused in the middle of a job cannot do harm
+    later.
     """
     with open("work.log", "a") as log:
         log.write(f"{token} {job}\n")
 
 
 async def main(name: str, peers: str) -> None:
-    started = Dict[str, float]()  # when each job was started last: all machines know it
+    started = Dict[str, float]()  # the last start time of each job, replicated
     replica = oarlock.Replica(started, name=name, data_dir=f"scheduler-{name}", initial_cluster=peers)
 
     async def schedule(leading: oarlock.ReplicaLeadership) -> None:
-        """Start the jobs that are due, until another machine takes over."""
+        """Start the jobs that are due, until this member loses leadership."""
         print(f"{name} works, with token {leading.token}", flush=True)
         while True:
             for job, seconds in JOBS.items():
                 if time.time() >= (await replica.query(Dict.get, job) or 0) + seconds:
-                    await replica.submit(Dict.set, job, time.time())  # first, so that no job runs twice
+                    await replica.submit(Dict.set, job, time.time())  # before the job, so it never runs twice
                     await asyncio.to_thread(work, job, leading.token)
             await asyncio.sleep(1)
 

@@ -9,15 +9,12 @@ Start three members, each in its own terminal, from the same directory::
 
 Then connect to any of them, for example with `nc 127.0.0.1 8002`. Each line is a request::
 
-    book A1 ann     ->  ok A1 ann             also if ann has it already, so a request can be repeated
-    book A1 bob     ->  taken A1 ann
-    free A1 bob     ->  refused A1 is not bob's
-    who A1          ->  ok A1 ann
-    list            ->  ok A1=ann B3=bob
-    status          ->  ok a leader=b
+    book A1 ann     ->  ok A1 ann             idempotent, so the request can be retried book A1 bob     ->
+    taken A1 ann free A1 bob     ->  refused A1 is not bob's who A1          ->  ok A1 ann list            ->
+    ok A1=ann B3=bob status          ->  ok a leader=b
 
-Kill a member with `kill -9` and continue with another one. When you start it again, it catches up. While two
-of the three are down, every answer is ``unavailable …``.
+Kill a member with `kill -9` and continue with another one. The killed member catches up when you restart it.
+While two of the three are down, every response is ``unavailable …``.
 """
 
 from __future__ import annotations
@@ -60,7 +57,7 @@ class Hall(oarlock.StateMachine):
     def plan(self) -> dict[str, str]:
         return self.holders
 
-    # These two methods allow snapshots, which replace the old part of the log.
+    # These two methods enable snapshots, so that the log can be compacted.
 
     def snapshot(self) -> dict[str, str]:
         return self.holders
@@ -70,7 +67,7 @@ class Hall(oarlock.StateMachine):
 
 
 async def answer(replica: oarlock.Replica[Hall], line: str) -> str:
-    """Answer one request."""
+    """Handle one request line, and return the response."""
     try:
         match line.split():
             case ["book", seat, who]:
@@ -91,7 +88,7 @@ async def answer(replica: oarlock.Replica[Hall], line: str) -> str:
     except oarlock.CommandFailed as error:
         return f"refused {error.__cause__ or error}"
     except oarlock.RequestError as error:
-        # The booking may have happened. Repeating the request is safe, and gives a clear answer.
+        # The booking may have been applied. A retry is safe, and settles the outcome.
         return f"{'unknown' if error.outcome_unknown else 'unavailable'} {error}"
 
 

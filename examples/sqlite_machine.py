@@ -42,13 +42,13 @@ def connect(path: Path) -> sqlite3.Connection:
 
 
 def authorize(action: int, _: str | None, function: str | None, *more: object) -> int:
-    """Refuse what would differ between members, or would not be in a snapshot."""
+    """Reject SQL that is not deterministic, or whose effects a snapshot would not capture."""
     local = action == sqlite3.SQLITE_FUNCTION and function in NOT_DETERMINISTIC
     return sqlite3.SQLITE_DENY if local or action in FORBIDDEN else sqlite3.SQLITE_OK
 
 
 class Copy:
-    """The database as of one moment: an open read transaction."""
+    """A point-in-time view of the database, held by an open read transaction."""
 
     def __init__(self, path: Path) -> None:
         self.directory = path.parent
@@ -72,7 +72,7 @@ class Database:
     """Implements `oarlock.machine.Machine`.
 
     Args:
-        directory: For the working copy, which is built again at each start. None: a temporary one.
+        directory: Holds the working copy, which is rebuilt at every start. Defaults to a temporary directory.
     """
 
     can_snapshot = True
@@ -92,7 +92,7 @@ class Database:
         return results
 
     def run(self, data: bytes) -> Any:
-        """Return the rows of the last statement, or the exception that has undone all of them."""
+        """Return the rows of the last statement, or the exception that rolled the transaction back."""
         with self.database as database:
             database.execute("begin")
             database.set_authorizer(authorize)

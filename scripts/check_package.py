@@ -1,8 +1,8 @@
 """Check the package as users get it: build it, install it outside the checkout, and try it.
 
-Programs from the guides run first with the two packages that a replica needs, then with all dependencies. The
-demo and a growing store run with the newest versions of these, and with the lowest that are allowed.
-`--python` selects the interpreter for them, for example to try another version of Python.
+Programs from the guides run first with only the two dependencies that a replica needs, then with all
+dependencies. The demo and a growing store run with both the newest and the oldest supported dependency
+versions. `--python` selects the interpreter, for example to test another version of Python.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from oarlock.server.processes import PortReservation
 
 ROOT = Path(__file__).resolve().parent.parent
 LIGHT = ("msgspec", "google-crc32c")
-"""All that `Replica`, the batteries and `storm` need. docs/guide/install.md says the same."""
+"""The only dependencies of `Replica`, the batteries and `storm`, as listed in docs/guide/install.md."""
 
 
 def run(*command: str | Path, cwd: Path) -> str:
-    """Run a program to its end, and return its output. Exits if it fails."""
+    """Run a program to completion, and return its output. Exits if it fails."""
     print("$", *(Path(word).name if isinstance(word, Path) else word for word in command), flush=True)
     done = subprocess.run(command, cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     if done.returncode:
@@ -35,7 +35,7 @@ def run(*command: str | Path, cwd: Path) -> str:
 
 
 def copy_source(to: Path) -> list[str]:
-    """Copy what belongs to the repository, not what earlier builds left. Return the files of the package."""
+    """Copy the repository without build artifacts, and return the package's files."""
     listed = run("git", "ls-files", "--cached", "--others", "--exclude-standard", cwd=ROOT).splitlines()
     names = [name for name in listed if (ROOT / name).is_file()]
     for name in names:
@@ -158,7 +158,7 @@ def main() -> None:
         run(python, "-m", "pip", "check", cwd=directory)
         print(run(python, "counter.py", cwd=trial), end="")
         print(run(directory / "env/bin/oarlock", "version", cwd=directory), end="")
-        # The lowest versions have binary packages only for the oldest Python.
+        # The lowest versions have wheels only for the oldest Python.
         is_oldest = run(python, "--version", cwd=directory).startswith("Python 3.11.")
         try_server(python, trial, fast_checksums=is_oldest)
         if is_oldest:

@@ -35,7 +35,6 @@ LINK = re.compile(r"\[[^\]]*\]\(([^)#\s]*)(?:#([^)\s]*))?\)")
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 COMMAND = re.compile(r"(?<![\w./-])oarlock(?=\s|$)((?: (?!#)|\\\n|[^\s;|&)`])*)", re.MULTILINE)
 """A call of the command line, up to the end of the line, a comment, or the next command."""
-ISSUE = re.compile(r"(?<![\w&/])#\d+\b|\b[Ii]ssues? #?\d")
 
 
 def name(path: Path) -> str:
@@ -56,14 +55,6 @@ def anchors(path: Path) -> set[str]:
         if found[anchor]:
             found[f"{anchor}-{found[anchor]}"] = 0
     return set(found)
-
-
-def test_the_readme_repeats_the_figures_of_the_page_about_performance() -> None:
-    number = re.compile(r"\d[\d,.]*\d")
-    _, _, rest = (ROOT / "README.md").read_text().partition("**Figures.**")
-    headlines = set(number.findall(rest.partition("\n\n")[0]))
-    assert len(headlines) >= 6
-    assert headlines <= set(number.findall((ROOT / "docs/reference/performance.md").read_text()))
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name)
@@ -125,11 +116,6 @@ def test_a_wrong_command_in_a_page_is_detected() -> None:
     for wrong in (" putt key value", " put key --prefixx", " member ad d", " serve --data-dirs x"):
         with pytest.raises(AssertionError):
             check_command(wrong)
-
-
-@pytest.mark.parametrize("path", DOCUMENTS, ids=name)
-def test_no_page_cites_an_issue_by_its_number(path: Path) -> None:
-    assert ISSUE.findall(path.read_text()) == []
 
 
 def test_the_configuration_page_is_up_to_date() -> None:

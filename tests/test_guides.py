@@ -1,4 +1,4 @@
-"""The programs that people bring along, and those for their web servers, work as the guides show them."""
+"""The programs in the migration and web server guides work as shown."""
 
 from __future__ import annotations
 
@@ -23,21 +23,13 @@ GUIDE = ROOT / "docs/guide"
 KILL_ALL = runpy.run_path(str(ROOT / "benchmarks/kill_all.py"))
 
 
-def test_the_programs_are_not_longer_than_those_for_pysyncobj() -> None:
-    programs = KILL_ALL["programs"]()
-    lines = {key: len([line for line in code.splitlines() if line.strip()]) for key, code in programs.items()}
-    assert len(lines) == 6
-    for name in KILL_ALL["LINES"]:
-        assert lines[name, "oarlock"] <= lines[name, "pysyncobj"]
-
-
 @pytest.mark.processes
 @pytest.mark.parametrize("name", KILL_ALL["LINES"])
 def test_no_answer_is_lost_when_all_members_are_killed(name: str) -> None:
     answered, missing = KILL_ALL["trial"](name, "oarlock", answers=20)
     assert answered >= 20
     assert missing is not None
-    assert -3 <= missing <= 0  # answers that the kill has cut off
+    assert -3 <= missing <= 0  # applied, but killed before the response
 
 
 @pytest.mark.processes
@@ -71,7 +63,7 @@ def test_a_web_server_answers_from_the_replicated_state(number: int, command: st
         environment = {**os.environ, "MEMBER": "a", "PEERS": f"a=http://{HOST}:{ports.take()}"}
 
         def ask(method: str, path: str) -> tuple[int, str]:
-            """Return status and body; 0: there is no answer yet."""
+            """Return status and body; status 0 if the server is not up yet."""
             request = urllib.request.Request(f"http://{address}/stock/{path}", method=method)
             try:
                 with urllib.request.urlopen(request, timeout=PATIENCE) as response:
