@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from copy import deepcopy
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
@@ -34,6 +35,11 @@ CHANGES: list[Callable[[Depot, int], Any]] = [
     lambda depot, n: depot.by_name.setdefault(n, []).append(n),
     lambda depot, n: depot.by_name.get(n, []).append(n),
     lambda depot, n: depot.by_name.pop(n, []).append(n),
+    lambda depot, n: depot.by_name.set(n, [n]),
+    lambda depot, n: depot.by_name.update({n: [], n + 1: [n]}),
+    lambda depot, n: depot.by_name.replace(n, [n], None),
+    lambda depot, n: n == 0 and depot.by_name.clear(),
+    lambda depot, n: n == 1 and depot.by_name.restore(deepcopy(depot.by_name.snapshot())),
     lambda depot, n: [each.append(n) for _, each in depot.by_name.items()],
     lambda depot, n: [each.append(n) for each in depot.by_name.copy().values()],
     lambda depot, n: depot.in_order.insert(n - 10, [n]),

@@ -14,6 +14,21 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 
+class _FrozenItems(Generic[K, V]):
+    """The items of a dictionary as of one moment, for a worker thread.
+
+    Only the keys are copied: copying the values as well touches all their pages, and takes five times longer.
+    """
+
+    def __init__(self, items: dict[K, V], replaced: dict[K, V]) -> None:
+        self._keys, self._items, self._replaced = tuple(items), items, replaced
+
+    def __iter__(self) -> Iterator[tuple[K, V | None]]:
+        # A command saves a value before it replaces it, so the current one has to be read first.
+        current = map(self._items.get, self._keys)
+        return zip(self._keys, map(self._replaced.get, self._keys, current), strict=True)
+
+
 class Dict(Battery, Incremental, Generic[K, V]):
     """A replicated dictionary that keeps the order in which keys were added: ``Dict[str, int]()``.
 
@@ -23,6 +38,8 @@ class Dict(Battery, Incremental, Generic[K, V]):
     def __init__(self) -> None:
         super().__init__()
         self._items: dict[K, V] = {}
+        self._replaced_values: list[tuple[list[bool], dict[K, V]]] = []
+        """For each snapshot in progress, its element of `_readers` and the values replaced since."""
         self._copied: dict[K, None] = {}
         """The keys whose values no snapshot shares."""
 
@@ -32,6 +49,7 @@ class Dict(Battery, Incremental, Generic[K, V]):
         key, value = self._exact(Dict.set, key, value)
         if key not in self._items:
             self._need_room()
+        self._preserve(key)
         self._items[key] = value
 
     @command
@@ -51,6 +69,7 @@ class Dict(Battery, Incremental, Generic[K, V]):
         if self._items.get(key) != expected:
             return False
         if value is None:
+            self._preserve(key)
             self._items.pop(key, None)
         else:
             self.set(key, value)
@@ -61,6 +80,8 @@ class Dict(Battery, Incremental, Generic[K, V]):
         """Set several values: all or, if they do not fit, none. Raises `Full`."""
         [items] = self._exact(Dict.update, items)
         self._need_room(sum(key not in self._items for key in items))
+        for key in items if self._replaced_values else ():
+            self._preserve(key)
         self._items.update(items)
 
     @command
@@ -69,12 +90,13 @@ class Dict(Battery, Incremental, Generic[K, V]):
         if key not in self._items:
             return default
         value = self._own(key)
+        self._preserve(key)
         del self._items[key]
         return value
 
     @command
     def clear(self) -> None:
-        self._items.clear()
+        self._items, self._replaced_values = {}, []
 
     @query
     def get(self, key: K, default: V | None = None) -> V | None:
@@ -100,15 +122,28 @@ class Dict(Battery, Incremental, Generic[K, V]):
 
     def restore(self, state: Stored[tuple[K, V]]) -> None:
         self._maxsize, self._items = state.maxsize, dict(state.items)
+        self._replaced_values = []
 
     def _freeze(self) -> Frozen:
         self._copied = {}
-        return Frozen((self._maxsize,), len(self), self._items.copy().items())
+        replaced: dict[K, V] = {}
+        in_progress = [each for each in self._replaced_values if each[0]]
+        self._replaced_values = [*in_progress, (self._readers[-1], replaced)]
+        return Frozen((self._maxsize,), len(self), _FrozenItems(self._items, replaced))
+
+    def _preserve(self, key: K) -> None:
+        """Save the value of a key for the snapshots in progress, before it is replaced or deleted."""
+        if not self._replaced_values or key not in self._items:
+            return
+        self._replaced_values = [each for each in self._replaced_values if each[0]]
+        for _, replaced in self._replaced_values:
+            replaced.setdefault(key, self._items[key])
 
     def _own(self, key: K) -> V:
         """Return a value that a command may change."""
         value = self._items[key]
         if self._is_shared(value) and key not in self._copied:
+            self._preserve(key)
             self._items[key] = value = deepcopy(value)
             self._copied[key] = None
         return value
