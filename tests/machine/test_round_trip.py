@@ -164,7 +164,7 @@ def test_an_object_that_would_lose_fields_is_refused(annotation: Any) -> None:
 
 
 def test_wrong_arguments_are_explained_in_terms_of_python() -> None:
-    with pytest.raises(UsageError, match="pass larger numbers as text"):
+    with pytest.raises(UsageError, match="pass larger numbers as strings"):
         arrival(int, 1 << 70)
     with pytest.raises(UsageError, match="Expected `date`, got `datetime`"):
         arrival(dt.date, PARTY)

@@ -94,7 +94,7 @@ def test_a_failed_upgrade_is_not_a_result() -> None:
         def migrate(self) -> None:
             raise KeyError("limit")
 
-    with pytest.raises(IncompatibleCode, match=r"upgrade .*migrate has failed at index 1: KeyError"):
+    with pytest.raises(IncompatibleCode, match=r"upgrade .*migrate failed at index 1: KeyError"):
         apply(MachineAdapter(Broken()), encode_switch(2))
 
 
@@ -121,8 +121,8 @@ def test_a_unit_test_sets_the_version() -> None:
 @pytest.mark.parametrize(
     ("keywords", "mark", "message"),
     [
-        ({"version": "2"}, {}, "whole number"),
-        ({"version": 0}, {}, "whole number"),
+        ({"version": "2"}, {}, "positive integer"),
+        ({"version": 0}, {}, "positive integer"),
         ({}, {"since": 2}, "add version=2"),
         ({"version": 2}, {"since": {"fee": 2}}, "not one of its parameters"),
         ({}, {"was": "note"}, "two commands have or had the name"),

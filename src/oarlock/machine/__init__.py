@@ -1,14 +1,14 @@
-"""State machines: the objects that are replicated.
+"""Replicated state machines.
 
-Applications derive a class from `StateMachine` and mark its methods with `command` and `query`. The key-value
-store directly implements the interface `Machine`, whose commands are bytes.
+Applications subclass `StateMachine` and decorate its methods with `command` and `query`. The key-value store
+implements the lower-level `Machine` interface, whose commands are bytes.
 
-Reading order: `declare` (what applications write), `calls` (commands and queries as bytes), `ports` (what the
-runtime needs), `adapter` (connects the two), `clock` (the time in commands), `sessions` (commands that are
-executed exactly once), `snapshot` (the state as bytes) and `parts` (state machines that consist of others).
-`versions` and `commands` let a class change, and `incremental` lets batteries be large. `generics` finds the
-types of values, and `models` stores those of Pydantic. `round_trip`, `direct_calls`, `schema`, `read_back`
-and `fingerprints` detect mistakes of applications.
+Reading order: `declare` (the application's API), `calls` (encoding of commands and queries), `ports` (the
+runtime's interface), `adapter` (connects the two), `clock` (the cluster clock), `sessions` (exactly-once
+execution), `snapshot` (serialization) and `parts` (composition). `versions` and `commands` support rolling
+upgrades of a class, and `incremental` snapshots large batteries. `generics` resolves type arguments, and
+`models` supports Pydantic. `round_trip`, `direct_calls`, `schema`, `read_back` and `fingerprints` detect
+application bugs.
 """
 
 from oarlock.machine.adapter import MachineAdapter

@@ -34,42 +34,39 @@ _number = msgspec.msgpack.Decoder(int)
 
 
 class Skipped(Exception):
-    """The cause of the failure of a command that its class names in `skip`."""
+    """The cause of `CommandFailed` for a log entry that the class lists in `skip`."""
 
 
 class MachineAdapter:
     """Executes the commands in the log by calling the methods of a `StateMachine`.
 
-    The adapter stores nothing on disk. So after a restart, `applied_index` is 0, and the state is restored
-    from a snapshot and the log.
+    The adapter stores nothing on disk: after a restart, `applied_index` is 0, and the state is rebuilt from a
+    snapshot and the log.
 
-    A command in a client session (`oarlock.machine.sessions`) is executed at most once. Every member keeps
-    its outcome: the encoded result, or the text of an exception. If the command is repeated, this outcome is
-    the answer.
+    A command in a client session (`oarlock.machine.sessions`) is executed at most once. Every member caches
+    the outcome (the encoded result, or the exception's message) and returns it for retries.
 
-    An entry that this code cannot execute is never skipped: `apply` raises `IncompatibleCode`. The state is
-    then undefined, until a snapshot replaces it.
+    An entry that this code cannot execute is never skipped: `apply` raises `IncompatibleCode`, and the state
+    is undefined until a snapshot replaces it.
 
     Attributes:
         commands: The commands of the machine and its parts.
         running: The command that is being applied.
         parts: The state machines that are attributes of `machine`.
         inside: Whether a method of the state machine is running. Such a method may call commands directly.
-        last_run: The index of the latest run of each command.
+        last_run: The log index at which each command last ran.
         replaced_at: The index of the latest snapshot that replaced the state, or 0.
         changed_at: The index of the latest change, by a command or by a snapshot.
         fingerprints: The checksums of the latest results.
 
     Raises:
-        UsageError: `machine` is not a state machine, or its parameters or its state cannot be stored.
+        UsageError: `machine` is not a state machine, or its parameters or state cannot be serialized.
     """
 
     def __init__(self, machine: StateMachine) -> None:
         if not isinstance(machine, StateMachine):
             what = f"the class {machine.__name__}" if isinstance(machine, type) else repr(machine)[:100]
-            raise UsageError(
-                f"a state machine must be an object whose class is derived from StateMachine, not {what}"
-            )
+            raise UsageError(f"a state machine must be an instance of a StateMachine subclass, not {what}")
         self.machine = machine
         parts = parts_of(machine)
         self.parts: Sequence[Any] = list(parts.values())
@@ -87,7 +84,7 @@ class MachineAdapter:
         self._applied_index = 0
         self.fingerprints = Fingerprints()
         self._wanted = 0
-        """The index at which `state_at` needs the state; 0 if there is none."""
+        """The index at which `state_at` needs the state, or 0."""
         self._wanted_state: tuple[int, bytes] | None = None
 
     @property
@@ -144,11 +141,11 @@ class MachineAdapter:
         pass
 
     def guard(self) -> None:
-        """Refuse commands that are called directly on the state machine, because they bypass the log."""
+        """Reject direct calls to the state machine's commands, which would bypass the log."""
         refuse_direct_calls(self)
 
     def unguard(self) -> None:
-        """Allow direct calls of the state machine's commands again."""
+        """Allow direct calls to the state machine's commands again."""
         allow_direct_calls(self)
 
     # ---- Snapshots
@@ -171,18 +168,18 @@ class MachineAdapter:
     def capture(self, *, whole: bool = False) -> Capture:
         """Capture the current state: see `SnapshotMethods.capture`. Raises `CaptureFailed`."""
         return self._as_machine(
-            lambda: self._need_methods().capture(self._sessions, self.version, whole=whole)
+            lambda: self._require_methods().capture(self._sessions, self.version, whole=whole)
         )
 
     def capture_state(self) -> StateCapture | None:
-        """Capture the state for its checksums, or return None if it has none. Raises `CaptureFailed`."""
+        """Capture the state for checksumming, or return None if unsupported. Raises `CaptureFailed`."""
         return None if self._methods is None else self._as_machine(self._methods.capture_state)
 
     def state_at(self, index: int) -> bytes | None:
         """Return the encoded state as of an index, without sessions. Raises `CaptureFailed`.
 
-        If the state has not reached the index yet, return None and keep the state when it does. Also return
-        None if it is too late.
+        For a future index, return None now and save the state once that index is applied. Also return None
+        for a past index whose state was not saved.
         """
         if index > self._applied_index:
             self._wanted, self._wanted_state = index, None
@@ -194,10 +191,10 @@ class MachineAdapter:
         return None
 
     def _encoded_state(self) -> bytes:
-        return self._as_machine(self._need_methods().encoded_state)
+        return self._as_machine(self._require_methods().encoded_state)
 
     def _apply_after_capture(self, command: Command) -> Any:
-        """Apply a command, after the state before it was captured if `state_at` needs that one."""
+        """Apply a command, first capturing the preceding state if `state_at` has requested it."""
         if 0 < self._wanted < command.index:
             self._capture_wanted()
         return self._apply_one(command)
@@ -209,10 +206,10 @@ class MachineAdapter:
 
     def prepare(self, chunks: Iterable[bytes]) -> Restored:
         """Decode a snapshot. Raises `StorageError` if it does not match the class of the state machine."""
-        return self._need_methods().decode(chunks)
+        return self._require_methods().decode(chunks)
 
     def install(self, prepared: Restored, applied_index: int) -> None:
-        """Replace the state. Raises `StorageError` if `restore` fails: this member cannot continue."""
+        """Replace the state. Raises `StorageError`, which is fatal, if `restore` fails."""
         self._version.number = prepared.version
         self._restore(prepared, applied_index)
         self._replace(prepared, applied_index)
@@ -224,21 +221,23 @@ class MachineAdapter:
         self._applied_index = self.replaced_at = self.changed_at = applied_index
 
     def reset(self) -> None:
-        """Return to the initial state, for a member that begins again with an empty log."""
-        self.install(self._need_methods().blank(), 0)
+        """Reset to the initial state, for a member that restarts with an empty log."""
+        self.install(self._require_methods().blank(), 0)
         self.last_run.clear()
 
     def _restore(self, prepared: Restored, applied_index: int) -> None:
-        self._as_machine(lambda: self._need_methods().restore(prepared))
+        self._as_machine(lambda: self._require_methods().restore(prepared))
 
-    def _need_methods(self) -> SnapshotMethods:
-        invariant(self._methods is not None, "a state machine without snapshots was asked for one")
+    def _require_methods(self) -> SnapshotMethods:
+        invariant(
+            self._methods is not None, "snapshot requested from a state machine without snapshot support"
+        )
         return self._methods  # type: ignore[return-value]
 
     # ---- Commands
 
     def _apply_one(self, command: Command) -> Any:
-        """Apply a command. Return its result, or an exception as the result."""
+        """Apply a command and return its result, which may be an exception."""
         self.running = command
         if command.time > self._sessions.now:
             self._sessions.advance(command.time)
@@ -246,14 +245,14 @@ class MachineAdapter:
         try:
             call = decode_call(command.data)
         except DECODE_ERRORS as error:
-            raise self._incompatible(command, f"it is not the call of a command: {error}") from None
+            raise self._incompatible(command, f"it is not an encoded command: {error}") from None
         try:
             if call.session or call.name in MANAGEMENT:
                 return self._apply_in_session(call, command)
             if call.name == SWITCH:
                 return self._switch(call, command)
             spec, result = self._execute(call, command)
-            # Without a request, no caller on this member could change the result.
+            # Without a local caller, nobody can mutate the result, so skip the copy.
             return result if command.request is None else spec.copy_result(result)
         except (RequestError, UsageError) as error:
             return error
@@ -270,19 +269,19 @@ class MachineAdapter:
                 self.commands.check_fields(call, spec, self._version.number)
         except MemoryError:
             raise
-        except Exception as error:  # the validators of a model can raise anything
+        except Exception as error:  # model validators can raise anything
             raise self._incompatible(command, str(error)) from error
         self.last_run[name] = self.changed_at = index
         try:
             result = method(*arguments)
         except (MemoryError, RecursionError, SystemExit) as error:
-            # A problem of this member, not a result of the command: the member must not continue.
+            # A local failure, not a deterministic result: the member must stop.
             error.add_note(
                 f"The command {name} at index {index} has stopped this member. {way_past(command)}"
             )
             raise
         except Exception as error:
-            # The same on every member, because it depends only on the command and the state.
+            # Deterministic: the exception depends only on the command and the state.
             self.fingerprints.add(index, name, type(error).__qualname__)
             raise failure_of(error) from error
         shown = spec.comparable(result) if spec.converts_result else result
@@ -290,11 +289,11 @@ class MachineAdapter:
         return spec, result
 
     def _exclude(self, call: Call, command: Command) -> None:
-        """Raise `CommandFailed` if the class declares that this entry does not run."""
+        """Raise `CommandFailed` if the class retires this command or skips this entry."""
         found = self.commands.by_name.get(call.name)
         try:
             self.commands.check_retired(call.name, self.version)
-            # An entry of newer code must not be skipped, because members with that code execute it.
+            # Never skip an entry written by newer code: members running that code execute it.
             known = found is not None and len(call.arguments) < len(found.spec.since)
             if known and self._declared.skip and mark_of(command.index, command.data) in self._declared.skip:
                 raise Skipped(f"the class skips the entry at index {command.index}")
@@ -303,16 +302,16 @@ class MachineAdapter:
             raise failure_of(error) from error
 
     def _switch(self, call: Call, command: Command) -> int:
-        """Switch to a version, and run the upgrades up to it. Raises `IncompatibleCode`."""
+        """Switch to a new version, running the pending upgrades. Raises `IncompatibleCode`."""
         try:
             [wanted] = map(_number.decode, call.arguments)
         except DECODE_ERRORS as error:
-            raise self._incompatible(command, f"it is not a valid switch of the version: {error}") from None
+            raise self._incompatible(command, f"it is not a valid version switch: {error}") from None
         label = self.commands.label
         if wanted > self.code_version:
             raise NewerVersion(
-                f"the cluster has switched to version {wanted} of {label} at index {command.index}, but this "
-                f"code has version {self.code_version}. It cannot go back: run the newer code"
+                f"the cluster has switched to version {wanted} of {label} at index {command.index}, but this"
+                f" code has version {self.code_version}. Downgrades are not possible: run the newer code"
             )
         if wanted > self.version:  # even without an upgrade, because `snapshot` may depend on the version
             self.last_run[SWITCH] = self.changed_at = command.index
@@ -322,8 +321,8 @@ class MachineAdapter:
                 method()
             except Exception as error:
                 raise IncompatibleCode(
-                    f"the upgrade {method.__qualname__} has failed at index {command.index}: "
-                    f"{type(error).__name__}: {error}. Correct it: the member then runs it again"
+                    f"the upgrade {method.__qualname__} failed at index {command.index}: "
+                    f"{type(error).__name__}: {error}. Fix it, and the member will run it again"
                 ) from error
         self._version.number = max(self.version, wanted)
         self.fingerprints.add(command.index, SWITCH, self.version)
@@ -333,7 +332,7 @@ class MachineAdapter:
         return IncompatibleCode(
             f"this code cannot apply the log entry at index {command.index}: {why}. Run code that has this "
             "command with these arguments: the member then continues. If no code ever had it, so that "
-            "Oarlock 0.1 has answered it with CommandFailed, give the class a command of this name, and "
+            "Oarlock 0.1 failed it with CommandFailed, give the class a command of this name, and "
             f'skip=["{mark_of(command.index, command.data)}"]'
         )
 
@@ -354,7 +353,7 @@ class MachineAdapter:
         return None
 
     def _apply_in_session(self, call: Call, command: Command) -> Any:
-        """Execute a command in a session, unless it was executed before, and return its result.
+        """Execute a command in a session and return its result, or the cached result for a retry.
 
         Raises `SessionExpired`, `Busy`, `CommandFailed` or `UsageError`.
         """
@@ -363,7 +362,7 @@ class MachineAdapter:
         id_, serial = call.session, call.serial
         known = self._sessions.enter(id_, serial, call.lowest)
         if known is not None:
-            return None if command.request is None else self._known_result(call, known)
+            return None if command.request is None else self._cached_result(call, known)
         try:
             spec, result = self._execute(call, command)
             encoded = spec.encode_result(result)
@@ -377,15 +376,15 @@ class MachineAdapter:
         self._sessions.leave(id_, serial, Outcome(VALUE, encoded, exact))
         return None if command.request is None else spec.decode_result(exact or encoded)
 
-    def _known_result(self, call: Call, outcome: Outcome) -> Any:
-        """Return or raise the outcome of a command that was executed before."""
+    def _cached_result(self, call: Call, outcome: Outcome) -> Any:
+        """Return or raise the cached outcome of a retried command."""
         if error := outcome.error():
             raise error
         return self.commands.find(call.name).spec.decode_result(outcome.exact or outcome.data)
 
 
 def way_past(command: Command) -> str:
-    """Return how to get past an entry that stops every member."""
+    """Return advice on getting past a log entry that crashes every member."""
     return (
         "If it does so on every member, correct the command, or add "
         f'skip=["{mark_of(command.index, command.data)}"] to the class statement on all members.'
@@ -393,7 +392,7 @@ def way_past(command: Command) -> str:
 
 
 def failure_of(error: Exception) -> CommandFailed:
-    """Return the exception for the caller of a command that has failed."""
+    """Wrap an exception raised by a command in `CommandFailed`."""
     failure = CommandFailed(f"{type(error).__name__}: {error}")
     failure.__cause__ = error
     return failure

@@ -1,7 +1,7 @@
-"""`BytesAdapter`: gives a user's `Machine` what a `StateMachine` has, such as sessions and checksums.
+"""`BytesAdapter`: adds sessions and checksums to a user's `Machine`.
 
-The sessions are in memory and in snapshots, not in the machine. So at each start, the machine returns to the
-newest snapshot, and the log is applied again. It therefore never has to sync its own files.
+Sessions live in memory and in snapshots, not in the machine. Every start therefore rewinds the machine to the
+latest snapshot and replays the log, so the machine never has to fsync its own files.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from oarlock.machine.sessions import SessionRecord, Sessions
 from oarlock.machine.snapshot import Restored
 
 _MAGIC = b"\xc1\x01"
-"""Begins a snapshot: a byte with which no MessagePack begins, and the format."""
+"""The snapshot prefix: a byte that MessagePack never uses, then the format number."""
 _SIZE_BYTES = 4
 _METHODS = ("applied_index", "apply", "can_snapshot", "capture", "prepare", "install", "close")
 _decode_head = msgspec.msgpack.Decoder(tuple[int, list[SessionRecord]]).decode
@@ -37,7 +37,7 @@ class _Facade(StateMachine):
 
 @dataclass
 class ChunkSource:
-    """A `Capture` that consists of two functions."""
+    """A `Capture` built from two callables."""
 
     chunks: Callable[[], Iterator[bytes]]
     close: Callable[[], None]
@@ -56,12 +56,12 @@ def encode_bytes(machine: object, data: bytes, *more: object) -> bytes:
     if isinstance(machine, StateMachine):
         raise UsageError(f"a command of {type(machine).__name__} is one of its methods, not bytes")
     if any(more):
-        raise UsageError("a command of a Machine has no arguments: put them into its bytes")
+        raise UsageError("a Machine command takes no arguments: encode them in its bytes")
     return encode_call(_Facade.apply, (data,), {})
 
 
 class BytesAdapter(MachineAdapter):
-    """Executes the commands in the log one by one, with the method `apply` of a `Machine`.
+    """Applies log entries one at a time by calling `apply` on a user's `Machine`.
 
     Attributes:
         inner: The user's machine.
@@ -98,10 +98,10 @@ class BytesAdapter(MachineAdapter):
                 break
         try:
             if not data.startswith(_MAGIC):
-                raise ValueError("a StateMachine or a newer Oarlock has written it")
+                raise ValueError("it was written by a StateMachine or by a newer Oarlock")
             now, records = _decode_head(data[start:end])
         except DECODE_ERRORS as error:
-            raise IncompatibleCode(f"the snapshot is not that of a {self.commands.label}: {error}") from None
+            raise IncompatibleCode(f"the snapshot is not a {self.commands.label} snapshot: {error}") from None
         state = self.inner.prepare(filter(None, chain([bytes(data[end:])], left)))
         return Restored(Sessions.from_records(now, records), state)
 
@@ -123,9 +123,9 @@ class BytesAdapter(MachineAdapter):
         except IncompatibleCode:
             raise
         except Exception as error:
-            # Never `DiskFull` itself, after which the runtime would apply the whole batch again.
+            # Never propagate `DiskFull`: the runtime would reapply the whole batch.
             raise StorageError(
-                f"{self.commands.label}.apply has failed at index {index}: {type(error).__name__}: {error}"
+                f"{self.commands.label}.apply failed at index {index}: {type(error).__name__}: {error}"
             ) from error
         if isinstance(result, Exception):
             self.fingerprints.add(index, name, type(result).__qualname__)
@@ -137,14 +137,14 @@ class BytesAdapter(MachineAdapter):
         try:
             return self.inner.apply([command], command.index)
         except TakesLong as long:
-            # The sessions cannot wait in the middle of a batch, so its thread is this one.
-            steps = long.beside(_at_once).__await__()
+            # Session handling cannot be suspended mid-batch, so run the work on this thread.
+            steps = long.beside(_run_inline).__await__()
         try:
             next(steps)
         except StopIteration as done:
             return cast("list[Any]", done.value)
-        raise UsageError("the function of TakesLong may only wait for its argument")
+        raise UsageError("the function passed to TakesLong may only await its argument")
 
 
-async def _at_once(function: Callable[..., Any], *arguments: Any) -> Any:
+async def _run_inline(function: Callable[..., Any], *arguments: Any) -> Any:
     return function(*arguments)

@@ -1,8 +1,8 @@
-"""Encodes calls of commands and queries, and copies their results.
+"""Encodes command and query calls, and copies their results.
 
-A command is stored as MessagePack: a list with its name and arguments. The arguments are checked against the
-method's annotations before the command is submitted, and again before it runs. The caller gets a copy of the
-result, so changing it does not change the state of a member.
+A command is stored as a MessagePack array of its name and arguments. The arguments are validated against the
+method's annotations on submission, and again before execution. The caller gets a copy of the result, so
+mutating it cannot affect the member's state.
 """
 
 from __future__ import annotations
@@ -28,15 +28,14 @@ from oarlock.machine.schema import Defaults, Schema
 from oarlock.machine.unordered import unordered
 
 DEPTH_MAX = 200
-"""How deeply the containers in an argument may be nested. Python's stack has to suffice for copying and
-comparing the value on every member."""
+"""Maximum nesting depth of an argument, so that no member overflows its stack copying or comparing it."""
 _NO_CONTAINERS = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F or 0xDC <= byte <= 0xDF))
-"""The bytes with which no array or map begins in MessagePack."""
+"""All bytes that cannot start a MessagePack array or map."""
 _SPECS = "__oarlock_specs__"
 _ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError)
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
 _EXACT = frozenset({type(None), bool, int, str, bytes})
-"""Types that need no trial: MessagePack either refuses a value of them, or keeps it exactly."""
+"""Types that need no round-trip check: MessagePack either rejects a value or preserves it exactly."""
 _encoder = msgspec.msgpack.Encoder(enc_hook=fields_of)
 
 
@@ -53,12 +52,12 @@ class Spec:
 
     Args:
         function: The method that is marked as a command or query.
-        machine: The state machine. If it is generic, its type arguments determine the types of values: in
+        machine: The state machine. If it is generic, its type arguments replace type variables: in
             ``Dict[str, int]()``, values are integers.
 
     Attributes:
-        former_names: The names that the command had earlier.
-        since: For each number of arguments, the version of the state machine that a call needs.
+        former_names: The command's previous names.
+        since: The state machine version that a call requires, indexed by its number of arguments.
         result_shape: The `shape_bits` of the result.
         converts_result: Whether a result has to be made `comparable`.
         defaults: The default values of the fields in the arguments.
@@ -74,14 +73,14 @@ class Spec:
             hints = hints_of(function, machine)
         except NameError as error:
             raise UsageError(
-                f"{function.__qualname__}: {error}: annotations are evaluated when the program runs, so "
-                "import the types in them outside `if TYPE_CHECKING`"
+                f"{function.__qualname__}: {error}: annotations are evaluated at run time, so import their "
+                "types outside `if TYPE_CHECKING`"
             ) from None
         parameters = list(self.signature.parameters.values())[1:]
         for parameter in parameters:
             if parameter.kind not in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
                 raise UsageError(
-                    f"{function.__qualname__}: parameter {parameter.name} must be an ordinary one, not "
+                    f"{function.__qualname__}: parameter {parameter.name} must be positional, not "
                     "keyword-only, * or **"
                 )
         self._names = [parameter.name for parameter in parameters]
@@ -112,7 +111,7 @@ class Spec:
         self._counts = tuple(range(required, len(parameters) + 1))
         """The possible numbers of arguments."""
         self._exact = [_atoms_in(hints.get(name, Any)) & _EXACT for name in self._names]
-        """For each parameter, the types whose values certainly match it, and arrive unchanged."""
+        """For each parameter, the types whose values always validate and round-trip unchanged."""
 
     def _versions(self, since: int | Mapping[str, int]) -> list[int]:
         if not isinstance(since, Mapping):
@@ -131,20 +130,20 @@ class Spec:
             try:
                 return _encoder.encode((name, args))
             except _ENCODE_ERRORS:
-                pass  # `pack` explains it
+                pass  # `pack` raises a better error
         try:
             raw, _ = self.pack(args, kwargs)
         except RecursionError:
             raw = None
         if raw is None or any(map(_is_too_deep, raw)):
             raise UsageError(f"{self._qualname}: an argument is nested more than {DEPTH_MAX} levels deep")
-        # A caller may pass a dictionary with surplus keys for a dataclass. Every member ignores them.
+        # A caller may pass a dict with extra keys in place of a dataclass. Every member ignores them.
         if self._has_fields and next(self.unknown_fields(raw), None) is None:
             return encode_decoded(Call(name, raw, defaults={}))
         return _encoder.encode((name, raw))
 
     def unknown_fields(self, raw: Sequence[msgspec.Raw]) -> Iterator[tuple[str, Any]]:
-        """Yield the name and value of each field in encoded arguments that the method would not get."""
+        """Yield the name and value of each argument field that decoding would drop."""
         for schema, value in zip(self._schemas, raw, strict=False):
             yield from schema.unknown_fields(value)
 
@@ -152,7 +151,7 @@ class Spec:
         """Encode arguments. Return the encoded arguments, and the values that the method will receive.
 
         Raises:
-            UsageError: The method does not accept the arguments, or one would change its value.
+            UsageError: The method does not accept the arguments, or an argument would not round-trip.
         """
         try:
             if kwargs or len(args) not in self._counts:
@@ -186,7 +185,7 @@ class Spec:
         try:
             for value in raw:
                 arguments.append(self._decode[len(arguments)](value))
-        except (msgspec.DecodeError, ValueError) as error:  # a ValueError for text that is not UTF-8
+        except (msgspec.DecodeError, ValueError) as error:  # ValueError: invalid UTF-8
             name = self._names[len(arguments)]
             raise UsageError(f"{self._qualname}: argument {name} does not match: {_reason(error)}") from None
         return arguments
@@ -199,7 +198,7 @@ class Spec:
         return self.decode_result(self.exact_result(result, encoded) or encoded)
 
     def comparable(self, result: Any) -> Any:
-        """Return what is compared of a result. A restored member may have 0.0 where others have 0."""
+        """Normalize a result for checksumming: a restored member may have 0.0 where others have 0."""
         try:
             received = self.decode_result(self.encode_result(result))
             return unordered(self.encode_result(received), self._optional) if self._optional else received
@@ -207,7 +206,7 @@ class Spec:
             return result
 
     def exact_result(self, result: Any, encoded: bytes) -> bytes:
-        """Encode a result with its time zones if `encoded` has lost them. Otherwise, return nothing."""
+        """Re-encode a result with its time zones if `encoded` lost them; otherwise return empty bytes."""
         if self._compare_result is None or not may_lose_zones(encoded):
             return b""
         try:
@@ -224,8 +223,8 @@ class Spec:
         try:
             return _encoder.encode(result)
         except MemoryError:
-            raise  # a problem of this member, not of the result
-        except Exception as error:  # the code of a model can raise anything
+            raise  # a local failure, not an invalid result
+        except Exception as error:  # model code can raise anything
             raise self._wrong_result(error) from None
 
     def decode_result(self, encoded: bytes) -> Any:
@@ -249,7 +248,7 @@ def _is_too_deep(raw: msgspec.Raw) -> bool:
         level = [msgspec.msgpack.decode(raw)]
     except RecursionError:
         return True
-    except (TypeError, *DECODE_ERRORS):  # objects as the keys of a dictionary have no plain form
+    except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
         return False
     for _ in range(DEPTH_MAX + 1):
         containers = [each for each in level if type(each) in (list, dict)]
@@ -260,14 +259,14 @@ def _is_too_deep(raw: msgspec.Raw) -> bool:
 
 
 def _reason(error: Exception) -> str:
-    """Return the text of an exception that msgspec has raised, in terms of Python's types."""
+    """Return a msgspec error message, reworded in terms of Python types."""
     if isinstance(error, OverflowError):
-        return f"{error}: pass larger numbers as text"
+        return f"{error}: pass larger numbers as strings"
     return str(error).replace("`ext`", "`datetime`")  # the only type that is encoded as an extension
 
 
 def spec_of(function: Callable[..., Any], machine: object = None) -> Spec:
-    """Return the `Spec` of a method, which is created once, or once for each type of a `Typed` machine."""
+    """Return a method's `Spec`, cached per method and, for a `Typed` machine, per type."""
     kind = getattr(machine, "__orig_class__", type(machine)) if isinstance(machine, Typed) else None
     specs: dict[object, Spec] = function.__dict__.setdefault(_SPECS, {})
     if kind not in specs:
@@ -282,19 +281,19 @@ def spec_of_command(function: Callable[..., Any], machine: object) -> Spec:
 
 
 class Call(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A call of a command, as the log stores it: the command's name and arguments, and its client session."""
+    """A command call as stored in the log: name, arguments and client session."""
 
     name: str
     arguments: list[msgspec.Raw] = []
     session: int = 0
-    """The ID of the session, or 0: without a session, a command that was sent twice is executed twice."""
+    """The session ID, or 0 for none. Without a session, a command sent twice is executed twice."""
     serial: int = 0
-    """The number of the command in its session, from 1."""
+    """The command's serial number in its session, starting at 1."""
     lowest: int = 0
-    """The lowest serial number without an answer when the client sent this command."""
+    """The lowest serial number still awaiting a response when the client sent this command."""
     defaults: Defaults | None = None
-    """If set, the caller's code has all fields in the arguments. A member may then only lack a field whose
-    value is among these defaults. Older releases ignore it."""
+    """If set, the caller's code knows every field in the arguments, and a member may drop an unknown field
+    only if its value is among these defaults. 0.1 ignores this field."""
 
 
 decode_call = msgspec.msgpack.Decoder(Call).decode
@@ -317,11 +316,11 @@ def encode_call(
     serial: int = 0,
     lowest: int = 0,
 ) -> bytes:
-    """Encode a call of a command for the log.
+    """Encode a command call for the log.
 
     Args:
-        machine: The state machine, which is needed if it is `Typed`.
-        prefix: What precedes the name of the command: "" or, for a part, its name and a dot.
+        machine: The state machine; required if it is `Typed`.
+        prefix: The prefix of the command name: "" or, for a part, the part's name and a dot.
         session, serial, lowest: See `Call` and `oarlock.machine.sessions`.
 
     Raises:
@@ -339,13 +338,13 @@ def encode_query(
     *,
     prefix: str = "",
 ) -> bytes:
-    """Encode a call of a query, for a member in another process. See `encode_call`."""
+    """Encode a query call for a remote member. See `encode_call`."""
     _check_kind(function, "query")
     return spec_of(function, machine).encode(prefix, args, kwargs)
 
 
 def encode_in_session(call: bytes, session: int, serial: int, lowest: int) -> bytes:
-    """Encode a call in a client session, given the result of `encode_call` without one. See `Call`."""
+    """Add session fields to a call that `encode_call` encoded without them. See `Call`."""
     return encode_decoded(
         msgspec.structs.replace(decode_call(call), session=session, serial=serial, lowest=lowest)
     )
@@ -356,7 +355,8 @@ def prepare_query(
 ) -> Callable[[], Any]:
     """Check a query and its arguments, and return a function that runs it on the local state.
 
-    That function passes on the exceptions of the query, and raises `UsageError` if its result does not match.
+    The returned function propagates the query's exceptions, and raises `UsageError` if the result does not
+    match its annotation.
 
     Raises:
         UsageError: The function is not a query, or the arguments do not match its annotations.

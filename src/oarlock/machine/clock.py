@@ -10,10 +10,10 @@ from oarlock.errors import UsageError
 
 
 class CommandClock:
-    """Gives the commands of one state machine the time of their log entry, which is the same on every member.
+    """Exposes the timestamp of the current log entry to the commands of one state machine.
 
     Attributes:
-        milliseconds: The running command's time on the cluster's clock; None while no command runs.
+        milliseconds: The running command's time on the cluster clock, or None outside a command.
     """
 
     __slots__ = ("milliseconds",)
@@ -23,7 +23,7 @@ class CommandClock:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Let `now` use this clock."""
+        """Make this the clock that `now` reads."""
         before = _current.set(self)
         try:
             yield
@@ -36,11 +36,11 @@ _current: ContextVar[CommandClock | None] = ContextVar("oarlock_command_clock", 
 
 
 def now() -> float:
-    """Return the time of the running command in seconds, on the cluster's clock.
+    """Return the time of the running command in seconds, on the cluster clock.
 
-    The leader stamps this time on the command's log entry. So it is the same on every member and after a
-    restart, and never decreases. It counts the seconds for which the cluster has had a leader since it was
-    founded, to a millisecond. It is not the time of day: use it for time limits and intervals.
+    The leader stamps this time on the command's log entry, so it is the same on every member and on replay,
+    and never decreases. It counts the seconds for which the cluster has had a leader since bootstrap, with
+    millisecond resolution. It is not wall-clock time: use it for timeouts and intervals.
 
     Raises:
         UsageError: No command is running.
@@ -48,8 +48,8 @@ def now() -> float:
     clock = _current.get()
     if clock is None or clock.milliseconds is None:
         raise UsageError(
-            "oarlock.now() is the time of a command, and no command is running: call it in a method that is "
-            "marked with @oarlock.command, or in a unit test, inside `with oarlock.machine.at(seconds):`"
+            "oarlock.now() is the time of a command, and no command is running: call it in an "
+            "@oarlock.command method or, in a unit test, inside `with oarlock.machine.at(seconds):`"
         )
     return clock.milliseconds / 1000
 
@@ -59,10 +59,10 @@ def at(seconds: float) -> Iterator[None]:
     """Set the time for commands that a unit test calls without a replica: ``with at(5.0): locks.acquire(…)``.
 
     Raises:
-        UsageError: A command is running. Its time is that of its log entry.
+        UsageError: Called inside a command, whose time is fixed by its log entry.
     """
     clock = _current.get()
     if clock is not None and clock.milliseconds is not None:
-        raise UsageError("a command cannot change its time, because every member has to see the same")
+        raise UsageError("a command cannot change its time, which must be the same on every member")
     with CommandClock(round(seconds * 1000)).running():
         yield

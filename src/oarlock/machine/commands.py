@@ -1,7 +1,7 @@
 """`Commands`: finds the method for a log entry, and decides which calls may enter the log.
 
-A call is checked twice. Before it is logged, a mistake is the caller's, who gets an exception. Once it is in
-the log, other members may have executed it, so a member that cannot do the same has to stop.
+A call is validated twice. Before it is logged, an invalid call raises an exception in the caller. Once it is
+logged, other members may have executed it, so a member that cannot execute it must stop.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Target(NamedTuple):
     """A command of a state machine or of one of its parts."""
 
     name: str
-    """Today's name, such as `stock.set`. Fingerprints keep this object, and not each log entry's copy."""
+    """The current name, such as `stock.set`. Fingerprints share this string instead of one copy per entry."""
     method: Callable[..., Any]
     spec: Spec
 
@@ -33,8 +33,8 @@ class Commands:
     """The commands and upgrades of a state machine and its parts.
 
     Attributes:
-        by_name: The commands by every name that they may have in the log.
-        upgrades: The methods that migrate the state, each with the version to which it does.
+        by_name: The commands, under their current and former names.
+        upgrades: The state migration methods, each with its target version.
 
     Raises:
         UsageError: The declarations contradict each other, or a parameter cannot be stored.
@@ -81,16 +81,16 @@ class Commands:
             )
 
     def admit(self, data: bytes, version: int) -> bytes:
-        """Check an encoded call before it is logged at a version of the cluster. Return what to log.
+        """Validate an encoded call against the cluster's version, and return the bytes to log.
 
         Raises:
             UsageError: There is no such command, or the arguments do not match.
-            WrongVersion: The command is not available yet, or no longer.
+            WrongVersion: The command is not available yet, or is retired.
         """
         try:
             call = decode_call(data)
         except DECODE_ERRORS as error:
-            raise UsageError(f"this is not the call of a command: {error}") from None
+            raise UsageError(f"not an encoded command: {error}") from None
         if call.name in MANAGEMENT:
             return data
         self.check_retired(call.name, version)
@@ -109,7 +109,7 @@ class Commands:
         return encode_decoded(msgspec.structs.replace(call, defaults=spec.defaults))
 
     def check_fields(self, call: Call, spec: Spec, version: int) -> None:
-        """Raise `UsageError` if an argument has a field that the method would not get."""
+        """Raise `UsageError` if decoding would drop a field of an argument."""
         defaults = call.defaults or {}
         for field, value in spec.unknown_fields(call.arguments):
             if checksum(value) not in defaults.get(field, ()) and not self.declared.is_retired(

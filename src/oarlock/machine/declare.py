@@ -1,8 +1,8 @@
 """Declares a state machine: a class whose methods are marked as commands or queries.
 
-A command may change the state. It runs once on every member, in the same order, and must be deterministic:
-the same state and arguments always lead to the same result. So it must not use randomness, the order of a
-set, or any clock but `oarlock.now`. A query must not change the state. It runs on one member.
+A command may change the state. It runs once on every member, in log order, and must be deterministic: the
+same state and arguments always produce the same result. It must not depend on randomness, set iteration
+order, or any clock but `oarlock.now`. A query runs on one member and must not change the state.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _OPTIONS = "__oarlock_options__"
 
 
 class Options(NamedTuple):
-    """The arguments of the mark `command` or `upgrade`."""
+    """The arguments of the `command` or `upgrade` decorator."""
 
     since: int | Mapping[str, int] = 1
     was: tuple[str, ...] = ()
@@ -31,10 +31,10 @@ class Options(NamedTuple):
 class StateMachine:
     """Base class of replicated state machines, whose methods are marked with `command` and `query`.
 
-    The state is kept in memory. After a restart, the commands in the log are applied again, so `__init__`
-    must always create the same initial state.
+    The state is kept in memory. A restart replays the log, so `__init__` must always create the same initial
+    state.
 
-    Add two methods, without marks, so that members can write snapshots and delete old parts of the log::
+    Add two undecorated methods so that members can take snapshots and compact the log::
 
         def snapshot(self) -> dict[str, int]:      # everything that commands can change
             return self.stock
@@ -42,8 +42,8 @@ class StateMachine:
         def restore(self, stock: dict[str, int]) -> None:
             self.stock = stock
 
-    The result of `snapshot` is encoded immediately, so it need not be a copy. `restore` receives a new
-    object, which matches the annotation of its parameter.
+    The result of `snapshot` is encoded immediately, so it need not be a copy. `restore` receives a fresh
+    object of the type that its parameter is annotated with.
 
     While a replica uses the state machine, calling a command directly raises `UsageError`.
 
@@ -54,9 +54,10 @@ class StateMachine:
     Args:
         version: The version of this code, by default 1. The cluster switches to it once all members have it:
             see `machine_version`, `command` and `upgrade`.
-        retired: Names of commands, fields and parts, each with the version from which on it is out of use.
-            Such a command is refused from then on, and later code need not have any of them.
-        skip: Log entries that stop every member, as `oarlock inspect` names them. They fail without running.
+        retired: Names of commands, fields and parts, each with the version that retires it. From that version
+            on, a retired command is rejected, and later code may omit the retired names.
+        skip: Log entries that crash every member, as identified by `oarlock inspect`. They fail without being
+            executed.
     """
 
     def __init_subclass__(
@@ -83,16 +84,16 @@ def command(
 ) -> Function | Callable[[Function], Function]:
     """Mark a method as a command, which may change the state and is replicated.
 
-    If the method raises an exception, the caller gets `CommandFailed`. Changes that it made before remain, on
-    every member, so check everything before you change the state.
+    If the method raises, the caller gets `CommandFailed`. Changes made before the exception are not rolled
+    back on any member, so validate first and mutate afterwards.
 
-    The log contains the names of commands and their arguments by position. So add new parameters only at the
-    end, with a default.
+    The log stores commands by name and arguments by position, so add new parameters only at the end, with a
+    default.
 
     Args:
-        since: The version that has added the command, or the versions that have added parameters, by name.
-            Until the cluster is at that version, a call that needs it raises `WrongVersion`.
-        was: The former name of a renamed command, or several, the oldest first. The log keeps the oldest.
+        since: The version that added the command, or a mapping from parameter names to the versions that
+            added them. A call that needs a version the cluster has not reached raises `WrongVersion`.
+        was: The former name of a renamed command, or several, oldest first. The log uses the oldest.
     """
     former = (was,) if isinstance(was, str) else tuple(was)
     if not all(isinstance(name, str) and name.isidentifier() for name in former):
@@ -110,16 +111,16 @@ def command(
 def upgrade(to: int) -> Callable[[Function], Function]:
     """Mark a method that migrates the state when the cluster switches to the version `to`.
 
-    It takes no arguments, and runs once on every member, at the same index of the log. A new cluster begins
-    at version 1, so it runs there, too. If it raises, the members apply nothing more until it is corrected.
+    The method takes no arguments and runs once on every member, at the same log index. It also runs in a new
+    cluster, which starts at version 1. If it raises, the members stop applying entries until it is fixed.
     """
     if check_version(to, "@oarlock.upgrade(to=…)") == 1:
-        raise UsageError("@oarlock.upgrade(to=1) would never run, because every cluster begins at version 1")
+        raise UsageError("@oarlock.upgrade(to=1) would never run, because every cluster starts at version 1")
 
     def mark(function: Function) -> Function:
         setattr(_mark(function, "upgrade"), _OPTIONS, Options(to))
         if len(inspect.signature(function).parameters) != 1:
-            raise UsageError(f"{function.__qualname__}: an upgrade takes no argument in addition to self")
+            raise UsageError(f"{function.__qualname__}: an upgrade takes no arguments besides self")
         return function
 
     return mark
@@ -133,7 +134,8 @@ def query(function: Function) -> Function:
 def _mark(function: Function, kind: str) -> Function:
     if not inspect.isfunction(function):
         raise UsageError(
-            f"{function!r}: a {kind} must be an ordinary method, and its mark the innermost decorator"
+            f"{function!r}: a {kind} must be an ordinary method, with @oarlock.{kind} as its innermost "
+            "decorator"
         )
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         raise UsageError(
@@ -142,9 +144,7 @@ def _mark(function: Function, kind: str) -> Function:
     if kind_of(function) not in (None, kind):
         raise UsageError(f"{function.__qualname__}: a method is either a command or a query")
     if inspect.isgeneratorfunction(function):
-        raise UsageError(
-            f"{function.__qualname__}: a {kind} cannot yield: it has to be complete when it returns"
-        )
+        raise UsageError(f"{function.__qualname__}: a {kind} cannot yield: it must run to completion")
     setattr(function, _KIND, kind)
     return function
 
@@ -155,12 +155,12 @@ def kind_of(function: object) -> str | None:
 
 
 def options_of(function: object) -> Options:
-    """Return the arguments of a method's mark."""
+    """Return the arguments of a method's decorator."""
     return getattr(function, _OPTIONS, Options())
 
 
 def check_method(machine: object, function: Callable[..., Any]) -> None:
-    """Raise `UsageError` unless the function is a method of the state machine, taken from its class."""
+    """Raise `UsageError` unless the function is an unbound method of the state machine."""
     name = getattr(function, "__name__", "")
     function = original_function(function)
     for base in type(machine).__mro__:

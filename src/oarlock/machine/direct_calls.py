@@ -1,7 +1,7 @@
-"""Refuses commands that an application calls directly on a replicated state machine: ``counter.add(5)``.
+"""Rejects direct command calls, such as ``counter.add(5)``, on a replicated state machine.
 
-Such a call would change the state of one member only. In a unit test, without a replica, commands are
-ordinary methods. Commands may call each other, too.
+A direct call would change the state of one member only. Without a replica, as in a unit test, commands are
+ordinary methods. Commands may also call each other.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from typing import Any, Protocol, cast
 from oarlock.errors import UsageError
 
 _ARGUMENTS_MAX = 200
-"""Longer lists of arguments, in characters, are omitted from the error message."""
+"""Argument lists longer than this many characters are omitted from the error message."""
 
 
 class Runner(Protocol):
-    """An object that executes commands on a state machine, and is the only one that may do so.
+    """The only object that may execute commands on a state machine.
 
     Attributes:
         machine: The state machine.
@@ -34,21 +34,21 @@ class Runner(Protocol):
 
 
 _runners: list[weakref.ref[Any]] = []
-"""The runners of state machines whose commands are refused. A list, because machines need not be hashable."""
+"""The runners of guarded state machines. A list, because machines need not be hashable."""
 
 
 def refuse_direct_calls(runner: Runner) -> None:
-    """Refuse commands of the runner's state machine unless the runner calls them."""
+    """Reject calls to the state machine's commands, except from the runner."""
     _runners.append(weakref.ref(runner, _runners.remove))
 
 
 def allow_direct_calls(runner: Runner) -> None:
-    """Undo the effect of `refuse_direct_calls`."""
+    """Undo `refuse_direct_calls`."""
     _runners[:] = [each for each in _runners if each() is not runner]
 
 
 class GuardedCommand:
-    """Wraps a command of a state machine, to refuse direct calls while the state machine is replicated."""
+    """A descriptor that rejects direct calls to a command while its state machine is replicated."""
 
     def __init__(self, function: Callable[..., Any]) -> None:
         functools.update_wrapper(cast(Any, self), function)
@@ -93,7 +93,7 @@ class GuardedCommand:
 
 
 def wrap_commands(machine: type, is_command: Callable[[object], bool]) -> None:
-    """Replace the commands of a class and its base classes by `GuardedCommand`."""
+    """Wrap each command of a class and its base classes in a `GuardedCommand`."""
     for base in machine.__mro__:
         for name, value in list(vars(base).items()):
             if inspect.isfunction(value) and is_command(value):
@@ -101,5 +101,5 @@ def wrap_commands(machine: type, is_command: Callable[[object], bool]) -> None:
 
 
 def original_function(attribute: Any) -> Any:
-    """Return the function of a `GuardedCommand`, and anything else unchanged."""
+    """Unwrap a `GuardedCommand`; return anything else unchanged."""
     return attribute.function if type(attribute) is GuardedCommand else attribute

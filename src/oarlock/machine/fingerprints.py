@@ -1,11 +1,10 @@
-"""Keeps a checksum of each recent command's result, so that replicas can find out where they began to differ.
+"""Keeps checksums of recent command results, so that replicas can find where they diverged.
 
-Equal commands must have equal results on every replica. If a command is not deterministic, for example
-because it uses the clock or a random number, the results differ, or later ones do. The same holds
-if the code of a command has changed.
+A command must have the same result on every replica. If it is nondeterministic (it reads the clock or a
+random number, say), or its code has changed, its result or a later one differs.
 
-The highest byte of a checksum is the shape of the result's annotation, or 0 if the command has failed. So a
-result with a new field does not count as a different result.
+The top byte of a checksum identifies the shape of the result's annotation, and is 0 if the command failed.
+Adding a field to a result therefore does not count as divergence.
 """
 
 from __future__ import annotations
@@ -28,12 +27,12 @@ _encode_sorted = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
 def shape_bits(shape: int) -> int:
-    """Return the part of a checksum that stands for a `Schema.shape`."""
+    """Return the checksum bits that encode a `Schema.shape`."""
     return (shape % 255 + 1) << _VALUE_BITS
 
 
 class Fingerprints:
-    """The checksums of the latest results, by the index of their commands in the log.
+    """The checksums of recent results, by log index.
 
     An entry that executed no command has the checksum 0.
     """
@@ -43,15 +42,15 @@ class Fingerprints:
         self._names = [""] * REMEMBERED
         self._first = 1
         self.last = 0
-        """The last index that is included."""
+        """The last index covered."""
 
     @property
     def first(self) -> int:
-        """The first index that is included."""
+        """The first index covered."""
         return max(self._first, self.last - REMEMBERED + 1)
 
     def add(self, index: int, name: str, result: object, shape: int = 0) -> None:
-        """Add the result of a command with its `shape_bits`, or the class of its exception without them."""
+        """Record a command's result and `shape_bits`, or just the class name of its exception."""
         if index != self.last + 1:
             self.reach(index - 1)
         try:
@@ -66,18 +65,18 @@ class Fingerprints:
         self.last = index
 
     def reach(self, index: int) -> None:
-        """Continue up to an index: the entries until there have executed no command."""
+        """Advance to an index, recording the entries in between as having executed no command."""
         for each in range(max(self.last, index - REMEMBERED) + 1, index + 1):
             self._sums[each % REMEMBERED] = 0
             self._names[each % REMEMBERED] = ""
         self.last = max(self.last, index)
 
     def restart(self, index: int) -> None:
-        """Begin after an index, because a snapshot has replaced the state."""
+        """Discard the checksums up to an index, after a snapshot has replaced the state."""
         self._first, self.last = index + 1, index
 
     def between(self, first: int, last: int) -> bytes | None:
-        """Return the checksums from one index to another, or None if they are not all known."""
+        """Return the checksums of an inclusive index range, or None if any is unknown."""
         if not self.first <= first <= last <= self.last:
             return None
         start, end = first % REMEMBERED, last % REMEMBERED + 1
@@ -86,13 +85,13 @@ class Fingerprints:
         return (self._sums[start:] + self._sums[:end]).tobytes()
 
     def names(self, first: int, last: int) -> list[str]:
-        """Return the names of the commands from one index to another, each once, as far as they are known."""
+        """Return the distinct known command names in an inclusive index range."""
         indexes = range(max(first, self.first), min(last, self.last) + 1)
         return [name for name in dict.fromkeys(self._names[each % REMEMBERED] for each in indexes) if name]
 
 
 def _unsortable(result: object) -> int:
-    """Return the checksum of a result with models, or with keys that are not text."""
+    """Return the checksum of a result that contains models or non-string keys."""
     try:
         return unordered(_encode(result))
     except MemoryError:

@@ -1,4 +1,4 @@
-"""Finds the types of values in generic state machines: in ``Dict[str, int]()``, values are integers."""
+"""Resolves type variables in generic state machines: in ``Dict[str, int]()``, values are integers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oarlock.machine.direct_calls import original_function
 
 
 class Typed:
-    """Base class of generic state machines that check values by their type arguments.
+    """Base class of generic state machines that validate values against their type arguments.
 
     For example, ``Dict[str, int]()`` only accepts integers as values. Without this base class, it would
     accept any plain data.
@@ -38,7 +38,7 @@ def hints_of(function: Callable[..., Any], machine: object) -> dict[str, Any]:
 
 
 def type_arguments(machine: object) -> dict[type, dict[Any, Any]]:
-    """Return what the type variables of the machine's class and its base classes stand for."""
+    """Return the type variable bindings of the machine's class and its base classes."""
     found: dict[type, dict[Any, Any]] = {}
 
     def visit(hint: Any, outer: dict[Any, Any]) -> None:
@@ -55,7 +55,7 @@ def type_arguments(machine: object) -> dict[type, dict[Any, Any]]:
 
 
 def _replace(hint: Any, known: dict[Any, Any]) -> Any:
-    """Replace type variables in an annotation. Unknown ones remain, and accept anything."""
+    """Substitute type variables in an annotation. Unbound variables remain, and accept anything."""
     if isinstance(hint, typing.TypeVar):
         return known.get(hint, hint)
     variables = getattr(hint, "__parameters__", ())

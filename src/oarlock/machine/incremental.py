@@ -10,36 +10,36 @@ from oarlock.machine.round_trip import ATOMS
 
 
 class Frozen(NamedTuple):
-    """The result of `snapshot` as of one moment: the fields of a struct whose last field is a list."""
+    """A point-in-time result of `snapshot`: the fields of a struct whose last field is a list."""
 
     head: tuple[Any, ...]
     """All fields but the last."""
     size: int
     items: Iterable[Any]
-    """The items of that list, from a shallow copy of the collection."""
+    """The items of the last field, from a shallow copy of the collection."""
 
 
 class Incremental:
-    """Base class of state machines that copy their items on write while a snapshot is encoded.
+    """Base class of state machines whose items are copy-on-write while a snapshot is being encoded.
 
-    The snapshot shares the items with the collection. A command may change an item in place, so as long as
-    `_readers` is not empty, the collection replaces an item by a copy before it first hands it out.
+    The snapshot shares its items with the collection. Commands may mutate items in place, so while `_readers`
+    is not empty, the collection replaces each item with a copy before first returning it.
     """
 
     _readers: tuple[list[bool], ...] = ()
-    """For each snapshot, a list that is emptied when it is finished, perhaps by another thread."""
+    """One list per snapshot, cleared (possibly by another thread) when that snapshot is finished."""
 
     @abstractmethod
     def _freeze(self) -> Frozen:
         """Return the state, and treat all items as shared from now on."""
 
     def _is_shared(self, item: object) -> bool:
-        """Whether a snapshot may be reading this item, and a command could change it."""
+        """Whether the item is mutable and a snapshot may be reading it."""
         return any(self._readers) and type(item) not in ATOMS
 
 
 def is_incremental(machine: object) -> bool:
-    """Whether `_freeze` describes the state, which it does not if a subclass has its own `snapshot`."""
+    """Whether `_freeze` describes the state: false if a subclass overrides `snapshot` or `restore`."""
     for base in type(machine).__mro__ if isinstance(machine, Incremental) else ():
         if vars(base).keys() & {"_freeze", "snapshot", "restore"}:
             return "_freeze" in vars(base)
@@ -54,7 +54,7 @@ def own_attributes(machine: object) -> list[str]:
 
 
 def freeze(machine: Any) -> tuple[Frozen, list[bool]]:
-    """Return the state of an `Incremental`, and a list to clear when it is no longer read."""
+    """Return the state of an `Incremental`, and a list that the reader clears when done."""
     reading = [True]
     machine._readers = (*filter(None, machine._readers), reading)
     return machine._freeze(), reading

@@ -1,7 +1,7 @@
-"""Stores Pydantic models in the same form as dataclasses: as a dictionary with the names of the fields.
+"""Serializes Pydantic models like dataclasses, as a map from field names to values.
 
-msgspec calls these functions for types that it does not know. They use the methods of the model, so a program
-without models does not need Pydantic.
+These functions are msgspec's hooks for unknown types. They only call the model's own methods, so Pydantic is
+not a dependency.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import msgspec
 
 
 def is_model(kind: Any) -> bool:
-    """Whether this is a class of Pydantic models."""
+    """Whether `kind` is a Pydantic model class."""
     return isinstance(kind, type) and hasattr(kind, "model_validate_json")
 
 
@@ -33,8 +33,8 @@ def fields_of(value: Any) -> Any:
 
 
 def from_fields(kind: Any, value: Any) -> Any:
-    """Return a model of this class with these fields. Any other value stays as it is."""
+    """Build a model from its fields. If `kind` is not a model class, return the value unchanged."""
     if not is_model(kind):
         return value
-    # As JSON, because a strict model accepts dates and decimals as text only there.
+    # Go through JSON: strict models accept dates and decimals as strings only in JSON mode.
     return kind.model_validate_json(msgspec.json.encode(value), by_alias=False, by_name=True)

@@ -1,4 +1,4 @@
-"""`Parts`: a state machine that consists of other ones, each with its own snapshot."""
+"""`Parts`: a state machine composed of other state machines, each with its own snapshot."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oarlock.machine.generics import Typed
 
 
 class Parts(StateMachine):
-    """Base class of state machines that consist of other state machines, their parts.
+    """Base class of state machines that are composed of other state machines, their parts.
 
     ::
 
@@ -26,8 +26,8 @@ class Parts(StateMachine):
                 self.orders.put(item)  # first, because it may raise `Full`, which undoes nothing
                 self.stock[item] -= 1
 
-    All state has to be in the parts. Snapshots contain the parts by name, so a new version of the program can
-    add parts, but not rename them. Any state machine with the methods `snapshot` and `restore` can be a part.
+    All state must live in the parts. Snapshots store parts by name, so a new version of the program can add
+    parts but not rename them. Any state machine with `snapshot` and `restore` methods can be a part.
     """
 
     def __setattr__(self, name: str, value: Any) -> None:
@@ -60,7 +60,7 @@ def _has_snapshots(value: object) -> bool:
 def parts_of(machine: object) -> dict[str, StateMachine]:
     """Return the parts of a state machine by name.
 
-    These are the attributes of `Parts`, and batteries that are attributes of any other state machine.
+    The parts are the attributes of a `Parts`, or the battery attributes of any other state machine.
     """
     return {
         name: each

@@ -15,11 +15,11 @@ from oarlock.errors import OarlockError
 
 
 class CaptureFailed(OarlockError):
-    """The state could not be captured for a snapshot. The member keeps its log, and tries again later."""
+    """The state could not be captured for a snapshot. The member keeps its log and retries later."""
 
 
 InThread = Callable[..., Awaitable[Any]]
-"""Calls a function with arguments in a worker thread and returns its result, like `asyncio.to_thread`."""
+"""Runs a function in a worker thread and returns its result, like `asyncio.to_thread`."""
 
 
 class TakesLong(Exception):
@@ -41,62 +41,60 @@ class Command(msgspec.Struct, frozen=True, gc=False):
     """A committed command that a state machine has to apply."""
 
     index: int
-    """The position in the log."""
+    """The log index."""
     term: int
     data: bytes
     """The bytes that were proposed."""
     request: Any = None
-    """An object that was proposed with the bytes, for example their decoded form. It is None on members that
-    did not propose the command, so it must not influence the result."""
+    """An object proposed along with the bytes, such as their decoded form. It is None on all members but the
+    proposer, so it must not affect the result."""
     time: int = 0
-    """The cluster's clock in milliseconds, at which the leader appended the command. It is the same on every
+    """The cluster clock, in milliseconds, when the leader appended the command. It is the same on every
     member and never decreases. `apply` must not use any other clock."""
 
 
 class Capture(Protocol):
-    """The state of a state machine at one index of the log. Later commands do not change it."""
+    """A point-in-time view of a state machine at one log index, unaffected by later commands."""
 
     def chunks(self) -> Iterator[bytes]:
         """Return the state as bytes, in chunks of about a megabyte. Called once, in a worker thread.
 
         Raises, at any step of the iteration:
-            CaptureFailed: The capture was abandoned, for example for lack of disk space. The chunks are
-                useless.
+            CaptureFailed: The capture was aborted, for example because the disk is full. Discard the chunks.
             StorageError: The disk failed.
         """
 
     def close(self) -> None:
-        """Release the capture. Can be called from any thread. Idempotent."""
+        """Release the capture. Thread-safe and idempotent."""
 
 
 class Machine(Protocol):
     """A state machine that applies batches of commands.
 
     `apply` must be deterministic: the same commands in the same order produce the same state and results on
-    every member. If a command fails, the exception is its result. Apart from `TakesLong`, `apply` itself
-    only raises an exception if the member cannot continue, for example because of a full disk or a bug.
+    every member. A failed command returns its exception as its result. Apart from `TakesLong`, `apply` raises
+    only if the member cannot continue, for example because of a full disk or a bug.
     """
 
     @property
     def applied_index(self) -> int:
-        """The last index that is included in the state, or 0. Everything after it has to be applied."""
+        """The last index reflected in the state, or 0. All later entries still have to be applied."""
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         """Apply commands and record `applied_index`, atomically. Return one result for each command.
 
         Args:
             commands: May be empty.
-            applied_index: At least the index of the last command. It is larger if the log continues with
-                entries that are not commands.
+            applied_index: At least the index of the last command; higher if non-command entries follow.
 
         Raises:
             TakesLong: The commands should be applied in a worker thread.
-            IncompatibleCode: The member must apply nothing more, but can still vote and store entries.
+            IncompatibleCode: The member must stop applying entries, but can still vote and store them.
         """
 
     @property
     def can_snapshot(self) -> bool:
-        """Whether the following methods work. If not, the whole log is kept, in memory and on disk."""
+        """Whether snapshots are supported. If not, the whole log is kept in memory and on disk."""
 
     def capture(self) -> Capture:
         """Capture the state at `applied_index`.

@@ -1,7 +1,7 @@
-"""Checks that a snapshot brings back the state, before it may replace the log.
+"""Verifies that a snapshot restores the state, before the snapshot may replace the log.
 
-Only `restore` knows what becomes of the decoded value. So it runs on a copy of the state machine in its
-initial state, which is then compared with the original.
+Only `restore` knows how the decoded value is used, so it is run on a copy of the state machine in its initial
+state, and the copy is compared with the original.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from oarlock.machine.round_trip import ATOMS
 from oarlock.machine.unordered import unordered
 
 _SAMPLE = 8
-"""Items of each container whose classes are compared if the values are equal."""
+"""How many items per container have their types compared when the values are equal."""
 _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
-def spare_copy(machine: StateMachine) -> StateMachine | None:
+def clone(machine: StateMachine) -> StateMachine | None:
     """Return an independent copy of a state machine, or None if it holds a resource, such as a file."""
     if any(hasattr(each, "__del__") for each in (machine, *_attributes(machine).values())):
         return None
     try:
-        # Locks cannot be copied, but have no state that `restore` could harm.
+        # Locks cannot be copied, but sharing them is safe: `restore` cannot corrupt them.
         locks = {
             name: each for name, each in _attributes(machine).items() if type(each).__module__ == "_thread"
         }
@@ -45,9 +45,9 @@ def spare_copy(machine: StateMachine) -> StateMachine | None:
 
 
 def difference(given: Any, restored: Any) -> str:
-    """Return how a restored value differs from the one that was stored, or "".
+    """Describe how a restored value differs from the stored one, or return "".
 
-    The order of lists does not count, because a list may be made from a set. Nor does the class of a number.
+    List order is ignored, because a list may be built from a set. So is the type of a number.
     """
     if _equal(given, restored):
         return _changed_class(given, restored, equal=True)
@@ -59,7 +59,7 @@ def difference(given: Any, restored: Any) -> str:
 
 
 def changed_attribute(machine: StateMachine, restored: StateMachine) -> str:
-    """Return which attribute has equal content after `restore`, but behaves differently, or ""."""
+    """Describe an attribute that is equal after `restore` but behaves differently, or return ""."""
     others = _attributes(restored)
     for name, value in _attributes(machine).items():
         changed = name in others and _changed_class(value, others[name], equal=True)
@@ -71,7 +71,7 @@ def changed_attribute(machine: StateMachine, restored: StateMachine) -> str:
 def omitted_attribute(
     machine: StateMachine, restored: StateMachine, only: Container[str] | None = None
 ) -> str:
-    """Return the name of an attribute that `restore` has not brought back, or ""."""
+    """Return the name of an attribute that `restore` did not restore, or ""."""
     others = _attributes(restored)
     for name, value in _attributes(machine).items():
         if only is not None and name not in only:
@@ -97,12 +97,12 @@ def _attributes(machine: object) -> dict[str, Any]:
 def _equal(one: Any, other: Any) -> bool:
     try:
         return bool(one == other)
-    except (TypeError, ValueError):  # an array compares its items
+    except (TypeError, ValueError):  # arrays compare element-wise
         return False
 
 
 def _changed_class(given: Any, restored: Any, *, equal: bool) -> str:
-    """Return which class would change, or "". Of equal values, only dictionaries behave differently."""
+    """Describe a change of type, or return "". Among equal values, only dict types matter."""
     left, budget = [(given, restored)], 1000 if equal else -1
     while left and budget:
         budget -= 1

@@ -1,10 +1,9 @@
-"""Detects values that would change when they are stored as MessagePack and decoded again.
+"""Detects values that would not survive a round trip through MessagePack.
 
-A value with an annotation is decoded as the annotated type, so it usually stays the same. Two kinds of values
-can change:
+An annotated value is decoded as its annotated type, so it usually round-trips. Two kinds of values may not:
 
 - Values without an annotation: a tuple becomes a list, for example, because MessagePack has no tuples.
-- Each `datetime` with a time zone: it is converted to UTC, so its date may change.
+- A timezone-aware `datetime`: it is converted to UTC, so its date may change.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.models import fields_of, is_model
 
 Comparison = Callable[[Any, Any], str]
-"""Compares a value with the decoded one. Returns the difference and what to do about it, or ""."""
+"""Compares a value with its decoded copy. Returns the difference and how to fix it, or ""."""
 
 ATOMS = frozenset({int, str, bytes, float, bool, type(None)})
 """Immutable types that MessagePack can represent."""
 _TIMESTAMPS = (b"\xd6\xff", b"\xd7\xff", b"\xc7\x0c\xff")
-"""Encoded dates with a time zone begin with one of these."""
+"""The prefixes of encoded timezone-aware datetimes."""
 _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
@@ -32,8 +31,7 @@ def comparison_for(annotation: Any, *, objects: bool = False) -> Comparison | No
     """Return the comparison for values with this annotation, or None if they cannot change.
 
     Args:
-        objects: Whether values that are annotated as `object` must keep their type, as those without an
-            annotation do.
+        objects: Whether values annotated as `object` must keep their type, like unannotated values.
     """
     known: dict[Any, Comparison] = {types.CustomType: _compare_untyped} if objects else {}
     compare = _comparison(types.type_info(annotation), known)
@@ -43,16 +41,16 @@ def comparison_for(annotation: Any, *, objects: bool = False) -> Comparison | No
     def compare_if_alike(given: Any, decoded: Any) -> str:
         try:
             return compare(given, decoded)
-        except TypeError:  # for example, lists cannot be in the set that the annotation asks for
+        except TypeError:  # for example, the annotation is a set and the items are lists
             return ""
 
     return compare_if_alike
 
 
 def has_annotated_dates(annotation: Any) -> bool:
-    """Whether values may contain dates, and the annotation names their type everywhere.
+    """Whether values may contain datetimes, and only in places annotated as such.
 
-    Then they can be stored `with_zones`.
+    Such values can be stored `with_zones`.
     """
     found: dict[Any, Comparison] = {}
     _comparison(types.type_info(annotation), found)
@@ -60,28 +58,28 @@ def has_annotated_dates(annotation: Any) -> bool:
 
 
 def with_zones(value: Any, encoded: bytes, decode: Callable[[bytes], Any], compare: Comparison) -> bytes:
-    """Encode a value with its dates as text, which keeps their offset from UTC.
+    """Encode a value with its datetimes as strings, which preserves their UTC offsets.
 
-    Every version of Oarlock can decode them where a date is annotated.
+    Every Oarlock version can decode these strings where the annotation is a datetime.
 
     Args:
-        encoded: The same value with its dates in UTC.
+        encoded: The same value, encoded with its datetimes in UTC.
 
     Returns:
-        b"" if the value cannot be stored like this, or would change.
+        The encoding, or b"" if the value cannot be stored this way or would change.
     """
     kept = (bytes, bytearray, memoryview)
     try:
         exact = _encode(msgspec.to_builtins(value, builtin_types=kept, enc_hook=fields_of))
         decoded = decode(exact)
-        # Comparing what is encoded is much faster, but sets may have another order.
+        # Comparing the encodings is much faster, but set order may differ.
         return exact if _encode(decoded) == encoded or not compare(value, decoded) else b""
-    except (TypeError, *DECODE_ERRORS):  # a TypeError for objects as the keys of a dictionary
+    except (TypeError, *DECODE_ERRORS):  # TypeError: objects used as dict keys
         return b""
 
 
 def may_lose_zones(encoded: bytes) -> bool:
-    """Whether encoded data may contain a date with a time zone."""
+    """Whether encoded data may contain a timezone-aware datetime."""
     return any(mark in encoded for mark in _TIMESTAMPS)
 
 
@@ -90,15 +88,15 @@ def _compare_untyped(given: Any, decoded: Any) -> str:
 
 
 def _compare_objects(given: Any, decoded: Any) -> str:
-    """Compare values that are annotated as `object`: they may change their type, but not what is stored."""
+    """Compare values annotated as `object`: their type may change, but not their encoding."""
     same = _is_plain(given) or _encode(given) == _encode(decoded)
     return "" if same else "a date would become text: annotate it as datetime, or pass all dates in UTC"
 
 
 def _is_plain(value: Any) -> bool:
-    """Whether a value has only types that MessagePack can represent. This is fast, and usually enough."""
+    """Whether a value contains only native MessagePack types. A fast check that usually suffices."""
     left = [value]
-    while left:  # without recursion, because how deep it may go depends on the caller
+    while left:  # iterative, because the available stack depth depends on the caller
         each = left.pop()
         if type(each) is list:
             left += each
@@ -110,7 +108,7 @@ def _is_plain(value: Any) -> bool:
 
 
 def changed_type(given: Any, decoded: Any) -> str:
-    """Compare values without an annotation: all parts must keep their type."""
+    """Compare unannotated values: every nested value must keep its type."""
     kind = type(given)
     if kind in ATOMS and type(decoded) is kind:
         return ""
@@ -131,9 +129,9 @@ def _first(differences: Iterable[str]) -> str:
 
 
 def _compare_dates(given: Any, decoded: Any) -> str:
-    """Compare dates with a time, or times: they must keep their offset from UTC."""
+    """Compare datetimes or times, which must keep their UTC offset."""
     if not hasattr(given, "utcoffset") or not hasattr(decoded, "utcoffset"):
-        return ""  # the annotation asks for another type
+        return ""  # annotated as another type
     if given.utcoffset() != decoded.utcoffset():
         return f"{given} would become {decoded}: annotate it as {type(given).__name__}, or pass it in UTC"
     return ""
@@ -146,7 +144,7 @@ def _compare_numbers(given: Any, decoded: Any) -> str:
 
 
 def compare_models(given: Any, decoded: Any) -> str:
-    """Compare Pydantic models, whose JSON need not contain everything that they have."""
+    """Compare Pydantic models, whose JSON form may omit some of their state."""
     if given == decoded or not is_model(type(given)):
         return ""
     name, other = type(given).__name__, type(decoded).__name__
@@ -222,7 +220,7 @@ def _of_set(item: Comparison | None) -> Comparison | None:
         return None
 
     def compare(given: Any, decoded: Any) -> str:
-        if item is _compare_dates:  # as text: a date in a repeated hour never equals one with another zone
+        if item is _compare_dates:  # as strings: an ambiguous (DST) time never equals one in another zone
             texts = {str(each) for each in decoded}
             lost = [each for each in given if hasattr(each, "utcoffset") and str(each) not in texts]
             return f"{lost[0]} would lose its time zone: pass it in UTC" if lost else ""
@@ -245,7 +243,7 @@ def _of_places(items: list[Comparison | None]) -> Comparison | None:
 def _of_dict(key: Comparison | None, value: Comparison | None) -> Comparison | None:
     def compare(given: Any, decoded: Any) -> str:
         if not isinstance(given, Mapping):
-            return ""  # the annotation asks for another type
+            return ""  # annotated as another type
         lost = _first(map(key, given, decoded)) if key else ""
         return lost or (_first(map(value, given.values(), decoded.values())) if value else "")
 
@@ -265,13 +263,13 @@ def _of_fields(info: Any, known: dict[Any, Comparison]) -> Comparison | None:
             lost(_field(given, name, decoded), _field(decoded, name, None)) for name, lost in fields
         )
 
-    known[info.cls] = compare  # before its fields, because it may contain itself
+    known[info.cls] = compare  # register first, because the type may be recursive
     fields += [(field.name, lost) for field in info.fields if (lost := _comparison(field.type, known))]
     return compare
 
 
 def _has_more_fields(given: Any, decoded: Any) -> bool:
-    """Whether the class of a value is derived from the annotated one, and adds fields."""
+    """Whether the value's class is a subclass of the annotated class with additional fields."""
     return isinstance(given, type(decoded)) and any(
         len(getattr(given, fields, ())) > len(getattr(decoded, fields, ()))
         for fields in ("__struct_fields__", "__dataclass_fields__")
@@ -279,6 +277,6 @@ def _has_more_fields(given: Any, decoded: Any) -> bool:
 
 
 def _field(holder: Any, name: str, other: Any) -> Any:
-    """Return the value of a field, or the one in `other` if there is none."""
+    """Return a field of `holder`, falling back to the same field of `other`."""
     absent = None if other is None else _field(other, name, None)
     return holder.get(name, absent) if isinstance(holder, Mapping) else getattr(holder, name, absent)

@@ -1,7 +1,7 @@
 """`Schema`: finds the fields in stored data that an annotation does not have.
 
-msgspec and Pydantic ignore such fields. If a newer version of a class has written them, older code would drop
-them, and its next snapshot would make the loss permanent.
+msgspec and Pydantic ignore unknown fields. Older code would drop the fields written by a newer version of a
+class, and its next snapshot would make the loss permanent.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.models import fields_of, is_model
 
 Defaults = dict[str, list[int]]
-"""Names of fields and parts, with the `checksum` of each value that they have by default."""
+"""Maps field and part names to the `checksum` of each of their default values."""
 
 _RECORDS = (types.StructType, types.DataclassType, types.TypedDictType, types.NamedTupleType)
 _EMPTY = (list, dict, set, frozenset, tuple)
@@ -42,7 +42,7 @@ class _Record:
             self.fields[0 if self.by_position else self.tag_field] = types.NoneType()
 
     def stored_fields(self, plain: Any) -> Any:
-        """Return the keys and values of plain data if it is of this class, and otherwise nothing."""
+        """Return the key-value pairs of plain data that matches this class; otherwise nothing."""
         if not isinstance(plain, list if self.by_position else dict):
             return ()
         found: Any = dict(enumerate(plain)) if self.by_position else plain
@@ -55,13 +55,13 @@ class Schema:
     """The structure of the values that match an annotation.
 
     Attributes:
-        shape: A checksum of that structure. Checksums of values are only comparable at equal shapes.
+        shape: A checksum of the structure. Value checksums are comparable only if their shapes are equal.
         defaults: The default values of all fields.
-        optional: The default values of fields that equal values may have or omit: msgspec only encodes such
-            a field of a dataclass if it was set.
+        optional: The defaults of fields that equal values may either encode or omit: msgspec encodes such a
+            dataclass field only if it was set.
         converts: Whether decoding may change how a value is encoded, for example from 0 to 0.0.
-        has_decimals: Whether decoding may even turn a number into text.
-        ordered: Whether equal values are encoded alike in every process, which sets are not.
+        has_decimals: Whether decoding may turn a number into a string.
+        ordered: Whether equal values have the same encoding in every process. Sets do not.
     """
 
     def __init__(self, annotation: Any) -> None:
@@ -84,7 +84,7 @@ class Schema:
             return
         try:
             plain = msgspec.msgpack.decode(encoded)
-        except (TypeError, *DECODE_ERRORS):  # objects as the keys of a dictionary have no plain form
+        except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
             return
         left = [(self._info, plain)]
         while left:
@@ -102,7 +102,7 @@ class Schema:
                     yield _name(key), item
 
     def _visit(self, info: Any) -> str:
-        """Collect the records in a type, and describe it. Names of classes do not count."""
+        """Collect the records in a type and return a description of it, without class names."""
         if isinstance(info, types.Metadata):
             return self._visit(info.type)
         self.converts |= isinstance(info, types.FloatType | types.DecimalType)

@@ -1,38 +1,34 @@
-"""Client sessions: each command is executed exactly once, even if it is sent repeatedly (dissertation 6.3).
+"""Client sessions: exactly-once execution of retried commands (dissertation 6.3).
 
-A client that gets no answer cannot know whether its command was executed. In a session, it can safely send
-the command again. Each command has the session's ID and a serial number, and every member keeps the outcomes
-that the client may still need. If a command is repeated, it is not executed again: the client gets the stored
-outcome. If the session has expired, its outcomes are lost. Then a repeated command fails with
-`SessionExpired`, whether or not it was executed before.
+A client that gets no response cannot know whether its command was executed. Within a session, it can safely
+retry. Each command carries the session ID and a serial number, and every member caches the outcomes that the
+client may still need. A retry returns the cached outcome instead of executing again. An expired session loses
+its outcomes, so a retry then fails with `SessionExpired`, whether or not the command was executed.
 
-`oarlock.library.session` uses sessions as follows. Each of these functions encodes a command, which is then
-passed to `Runtime.submit(command, request=True)`.
+`oarlock.library.session` uses the functions below. Each encodes a command for
+`Runtime.submit(command, request=True)`.
 
-1. ``encode_open(timeout_ms)`` opens a session. The result is the session's ID. If this command is sent twice,
-   it may open two sessions. The client uses one of them, and the other expires.
-2. ``encode_in_session(encode_call(Machine.method, args, kwargs), id, serial=n, lowest=m)`` calls a method.
-   The result is that of the method. Serial numbers begin with 1, and several commands can be sent
-   concurrently. `lowest` is the lowest serial number whose answer the client does not have yet. The members
-   forget the outcomes below it. A repeated command has the same serial number as before, and possibly a
-   higher `lowest`.
-3. ``encode_keep_alive(id)`` keeps the session alive. It is sent about three times per timeout, if no other
-   command is.
+1. ``encode_open(timeout_ms)`` opens a session, and the result is the session ID. A retry may open a second
+   session; the client uses one, and the other expires.
+2. ``encode_in_session(encode_call(Machine.method, args, kwargs), id, serial=n, lowest=m)`` calls a method,
+   and the result is the method's. Serial numbers start at 1, and several commands may be in flight. `lowest`
+   is the lowest serial number still awaiting a response; members discard the outcomes below it. A retry keeps
+   its serial number, but may have a higher `lowest`.
+3. ``encode_keep_alive(id)`` renews the session. An idle client sends it about three times per timeout.
 4. ``encode_close(id)`` closes the session.
 
-**Time** is measured by the cluster's clock. The leader stamps each entry with it, so all members expire a
-session at the same command. A command with time t ends the sessions that were last used before t - timeout.
-The clock only runs while there is a leader: without one, no session expires.
+**Time** is measured on the cluster clock. The leader timestamps each entry, so all members expire a session
+at the same command. A command with time t expires the sessions last used before t - timeout. The clock stops
+while there is no leader, so no session expires then.
 
-**Limits** depend only on the log, never on the memory of a member, because each command must lead to the same
-state on every member. If there are too many sessions, no further one can be opened. If a session has
-`OUTSTANDING_MAX` outcomes, or outcomes take too much space, new commands are refused with `Busy`. A refusal
-is final, because a command has only one outcome: if the command is repeated, it is refused again. To try
-again later, send it with a new serial number. If a client continues to send many commands nevertheless, its
-session is closed.
+**Limits** depend only on the log, never on a member's memory use, to keep execution deterministic. At
+`SESSIONS_MAX` sessions, no more can be opened. If a session has `OUTSTANDING_MAX` outcomes, or outcomes take
+too much space, new commands are rejected with `Busy`. The rejection is the command's cached outcome, so
+trying again later requires a new serial number. If the client keeps sending commands regardless, its session
+is closed.
 
-Every exception counts as the same size, because its text may differ between versions of Python or of a
-library.
+All exceptions are accounted at the same size, because their messages may differ between Python or library
+versions.
 """
 
 from __future__ import annotations
@@ -48,26 +44,26 @@ from oarlock.machine.calls import Call, encode_decoded
 SESSIONS_MAX = 10_000
 """Maximum number of open sessions."""
 OUTSTANDING_MAX = 1_000
-"""Maximum number of outcomes in one session, and so of commands without an answer."""
+"""Maximum number of outcomes per session, and therefore of commands in flight."""
 OUTCOME_BYTES_MAX = 1 << 20
-"""Size of one session's outcomes at which the next command is refused."""
+"""Total size of one session's outcomes at which its next command is rejected."""
 ALL_OUTCOMES_BYTES_MAX = 256 << 20
-"""Size of all sessions' outcomes at which commands are refused. At twice this size, a session that sends
-another command is closed."""
+"""Total size of all sessions' outcomes at which commands are rejected. At twice this size, a session that
+sends another command is closed."""
 OUTCOME_BYTES = 100
-"""Size of an outcome without its result: about the memory that it needs."""
+"""Approximate memory overhead of an outcome, excluding its result."""
 ERROR_CHARACTERS_MAX = 500
-"""Longer texts of exceptions are cut off. Every exception counts as this size."""
+"""Exception messages are truncated to this length, and always accounted at this size."""
 TIMEOUT_MAX_MS = 24 * 60 * 60 * 1000
 
 OPEN = "session/open"
 KEEP_ALIVE = "session/keep-alive"
 CLOSE = "session/close"
 MANAGEMENT = frozenset({OPEN, KEEP_ALIVE, CLOSE})
-"""Commands that manage sessions. Their names cannot be names of methods."""
+"""The session management commands. Their names are not valid method names."""
 
-_OBSOLETE_MAX = 100
-"""Entries of closed sessions in `Sessions._due` that are always tolerated."""
+_STALE_MAX = 100
+"""How many stale entries `Sessions._due` may always hold before it is rebuilt."""
 _REFUSAL = "too many results wait to be acknowledged by clients: the command was not executed"
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -82,7 +78,7 @@ def encode_open(timeout_ms: int) -> bytes:
     """Encode a command that opens a session. Its result is the session's ID.
 
     Args:
-        timeout_ms: Milliseconds without use after which the session expires, at most `TIMEOUT_MAX_MS`.
+        timeout_ms: The idle time in milliseconds after which the session expires, at most `TIMEOUT_MAX_MS`.
 
     Raises:
         UsageError: The timeout is invalid.
@@ -109,7 +105,7 @@ def check_timeout(timeout_ms: int) -> None:
 
 
 class Refused(Busy):
-    """A stored refusal. The command was not executed, and never will be, even if it is repeated."""
+    """A cached rejection: the command was not executed and never will be, even if retried."""
 
 
 class Outcome(msgspec.Struct, frozen=True, gc=False):
@@ -117,10 +113,10 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
 
     kind: int
     data: bytes
-    """For `VALUE`, the encoded result; for `REFUSED`, nothing; otherwise the text of the exception."""
+    """The encoded result for `VALUE`, empty for `REFUSED`, otherwise the exception's message."""
     exact: bytes = b""
-    """The encoded result with its time zones, if `data` has lost them. Older versions do not have this field,
-    so it does not count for the size, and snapshots do not contain it."""
+    """The encoded result with its time zones, if `data` lost them. 0.1 lacks this field, so it is excluded
+    from `size` and from snapshots."""
 
     @classmethod
     def of_error(cls, kind: int, error: Exception) -> Outcome:
@@ -128,7 +124,7 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def size(self) -> int:
-        """The size for the limits. It is the same on all members, even if the text of an exception is not."""
+        """The size charged against the limits; the same on all members, even if error messages differ."""
         if self.kind == VALUE:
             return OUTCOME_BYTES + len(self.data)
         return OUTCOME_BYTES if self.kind == REFUSED else OUTCOME_BYTES + ERROR_CHARACTERS_MAX
@@ -155,11 +151,11 @@ class SessionRecord(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _Session:
-    """One client session: its time limit, and the outcomes that its client may still ask for.
+    """One client session: its timeout, and the outcomes that its client may still need.
 
     Attributes:
-        used: When the session was last used, in milliseconds of the cluster's clock.
-        lowest: The lowest serial number of a command whose answer the client may not have yet.
+        used: When the session was last used, in milliseconds on the cluster clock.
+        lowest: The lowest serial number whose response the client may not have received.
         outcomes: The outcomes of commands by serial number, from `lowest` on.
         size: The total size of these outcomes, in bytes.
     """
@@ -176,7 +172,7 @@ class _Session:
 
     @property
     def last(self) -> int:
-        """The last millisecond before it expires, if it is not used again."""
+        """The last millisecond before the session expires, unless it is used again."""
         return self.used + self.timeout
 
     def forget_below(self, lowest: int) -> None:
@@ -193,18 +189,18 @@ class _Session:
 class Sessions:
     """All client sessions of a state machine.
 
-    Only commands in the log change them, so they are the same on every member.
+    Sessions change only through logged commands, so they are the same on every member.
     """
 
     def __init__(self) -> None:
         self._sessions: dict[int, _Session] = {}
         self.now = 0
-        """The time of the last command, in milliseconds of the cluster's clock. It never decreases."""
+        """The time of the last command, in milliseconds on the cluster clock. Never decreases."""
         self.size = 0
         """The size of all outcomes in all sessions."""
         self._due: list[tuple[int, int]] = []
-        """A heap with (time, ID) for each session, where the time is not later than its `last`. It may
-        contain closed sessions."""
+        """A heap of (time, ID), one per session, with time <= the session's `last`. May include closed
+        sessions."""
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -250,24 +246,24 @@ class Sessions:
     def close(self, id_: int) -> None:
         """Close a session, if it exists."""
         self._end(id_)
-        if len(self._due) > 2 * len(self._sessions) + _OBSOLETE_MAX:
+        if len(self._due) > 2 * len(self._sessions) + _STALE_MAX:
             self._due = [(session.last, session.id) for session in self._sessions.values()]
             heapq.heapify(self._due)
 
     def enter(self, id_: int, serial: int, lowest: int) -> Outcome | None:
-        """Begin a command. Return its outcome if it has one.
+        """Start a command, and return its cached outcome if there is one.
 
-        Otherwise, return None. Then execute the command, and pass its outcome to `leave`.
+        If this returns None, the caller executes the command and passes the outcome to `leave`.
 
         Raises:
             SessionExpired: The session does not exist, or has expired.
-            UsageError: The serial numbers are invalid, or the client has already received this answer.
+            UsageError: The serial numbers are invalid, or the client has already acknowledged this response.
         """
         session = self._find(id_)
         session.used = self.now
         if not 0 < lowest <= serial:
             raise UsageError(
-                f"session {id_}: command {serial} reports {lowest} as the lowest one without an answer"
+                f"session {id_}: command {serial} reports {lowest} as the lowest pending serial number"
             )
         self.size -= session.size
         session.forget_below(lowest)
@@ -277,7 +273,8 @@ class Sessions:
             return known
         if serial < session.lowest:
             raise UsageError(
-                f"session {id_}: command {serial} is late: the client has all answers below {session.lowest}"
+                f"session {id_}: command {serial} is late: the client has acknowledged all responses below "
+                f"{session.lowest}"
             )
         if (
             len(session.outcomes) < OUTSTANDING_MAX
@@ -288,7 +285,7 @@ class Sessions:
         if len(session.outcomes) >= 2 * OUTSTANDING_MAX or self.size >= 2 * ALL_OUTCOMES_BYTES_MAX:
             self.close(id_)
             raise SessionExpired(
-                f"session {id_} was closed, because it continued although its commands were refused"
+                f"session {id_} was closed because it kept sending commands that were rejected"
             )
         refusal = Outcome(REFUSED, b"")
         self._remember(session, serial, refusal)

@@ -1,8 +1,8 @@
-"""Encodes and decodes the state of a `StateMachine`, with its methods `snapshot` and `restore`.
+"""Serializes the state of a `StateMachine` through its `snapshot` and `restore` methods.
 
-The result of `snapshot` is encoded and read back on the event loop. A worker thread would block the event
-loop just as long, because the encoder does not release Python's global lock. Batteries are the exception: a
-worker thread encodes them in slices (`oarlock.machine.incremental`), which gives the same bytes.
+The result of `snapshot` is encoded and read back on the event loop. A worker thread would block the loop just
+as long, because the encoder does not release the GIL. Batteries are the exception: a worker thread encodes
+them in slices (`oarlock.machine.incremental`), producing the same bytes.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ from oarlock.machine.versions import Declared, NewerVersion, at_version, declare
 FORMAT = 1
 """The format of `Stored` while the cluster is at version 1 of its state machine."""
 VERSIONED_FORMAT = 2
-"""The format from version 2 on. Releases of Oarlock that know no versions refuse it."""
+"""The format from version 2 on. 0.1, which has no state machine versions, rejects it."""
 CHUNK_BYTES = 1 << 20
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
-"""Size of a slice of a battery, so that encoding it holds the global lock for about a millisecond."""
+"""Slice size for batteries, chosen so that encoding one holds the GIL for about a millisecond."""
 
 StateSums = dict[str, int]
 """A checksum of each part of a state. The key is the part's name and shape: see `Schema.shape`."""
@@ -53,17 +53,17 @@ _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
 class Stored(msgspec.Struct, array_like=True, frozen=True):
-    """The content of a state machine's snapshot: the state, the client sessions and the cluster's clock."""
+    """The contents of a state machine snapshot: the state, the client sessions and the cluster clock."""
 
     format: int
     now: int
-    """The cluster's clock in milliseconds."""
+    """The cluster clock in milliseconds."""
     sessions: list[SessionRecord]
     state: msgspec.Raw
     version: int = 1
     """The cluster's version of the state machine."""
     defaults: Defaults = {}
-    """Lets older code drop new fields and parts that are not used yet. Empty after the switch."""
+    """Lets older code drop new fields and parts that are still unused. Empty after the version switch."""
 
 
 class Restored(msgspec.Struct, frozen=True):
@@ -76,7 +76,7 @@ class Restored(msgspec.Struct, frozen=True):
 
 
 class _Piece(typing.NamedTuple):
-    """The state of a machine without parts: encoded already, or frozen."""
+    """The state of a machine without parts, either already encoded or frozen."""
 
     methods: SnapshotMethods
     state: bytes | Frozen
@@ -84,7 +84,7 @@ class _Piece(typing.NamedTuple):
 
 
 class StateCapture:
-    """The state of a `StateMachine` at one index, from which a snapshot or checksums are made."""
+    """The state of a `StateMachine` at one index, as the source of a snapshot or of checksums."""
 
     def __init__(self, pieces: Sequence[bytes | _Piece]) -> None:
         self._pieces: Sequence[bytes | _Piece] | None = pieces
@@ -92,12 +92,12 @@ class StateCapture:
     def chunks(self) -> Iterator[bytes]:
         for piece in self._open():
             for data in [piece] if isinstance(piece, bytes) else piece.methods.encoded(piece.state):
-                self._open()  # once it is released, commands may change what is being encoded
+                self._open()  # after `close`, commands may mutate the data being encoded
                 for start in range(0, len(data), CHUNK_BYTES):
                     yield data[start : start + CHUNK_BYTES]
 
     def add_checksums(self, sums: StateSums) -> Iterator[None]:
-        """Compute the checksums in steps, between which the caller may pause. Raises `CaptureFailed`."""
+        """Compute the checksums incrementally, yielding between steps. Raises `CaptureFailed`."""
         for piece in self._open():
             if isinstance(piece, _Piece):
                 for total in piece.methods.checksums(piece.state):
@@ -117,11 +117,11 @@ class StateCapture:
 
 
 class SnapshotMethods:
-    """Calls the methods `snapshot` and `restore` of a state machine, and encodes and decodes the state.
+    """Calls a state machine's `snapshot` and `restore`, and encodes and decodes the state.
 
     Args:
-        path: The name of the machine as a part of another one; "" if it is the whole.
-        declared: What the whole declares.
+        path: The machine's dotted part name, or "" for the root machine.
+        declared: The root machine's declarations.
 
     Attributes:
         key: Identifies the checksum of this state: see `StateSums`.
@@ -145,7 +145,7 @@ class SnapshotMethods:
         self._schema = Schema(type_)
         self._compare = comparison_for(type_) if has_annotated_dates(type_) else None
         self._checked: set[type] = set()
-        """The classes of models that the current snapshot has checked."""
+        """The model classes already checked for the current snapshot."""
         self._encode = msgspec.msgpack.Encoder(enc_hook=self._fields_of).encode
         self._stored = msgpack_decoder(Stored)
         self._label = f"{self._name}.snapshot" + (f" of the part {path}" if path else "")
@@ -156,7 +156,7 @@ class SnapshotMethods:
         }
         self._incremental = is_incremental(machine)
         copied = bool(own_attributes(machine)) if self._incremental else not parts
-        self._initial = read_back.spare_copy(machine) if copied else None
+        self._initial = read_back.clone(machine) if copied else None
         try:
             initial = self._snapshot()
             self._blank: bytes = self._blank_state()
@@ -166,7 +166,7 @@ class SnapshotMethods:
                 f"{self._name}.snapshot: the result for the initial state cannot be stored and restored: "
                 f"{type(error).__name__}: {error}"
             ) from error
-        # The keys that a dictionary has from the start serve as fields.
+        # The keys of a dict's initial state are treated as fields.
         named = initial if isinstance(initial, dict) else {}
         self._fields = {name: checksum(each) for name, each in named.items() if isinstance(name, str)}
         length = len(initial) if isinstance(initial, tuple) else 0
@@ -194,7 +194,7 @@ class SnapshotMethods:
         """Capture the state for a snapshot, and read it back.
 
         Args:
-            whole: Whether all attributes of the machine have to come back, and not only what it stores.
+            whole: Whether to verify every attribute of the machine, not just the result of `snapshot`.
 
         Raises:
             CaptureFailed: `snapshot` fails, or its result cannot be stored and restored.
@@ -243,7 +243,7 @@ class SnapshotMethods:
         return pieces
 
     def encoded(self, state: bytes | Frozen) -> Iterator[bytes]:
-        """Yield a captured state as bytes. A frozen one is read back meanwhile. Raises `CaptureFailed`."""
+        """Yield a captured state as bytes, verifying frozen slices on the way. Raises `CaptureFailed`."""
         if isinstance(state, bytes):
             yield state
             return
@@ -254,7 +254,7 @@ class SnapshotMethods:
             yield encoded
 
     def checksums(self, state: bytes | Frozen) -> Iterator[int]:
-        """Yield ever more complete checksums of a captured state, as `restore` would get it."""
+        """Yield the running checksum of a captured state, as `restore` would receive it."""
         try:
             if isinstance(state, bytes):
                 typed = _encode(self._decoder.decode(state)) if self._schema.has_decimals else state
@@ -274,7 +274,7 @@ class SnapshotMethods:
             raise self._failed(error) from error
 
     def _slices(self, state: Frozen) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
-        """Yield the items of a frozen state in slices: as they are, encoded, and decoded again."""
+        """Yield each slice of a frozen state three ways: original, encoded, and decoded again."""
         left, count = iter(state.items), 1
         while items := list(islice(left, count)):
             header = _frozen_header(state, len(items))
@@ -297,9 +297,9 @@ class SnapshotMethods:
         return with_zones(state, encoded, self._decoder.decode, self._compare) or encoded
 
     def _fields_of(self, value: Any) -> Any:
-        """Return the fields of a model. Raises `ValueError` if restoring them would lose something."""
+        """Return the fields of a model. Raises `ValueError` if they do not round-trip."""
         fields, kind = fields_of(value), type(value)
-        # The cause is usually in the class, such as a `SecretStr`. Checking every model would take too long.
+        # Check one instance per class, for speed: the cause is usually a field type such as `SecretStr`.
         if kind not in self._checked:
             if lost := compare_models(value, from_fields(kind, fields)):
                 raise ValueError(lost)
@@ -307,7 +307,7 @@ class SnapshotMethods:
         return fields
 
     def _check_own_attributes(self) -> None:
-        """Raise `CaptureFailed` if the subclass of a battery has state that a snapshot would lose."""
+        """Raise `CaptureFailed` if a battery subclass has state that a snapshot would lose."""
         for part in self._parts.values():
             part._check_own_attributes()
         if self._incremental and (names := own_attributes(self._machine)):
@@ -319,13 +319,13 @@ class SnapshotMethods:
                 raise self._unreadable(lost) from ValueError(lost)
 
     def _read_back(self, encoded: bytes, whole: bool, drop: Callable[[str, Any], None]) -> None:
-        """Raise `CaptureFailed` unless the encoded state, which is the current one, can be restored."""
+        """Raise `CaptureFailed` unless restoring `encoded` reproduces the current state."""
         try:
             state = self._decode_state(encoded, drop)
-            twin: Any = None if self._initial is None else read_back.spare_copy(self._initial)
+            twin: Any = None if self._initial is None else read_back.clone(self._initial)
             if twin is None:
                 if whole:
-                    raise TypeError("the state machine cannot be copied to try it")
+                    raise TypeError("the state machine cannot be copied for a trial restore")
                 return
             twin.restore(state)
             lost = read_back.difference(self._snapshot(), twin.snapshot())
@@ -348,14 +348,14 @@ class SnapshotMethods:
         return CaptureFailed(f"{self._name}.snapshot failed: {type(error).__name__}: {error}")
 
     def _unreadable(self, why: str) -> CaptureFailed:
-        """Describe a failed read-back. Raise it with a cause, so that the member does not retry at once."""
+        """Return the error for a failed read-back. Raise it with a cause to delay the member's retry."""
         return CaptureFailed(
             f"the result of {self._label} cannot be restored as it is: {why}. Correct the value, `restore` "
             "or its annotation"
         )
 
     def _blank_state(self) -> bytes:
-        """Encode the state while the machine is new."""
+        """Encode the initial state, before any command has run."""
         if not self._parts:
             return self._with_zones(self._snapshot())
         return _encode({name: msgspec.Raw(part._blank) for name, part in self._parts.items()})
@@ -394,7 +394,7 @@ class SnapshotMethods:
             kept = self._snapshot() if given else None
         except Exception as error:
             raise StorageError(f"{self._name}.restore failed: {type(error).__name__}: {error}") from error
-        # If there are new keys, too, `restore` has converted an old state on purpose.
+        # If new keys appeared as well, `restore` has migrated an old state on purpose.
         if isinstance(kept, dict) and kept.keys() < given.keys():
             drop = self._dropping(restored.version, restored.defaults)
             for name in [name for name in given if name not in kept]:
@@ -407,7 +407,7 @@ class SnapshotMethods:
             if checksum(value) not in defaults.get(name, ()) and not self._declared.is_retired(name, version):
                 raise IncompatibleCode(
                     f"the snapshot has the field or part {name!r:.100}, which {self._name} does not have. "
-                    "Run code that has it. To delete it for good, declare it as retired"
+                    "Run code that has it, or declare it as retired to delete it permanently"
                 )
 
         return drop
@@ -435,7 +435,7 @@ class SnapshotMethods:
 
     def _derived_fields(self, encoded: bytes | msgspec.Raw) -> set[tuple[str, int]]:
         """Return the fields that `restore` ignores but `snapshot` writes again, with their checksums."""
-        twin: Any = None if self._initial is None else read_back.spare_copy(self._initial)
+        twin: Any = None if self._initial is None else read_back.clone(self._initial)
         if twin is None:
             return set()
         try:
@@ -446,7 +446,7 @@ class SnapshotMethods:
         return {(name, unordered(_encode(value))) for name, value in self._schema.unknown_fields(again)}
 
     def _is_complete(self, state: Any, encoded: bytes | msgspec.Raw) -> bool:
-        """Whether a decoded state certainly has all that was encoded. This is faster than a search."""
+        """Whether decoding provably dropped nothing. Faster than searching for unknown fields."""
         if not self._incremental:
             return memoryview(encoded) == _encode(state)
         *head, items = msgspec.structs.astuple(state)
@@ -464,12 +464,12 @@ def check_header(stored: Stored, name: str, declared: Declared) -> None:
     if stored.version > declared.version:
         raise NewerVersion(
             f"the snapshot is of version {stored.version} of {name}, but this code has version "
-            f"{declared.version}. The cluster has switched, and cannot go back: run the newer code"
+            f"{declared.version}. The cluster has switched and cannot be downgraded: run the newer code"
         )
 
 
 def _joined(pieces: Iterable[bytes | _Piece]) -> list[bytes | _Piece]:
-    """Join everything up to the first frozen state, so that a plain state becomes whole chunks."""
+    """Concatenate the pieces before the first frozen state, so that a plain state yields full chunks."""
     left = [
         each.state if isinstance(each, _Piece) and isinstance(each.state, bytes) else each for each in pieces
     ]
@@ -478,7 +478,7 @@ def _joined(pieces: Iterable[bytes | _Piece]) -> list[bytes | _Piece]:
 
 
 def _frozen_header(state: Frozen, size: int) -> bytes:
-    """Encode what precedes the items of a frozen state."""
+    """Encode the bytes that precede the items of a frozen state."""
     return _array_header(len(state.head) + 1) + b"".join(map(_encode, state.head)) + _array_header(size)
 
 
@@ -491,14 +491,14 @@ def _map_header(size: int) -> bytes:
 
 
 def _header(size: int, short: int, long: int) -> bytes:
-    """Encode the beginning of a container in MessagePack."""
+    """Encode a MessagePack container header."""
     if size < 16:
         return bytes([short + size])
     return bytes([long]) + size.to_bytes(2) if size < 1 << 16 else bytes([long + 1]) + size.to_bytes(4)
 
 
 def _has(machine: StateMachine, name: str) -> bool:
-    """Whether the class has this method, and it is not marked as a command or query."""
+    """Whether the class has this method, undecorated."""
     found = getattr(type(machine), name, None)
     return found is not None and kind_of(found) is None
 
@@ -508,7 +508,7 @@ def _method(machine: StateMachine, name: str, parameters: int) -> Callable[..., 
     label = f"{type(machine).__qualname__}.{name}"
     method = getattr(machine, name)
     if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
-        raise UsageError(f"{label} cannot be async, because the state must not change meanwhile")
+        raise UsageError(f"{label} cannot be async, because the state must not change while it runs")
     try:
         inspect.signature(method).bind(*[None] * parameters)
     except (TypeError, ValueError):
@@ -518,13 +518,13 @@ def _method(machine: StateMachine, name: str, parameters: int) -> Callable[..., 
 
 
 def _type_of_state(machine: StateMachine, snapshot: Callable[..., Any], restore: Callable[..., Any]) -> Any:
-    """Return the annotation of the parameter of `restore`, or else that of the result of `snapshot`."""
+    """Return the annotation of `restore`'s parameter, or else `snapshot`'s return annotation."""
     try:
         given, taken = hints_of(snapshot, machine), hints_of(restore, machine)
     except NameError as error:
         raise UsageError(
-            f"{restore.__qualname__}: {error}: annotations are evaluated when the program runs, so import "
-            "the types in them outside `if TYPE_CHECKING`"
+            f"{restore.__qualname__}: {error}: annotations are evaluated at run time, so import their types "
+            "outside `if TYPE_CHECKING`"
         ) from None
     parameter = next(iter(inspect.signature(restore).parameters))
     return taken.get(parameter, given.get("return", Any))

@@ -1,7 +1,8 @@
-"""Checksums of encoded values that are the same on all members whose values are equal.
+"""Order-independent checksums of encoded values, which match on all members whose values are equal.
 
-Their bytes may differ. A set, or a list that is made from one, has another order in each process. And a
-member that was restored from a snapshot may have 1.0 where others have 1, or omit a field with its default.
+Equal values may have different encodings. A set, or a list built from one, has a different order in each
+process. A member restored from a snapshot may have 1.0 where others have 1, or omit a field that has its
+default value.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.schema import Defaults, checksum
 
 _SLICE_BYTES, _SLICE_ITEMS = 1 << 18, 2048
-"""A larger value is decoded in slices, so that other threads can run meanwhile."""
+"""Larger values are decoded in slices, so that other threads get the GIL in between."""
 _EXACT = frozenset({int, str, bytes, bool, type(None)})
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
@@ -24,15 +25,15 @@ _split = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 
 def unordered(encoded: bytes | msgspec.Raw, optional: Defaults | None = None) -> int:
-    """Return a checksum of an encoded value, in which the order of lists does not count.
+    """Return a checksum of an encoded value that ignores list order.
 
     Args:
-        optional: Fields that do not count if they have these values.
+        optional: Fields to ignore when they have these values.
     """
     sums = _Sums(optional or {})
     try:
         return sums.of(sums.decode(encoded))
-    except (TypeError, *DECODE_ERRORS):  # objects as the keys of a dictionary have no plain form
+    except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
         return crc32(bytes(sorted(bytes(encoded))))
 
 
@@ -57,7 +58,7 @@ class _Sums(NamedTuple):
         return crc32(_encode(self._reduced(value)))
 
     def decode(self, encoded: bytes | msgspec.Raw) -> Any:
-        """Return a plain value, or the sum of a large container."""
+        """Decode a value, or reduce it to its sum if it is a large container."""
         view = memoryview(encoded)
         kind = view[0]
         is_map = kind >> 4 == 0x8 or kind in (0xDE, 0xDF)
@@ -65,7 +66,7 @@ class _Sums(NamedTuple):
             return _decode(view)
         start = 1 if kind < 0xDC else 3 if kind in (0xDC, 0xDE) else 5
         count = kind & 0xF if start == 1 else int.from_bytes(view[1:start])
-        # A map has the bytes of an array in which keys and values alternate.
+        # A map's body is that of an array of alternating keys and values.
         items = _split(_container(False, 2 * count, [view[start:]]) if is_map else view)
         total, step = 0, 2 if is_map else 1
         for first in range(0, len(items), _SLICE_ITEMS):
@@ -74,7 +75,7 @@ class _Sums(NamedTuple):
                 total += self._total(_decode(_container(is_map, len(some) // step, some)))
             elif is_map:
                 for key, item in zip(some[::2], some[1::2], strict=True):
-                    [plain] = _decode(_container(True, 1, [key, b"\xc0"]))  # in which an array is a tuple
+                    [plain] = _decode(_container(True, 1, [key, b"\xc0"]))  # array keys decode as tuples
                     total += self._total({plain: self.decode(item)})
             else:
                 total += sum(self._total([self.decode(item)]) for item in some)
@@ -93,11 +94,11 @@ class _Sums(NamedTuple):
             if not (_EXACT.issuperset(map(type, items.values())) and _EXACT.issuperset(map(type, items))):
                 pairs = [(self._reduced(key), self._reduced(item)) for key, item in pairs]
             sums = list(map(crc32, map(_encode, pairs)))
-        # Squares, because a CRC is linear: the sum of two would often survive an exchange of their values.
+        # Sum the squares: CRC is linear, so a plain sum would often miss two swapped values.
         return sum(map(mul, sums, sums))
 
     def _reduced(self, value: Any) -> Any:
-        """Return a whole number as an integer, and a container as a list with its checksum."""
+        """Normalize an integral float to an int, and a container to a list holding its checksum."""
         kind = type(value)
         if kind is list or kind is dict:
             value, kind = _Summed(kind is dict, self._total(value)), _Summed

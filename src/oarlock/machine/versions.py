@@ -1,7 +1,7 @@
-"""Versions of a state machine: what its class declares, and the version at which its cluster is.
+"""State machine versions: the version that a class declares, and the cluster's current version.
 
-A cluster begins at version 1. An entry in the log switches it to a higher one, so all members switch at the
-same index. The entry is only logged once every member's code has that version (`oarlock.runtime.rollout`).
+A cluster starts at version 1. A log entry switches it to a higher version, so all members switch at the same
+index. That entry is proposed only once every member's code supports the version (`oarlock.runtime.rollout`).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import msgspec
 from oarlock.errors import IncompatibleCode, UsageError
 
 SWITCH = "machine/switch"
-"""The command that switches the version. Its name cannot be the name of a method."""
+"""The command that switches the version. Its name is not a valid method name."""
 _DECLARED = "__oarlock_declared__"
 _VERSION_MAX = 2**31
 
@@ -34,7 +34,7 @@ class Declared(msgspec.Struct, frozen=True):
     skip: frozenset[str] = frozenset()
 
     def is_retired(self, name: str, version: int) -> bool:
-        """Whether a command, field or part is out of use at a version. A part includes its commands."""
+        """Whether a command, field or part is retired at a version. A part includes its commands."""
         names = (name, name.partition(".")[0])
         return any(self.retired.get(each, version + 1) <= version for each in names)
 
@@ -66,9 +66,9 @@ def declare(
 
 
 def check_version(version: object, label: str, highest: int = _VERSION_MAX) -> int:
-    """Return a version, or raise `UsageError` if it is none, or above that of the class."""
+    """Return `version`, or raise `UsageError` if it is invalid or above the class's version."""
     if type(version) is not int or not 1 <= version <= _VERSION_MAX:
-        raise UsageError(f"{label} must be a whole number from 1, not {version!r}")
+        raise UsageError(f"{label} must be a positive integer, not {version!r}")
     if version > highest:
         raise UsageError(
             f"{label} is {version}, but the state machine has version {highest}: add version={version} to "
@@ -78,17 +78,17 @@ def check_version(version: object, label: str, highest: int = _VERSION_MAX) -> i
 
 
 def mark_of(index: int, command: bytes) -> str:
-    """Identify a log entry for the keyword `skip`. With the checksum, a wrong index skips nothing."""
+    """Identify a log entry for the `skip` keyword. The checksum makes a mistyped index harmless."""
     return f"{index}:{crc32(command):08x}"
 
 
 def encode_switch(version: int) -> bytes:
-    """Encode the command that switches a cluster to a version. It does nothing at or above that version."""
+    """Encode the command that switches the cluster to a version; a no-op at or above that version."""
     return msgspec.msgpack.encode((SWITCH, [version]))
 
 
 class ClusterVersion:
-    """The version at which the state of one state machine is."""
+    """The current version of one state machine's state."""
 
     __slots__ = ("number",)
 
@@ -103,8 +103,9 @@ current_version: ContextVar[ClusterVersion | None] = ContextVar("oarlock_machine
 def machine_version() -> int:
     """Return the cluster's version at the running command, which is the same on every member.
 
-    It is 1 until all members run a class with a higher `version`, and the cluster has switched to it. Old log
-    entries see the version that they saw at first. Queries, `snapshot` and `restore` can call it, too.
+    The version is 1 until all members run a class with a higher `version` and the cluster has switched to it.
+    Replayed entries see the version that they originally saw. Queries, `snapshot` and `restore` may call this
+    function too.
 
     Raises:
         UsageError: No method of a replicated state machine is running.
