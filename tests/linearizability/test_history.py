@@ -83,7 +83,7 @@ def test_the_number_1_and_the_string_1_are_different_clients() -> None:
 
 @pytest.mark.parametrize("times", [(math.nan, 1), (0, math.inf), (-math.inf, None)])
 def test_infinite_times_are_refused(times: tuple[float, float | None]) -> None:
-    with pytest.raises(HistoryError, match=r"^operation 1: times are finite numbers"):
+    with pytest.raises(HistoryError, match=r"^operation 1: times must be finite numbers"):
         validate([did(1, times, "read")])
 
 

@@ -1,9 +1,9 @@
 """Linearizability checker: searches for an order of the operations that explains what all clients saw.
 
-The package judges histories from any source, and depends on neither Raft nor the rest of Oarlock.
+The package checks histories from any source, and depends on neither Raft nor the rest of Oarlock.
 
 Reading order: `history` (the input), `model` (the specification; write your own in ten lines), `search` (the
-algorithm), `checker` (the verdict), `register`, `lock`, `kv` and `kv_whole` (models), `page` (draws a
+algorithm), `checker` (the verdict), `register`, `lock`, `kv` and `kv_whole` (models), `page` (visualizes a
 violation).
 """
 

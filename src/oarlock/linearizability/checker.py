@@ -1,10 +1,9 @@
 """Checks whether a history of operations is linearizable, according to a model of the object.
 
-The operations are validated and parsed. If the model allows it, they are split into partitions, one for each
-key. Then the checker searches each partition for an order that explains its answers. The search takes turns:
-a few steps in each partition, then more steps in those that are still undecided. So a hard partition does not
-hide a violation in an easy one. If the limit of steps or memory is reached first, and no violation was found,
-the verdict is UNDECIDED. That is not a pass.
+The operations are validated, parsed and, if the model allows it, partitioned by key. The checker then
+searches each partition for a linearization. The searches run round-robin with a growing step budget, so a
+hard partition cannot hide a violation in an easy one. If the step or memory limit is reached before a
+violation is found, the verdict is UNDECIDED, which is not a pass.
 """
 
 from __future__ import annotations
@@ -21,29 +20,29 @@ from oarlock.linearizability.model import UNKNOWN, Model
 from oarlock.linearizability.search import Search
 
 STEPS_MAX = 20_000_000
-"""About a minute."""
+"""The default step budget: about a minute of CPU time."""
 POINTS_MAX = 3_000_000
-"""Most points that all searches together remember; they take less than a GB."""
+"""Maximum number of memoized points across all searches; they take less than 1 GB."""
 BRIEF = 120
-"""Longest text of an argument or result in a message."""
+"""Maximum length of an argument or result in a message."""
 _FIRST_STEPS = 2_000
 _STEPS_TO_EXPLAIN = 100_000
-_STEPS_BETWEEN_LOOKS = 5_000
+_STEPS_PER_POLL = 5_000
 
 
 class Verdict(enum.Enum):
     """The verdict on a history, or on one partition of it: linearizable, a violation, or undecided."""
 
     LINEARIZABLE = "linearizable"
-    """An order of the operations explains every answer."""
+    """Some order of the operations explains every response."""
     VIOLATION = "violation"
-    """No order explains the answers."""
+    """No order explains the responses."""
     UNDECIDED = "undecided"
-    """The budget was used up before the search ended. This is not a pass."""
+    """The budget ran out before the search finished. This is not a pass."""
 
 
 class DeadEnd(msgspec.Struct, frozen=True):
-    """An order of some operations: it explains their answers, but no further operation fits."""
+    """A partial linearization that no remaining operation can extend."""
 
     order: list[int]
     """Indices into the partition's operations."""
@@ -52,22 +51,22 @@ class DeadEnd(msgspec.Struct, frozen=True):
 
 
 class Partition(msgspec.Struct):
-    """The operations of a history that are judged together, such as those on one key, and the verdict."""
+    """A group of operations that are checked together, such as those on one key, and its verdict."""
 
     key: str | None
-    """The key that they share; None: all keys."""
+    """The operations' common key, or None for all keys."""
     operations: list[Operation]
-    """In the order of their calls."""
+    """Sorted by call time."""
     verdict: Verdict
     steps: int = 0
     order: list[int] = []
-    """Indices of operations: an order that explains every answer, or, of a VIOLATION, a longest order."""
+    """Operation indices: a linearization or, for a VIOLATION, a longest partial one."""
     dead_ends: list[DeadEnd] = []
-    """VIOLATION: the longest orders that end in different states."""
+    """For a VIOLATION, the longest partial linearizations that end in distinct states."""
     blocked: int | None = None
-    """VIOLATION: the operation that has to come next, because it returned first, but fits in none of them."""
+    """For a VIOLATION, the operation that must come next, because it returned first, but fits no dead end."""
     conflict: str = ""
-    """VIOLATION: why no order is possible, if two operations suffice to show it."""
+    """For a VIOLATION, why no order is possible, if two operations suffice to show it."""
 
     @property
     def left_out(self) -> list[int]:
@@ -114,16 +113,16 @@ def check(
     """Check a history against a model.
 
     Args:
-        operations: the history, in any order, without operations that certainly failed.
+        operations: the history, in any order, without operations that definitely failed.
         model: the specification to check against.
-        steps_max: how often the model may be called.
-        points_max: how many points the search may remember.
-        stop: called now and then; once it returns True, everything not decided yet remains undecided.
+        steps_max: maximum number of model calls.
+        points_max: maximum number of points that the search may memoize.
+        stop: polled periodically; once it returns True, unfinished partitions remain undecided.
         simplify: let the model simplify the history first (`Model.simplify`). This does not affect the
             verdict.
 
     Raises:
-        HistoryError: the operations contradict each other in time, or do not belong to this model.
+        HistoryError: the timestamps are inconsistent, or an operation is invalid for this model.
     """
     validate(operations)
     read = _read(operations, model)
@@ -143,7 +142,7 @@ def check(
     partitions = [partition for partition, _, _ in jobs]
     if conflict is not None:
         culprits = [operations[index] for index in conflict.operations]
-        # First, because two contradicting operations explain more than the end of a long order.
+        # List the conflict first: two contradictory operations are easier to read than a long order.
         partitions.insert(0, Partition(None, culprits, Verdict.VIOLATION, conflict=conflict.message))
     return _result(operations, model, partitions)
 
@@ -159,7 +158,7 @@ def _read(operations: Sequence[Operation], model: Model[Any]) -> list[Operation]
 
 
 def _split(operations: Sequence[Operation], model: Model[Any]) -> list[tuple[str | None, list[int]]]:
-    """Group the operations by key, if the model allows it; each group is in the order of the calls."""
+    """Group the operations by key, if the model allows it, and sort each group by call time."""
     parts: dict[str | None, list[int]] = {}
     for index, operation in enumerate(operations):
         parts.setdefault(operation.key if model.partitioned else None, []).append(index)
@@ -169,12 +168,12 @@ def _split(operations: Sequence[Operation], model: Model[Any]) -> list[tuple[str
 
 
 def _search(
-    searches: list[Search], steps_max: int, points_max: int, stop: Callable[[], bool] | None, hurry: bool
+    searches: list[Search], steps_max: int, points_max: int, stop: Callable[[], bool] | None, one_round: bool
 ) -> None:
-    """Search all partitions in growing rounds, until there is a verdict or the budget is used up.
+    """Search all partitions in rounds of growing length, until a verdict or the end of the budget.
 
     Args:
-        hurry: a violation is already known, so one round is enough.
+        one_round: a violation is already known, so one round is enough.
     """
     quantum = _FIRST_STEPS
     left = [search for search in searches if search.found is None]
@@ -187,9 +186,9 @@ def _search(
                 if steps >= steps_max or points >= points_max or (stop is not None and stop()):
                     return
                 steps, points = steps - search.steps, points - search.points
-                search.run(min(_STEPS_BETWEEN_LOOKS, end - search.steps, steps_max - steps - search.steps))
+                search.run(min(_STEPS_PER_POLL, end - search.steps, steps_max - steps - search.steps))
                 steps, points = steps + search.steps, points + search.points
-        if hurry or any(search.found is False for search in searches):
+        if one_round or any(search.found is False for search in searches):
             return
         left = [search for search in left if search.found is None]
         quantum *= 4
@@ -218,7 +217,7 @@ def _conclude(
             for index, operation in enumerate(operations)
             if operation is not None and operation.returned is not None and index not in placed
         ]
-        invariant(waiting, "a dead end holds all answered operations")
+        invariant(waiting, "a dead end contains all completed operations")
         partition.blocked = min(waiting)[1]
 
 
@@ -234,7 +233,7 @@ def _replay(order: list[int], operations: list[Operation | None], model: Model[A
     states = []
     for index in order:
         operation = operations[index]
-        invariant(operation is not None, "an order holds an operation that was left out")
+        invariant(operation is not None, "an order contains an operation that was left out")
         if operation is not None:
             result = UNKNOWN if operation.returned is None else operation.result
             state = model.step(state, operation.op, operation.args, result)
@@ -254,8 +253,8 @@ def _result(operations: Sequence[Operation], model: Model[Any], partitions: list
 def _explain(partition: Partition) -> str:
     where = _place(partition)
     if partition.conflict:
-        told = "; ".join(describe(operation) for operation in partition.operations)
-        return f"violation, {where}: {partition.conflict}: {told}"
+        reported = "; ".join(describe(operation) for operation in partition.operations)
+        return f"violation, {where}: {partition.conflict}: {reported}"
     blocked = partition.operations[partition.blocked or 0]
     states = " or ".join(
         end.states[-1] if end.states else "the initial one" for end in partition.dead_ends[:3]

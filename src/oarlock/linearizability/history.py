@@ -1,4 +1,4 @@
-"""Histories for the checker: what each client requested, when, and which answer it got.
+"""Histories for the checker: each client's requests, their timing, and the responses.
 
 A history is a file of JSON lines. The first line is a header, each following line is one operation::
 
@@ -6,13 +6,12 @@ A history is a file of JSON lines. The first line is a header, each following li
     {"client": 1, "key": "k", "call": 1, "return": 3, "op": "put", "args": ["a"], "result": {"revision": 2}}
     {"client": 2, "key": "k", "call": 2, "return": null, "op": "delete"}
 
-All times come from one clock, in any unit. An operation without a `return` was not answered: it may take
-effect at any time after its call, or never. Clients omit operations that certainly failed. If one operation
-returns at the moment when another is called, the two count as concurrent, so a coarse clock causes no false
-alarm.
+All times come from one clock, in any unit. An operation without a `return` got no response: it may take
+effect at any time after its call, or never. Clients omit operations that definitely failed. An operation that
+returns at the instant another is called counts as concurrent with it, so a coarse clock causes no false
+positives.
 
-A client has one operation at a time. It calls the next one when it has the answer, or has stopped waiting for
-the answer.
+A client has one operation in flight at a time. It calls the next after a response or a timeout.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ VERSION = 1
 LINE_BYTES_MAX = 1 << 20
 _BYTE_ORDER_MARK = "\ufeff".encode()
 OPERATIONS_MAX = 2_000_000
-"""Limits memory use to some GB."""
+"""Limits memory use to a few GB."""
 
 
 class HistoryError(UsageError):
@@ -52,22 +51,22 @@ class Operation(
     frozen=True,
     kw_only=True,
     rename={"called": "call", "returned": "return"},
-    forbid_unknown_fields=True,  # a misspelt field should be refused, not ignored
+    forbid_unknown_fields=True,  # reject misspelled fields instead of ignoring them
 ):
     """One operation of one client in a history: its times, arguments and result."""
 
     client: int | str
     key: str | None = None
-    """Object of the operation. Different keys are judged separately where the model allows it."""
+    """The object operated on. Keys are checked separately where the model allows it."""
     called: float
     """When the client sent the request."""
     returned: float | None = None
-    """When the client received the answer; None: never, so the outcome is unknown."""
+    """When the client received the response, or None if it never did and the outcome is unknown."""
     op: str
     """Name of the operation, as defined by the model."""
     args: Sequence[Any] = ()
     result: Any = None
-    """The answer; ignored if the operation was not answered."""
+    """The response; ignored if `returned` is None."""
 
 
 class History(msgspec.Struct, frozen=True):
@@ -122,7 +121,7 @@ def encode_history(history: History) -> Iterator[bytes]:
 
 
 def validate(operations: Sequence[Operation], lines: Sequence[int] | None = None) -> None:
-    """Check that times are finite and ordered, and that no client has two answered operations at once.
+    """Check that times are finite and ordered, and that no client's completed operations overlap.
 
     Raises:
         HistoryError: names the line, or the operation if `lines` is not given.
@@ -137,7 +136,7 @@ def validate(operations: Sequence[Operation], lines: Sequence[int] | None = None
     for index, operation in enumerate(operations):
         end = operation.called if operation.returned is None else operation.returned
         if not (math.isfinite(operation.called) and math.isfinite(end)):
-            raise wrong(index, "times are finite numbers")
+            raise wrong(index, "times must be finite numbers")
         if end < operation.called:
             raise wrong(index, f"it returns at {end}, before its call at {operation.called}")
         # Clients 1 and "1" are different.

@@ -1,7 +1,7 @@
-"""Model of a key-value store with revisions, as in etcd's v3 API. The model judges each key separately.
+"""Model of a key-value store with revisions, as in etcd's v3 API. Each key is checked separately.
 
-The model was written from etcd's documentation and not from `oarlock.server.kv`, so that the two do not share
-mistakes. Its operations, each with its arguments and its result in a history:
+The model was written from etcd's documentation, not from `oarlock.server.kv`, so that the two do not share
+bugs. The operations, with their arguments and results as they appear in a history:
 
 - `put` [value] → {"revision": r, "prev": kv or null (optional)}
 - `get` [] → {"kv": kv or null, "revision": r (optional)}
@@ -28,15 +28,14 @@ All keys share one revision, so they are not independent. Two checks together co
   writes have the same revision. If a read shows that one key was created or changed at a revision, no write
   to another key has this revision.
 
-These checks miss nothing if all revisions are known. If the revisions of several writes stay unknown, the
-checks of two keys may assume the same revision for two of them, and so miss a contradiction. The proof is in
+These checks are complete if all revisions are known. If several writes have unknown revisions, the checks of
+two keys may assume the same revision for two of those writes, and miss a contradiction. The proof is in
 `docs/internals/decisions/0006-keys-are-checked-separately.md`.
 
-While the revision of a write is unknown, the state has bounds for it. The bounds skip revisions that are
-known to belong to other writes. An answer that shows the revision replaces the bounds. An unanswered write of
-a unique value counts as answered if the value was seen, as in `oarlock.linearizability.register`. If the
-value was not seen, the write still matters, because it raises the key's version. Its value is then replaced
-by a placeholder that all unseen values share.
+While a write's revision is unknown, the state holds bounds for it, which skip revisions known to belong to
+other writes. A response that reveals the revision replaces the bounds. An unanswered write of a unique value
+counts as answered if the value was observed, as in `oarlock.linearizability.register`. An unobserved write
+still matters, because it increments the key's version; all unobserved values are replaced by one placeholder.
 """
 
 from __future__ import annotations
@@ -49,9 +48,9 @@ import msgspec
 
 from oarlock.linearizability import kv_sweep
 from oarlock.linearizability.history import Operation
-from oarlock.linearizability.kv_answers import NOT_TOLD, read, revision_order, shown, target_of, wrote
+from oarlock.linearizability.kv_answers import NOT_REPORTED, read, revision_order, shown, target_of, wrote
 from oarlock.linearizability.model import UNKNOWN, Conflict, Model
-from oarlock.linearizability.values import NOBODY_LOOKS, show
+from oarlock.linearizability.values import UNOBSERVED, show
 
 Create = int | tuple[int, int]
 """The create revision, or its lowest and highest possible value; a highest value of 0 is unknown."""
@@ -62,7 +61,7 @@ the key does not exist, and the mod revision is a lower bound for its deletion.
 
 
 class KeyValue(Model[State]):
-    """Model of a key-value store that judges each key separately."""
+    """Model of a key-value store that checks each key separately."""
 
     name = "kv"
 
@@ -88,15 +87,15 @@ class KeyValue(Model[State]):
             revision, kv = result
             return _bind(state, kv, revision)
         if op == "put":
-            revision, prev = (0, NOT_TOLD) if result is UNKNOWN else result
-            before = state if prev is NOT_TOLD else _bind(state, prev, 0)
+            revision, prev = (0, NOT_REPORTED) if result is UNKNOWN else result
+            before = state if prev is NOT_REPORTED else _bind(state, prev, 0)
             return None if before is None else self._write(before, args[0], revision)
         if op == "delete":
             return self._delete(state, result)
         return self._cas(state, args, result)
 
     def _write(self, state: State, value: Any, revision: int) -> State | None:
-        """Apply a put at a revision; 0: the revision is unknown."""
+        """Apply a put at a revision, which is 0 if unknown."""
         _, create, mod, version = state
         if revision and revision <= abs(mod):
             return None
@@ -118,8 +117,8 @@ class KeyValue(Model[State]):
         if bool(deleted) != (version > 0):
             return None
         if not deleted:
-            return None if prev not in (NOT_TOLD, None) else _bind(state, None, revision)
-        before = state if prev is NOT_TOLD else _bind(state, prev, 0)
+            return None if prev not in (NOT_REPORTED, None) else _bind(state, None, revision)
+        before = state if prev is NOT_REPORTED else _bind(state, prev, 0)
         if before is None or (revision and revision <= abs(before[2])):
             return None
         return (None, 0, revision or self._lowest(before[2]), 0)
@@ -130,9 +129,9 @@ class KeyValue(Model[State]):
             # A failed cas is a read. The model does not remember that an unknown revision differs from the
             # expected one.
             revision, _, kv = result
-            if _is_surely(state, target, expected):
+            if _must_equal(state, target, expected):
                 return None
-            if kv is not NOT_TOLD:
+            if kv is not NOT_REPORTED:
                 return None if target_of(kv, target) == expected else _bind(state, kv, revision)
             return state if not revision or revision >= abs(state[2]) else None
         before = _assume(state, target, expected)
@@ -189,8 +188,8 @@ def _bind(state: State, kv: Any, revision: int) -> State | None:
     return (value, seen_create, seen_mod, version) if lowest <= seen_create <= highest else None
 
 
-def _is_surely(state: State, target: str, expected: Any) -> bool:
-    """Whether the target certainly equals the expected value, whatever is unknown of the state."""
+def _must_equal(state: State, target: str, expected: Any) -> bool:
+    """Whether the target equals the expected value for every value of the state's unknowns."""
     value, create, mod, version = state
     if target == "value":
         return version > 0 and bool(value == expected)
@@ -203,7 +202,7 @@ def _is_surely(state: State, target: str, expected: Any) -> bool:
 
 def _assume(state: State, target: str, expected: Any) -> State | None:
     """Return the state, given that the target equals the expected value; None if that is impossible."""
-    if _is_surely(state, target, expected):
+    if _must_equal(state, target, expected):
         return state
     value, create, mod, version = state
     if target in ("value", "version") or version == 0:
@@ -222,23 +221,23 @@ def _assume(state: State, target: str, expected: Any) -> State | None:
         return None
     if version == 1 and mod < 0:
         return _bind(state, (value, expected, expected, 1), 0)
-    # Each write since then took its own revision.
+    # Each write since the key's creation took a revision of its own.
     return (value, expected, mod if mod > 0 else min(mod, 1 - version - expected), version)
 
 
 def _use_seen_values(operations: Sequence[Operation]) -> list[Operation | None]:
-    """Mark unanswered writes as answered if their value was seen; unify all unneeded values."""
+    """Mark unanswered writes as answered if their value was observed, and merge unobserved values."""
     writers: Counter[Any] = Counter()
     seen: dict[Any, tuple[float, int]] = {}
-    looked_for: dict[Any, None] = {}
+    observed: dict[Any, None] = {}
     for operation in operations:
         if operation.op in ("put", "cas"):
             writers[operation.args[-1]] += 1
         if operation.op == "cas" and operation.args[0] == "value":
-            looked_for[operation.args[1]] = None
+            observed[operation.args[1]] = None
         value, revision = shown(operation)
         if value is not UNKNOWN and operation.returned is not None:
-            looked_for[value] = None
+            observed[value] = None
             at, known = seen.get(value, (operation.returned, revision))
             seen[value] = (min(at, operation.returned), known or revision)
     simpler: list[Operation | None] = []
@@ -247,12 +246,12 @@ def _use_seen_values(operations: Sequence[Operation]) -> list[Operation | None]:
             value = operation.args[-1]
             if writers[value] == 1 and value in seen:
                 at, revision = seen[value]
-                result = (revision, NOT_TOLD) if operation.op == "put" else (revision, True, NOT_TOLD)
+                result = (revision, NOT_REPORTED) if operation.op == "put" else (revision, True, NOT_REPORTED)
                 operation = msgspec.structs.replace(
                     operation, returned=max(at, operation.called), result=result
                 )
-            elif value not in looked_for:
-                operation = msgspec.structs.replace(operation, args=(*operation.args[:-1], NOBODY_LOOKS))
+            elif value not in observed:
+                operation = msgspec.structs.replace(operation, args=(*operation.args[:-1], UNOBSERVED))
         simpler.append(operation)
     return simpler
 

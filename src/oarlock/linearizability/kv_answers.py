@@ -1,12 +1,12 @@
 """Parses the key-value operations of a history into the tuples that the models use.
 
-A `kv` is (value, create revision, mod revision, version), or None if the key does not exist. If the answer
-did not include a `kv`, `NOT_TOLD` takes its place. A missing revision is 0.
+A `kv` is (value, create revision, mod revision, version), or None if the key does not exist. `NOT_REPORTED`
+stands for a `kv` that the response omitted. A missing revision is 0.
 
-- put: (value,) → (revision, previous kv or NOT_TOLD)
+- put: (value,) → (revision, previous kv or NOT_REPORTED)
 - get: () → (revision, kv)
-- delete: () → (revision, deleted, previous kv or NOT_TOLD)
-- cas: (target, expected, value) → (revision, succeeded, kv or NOT_TOLD)
+- delete: () → (revision, deleted, previous kv or NOT_REPORTED)
+- cas: (target, expected, value) → (revision, succeeded, kv or NOT_REPORTED)
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from oarlock.linearizability.model import UNKNOWN
 from oarlock.linearizability.values import arguments, freeze, integer
 
 TARGETS = ("value", "create_revision", "mod_revision", "version")
-NOT_TOLD: Final = "not told"
-"""Takes the place of a kv that the answer did not include."""
+NOT_REPORTED: Final = "not reported"
+"""Placeholder for a kv that the response omitted."""
 
 
 def read(operation: Operation) -> Operation:
-    """Parse an operation; raises `ValueError` if it is not one of a key-value store."""
+    """Parse a key-value operation. Raises `ValueError` if it is invalid."""
     if operation.key is None:
         raise ValueError("it has no key")
     args = _arguments(operation)
@@ -54,7 +54,7 @@ def _result(operation: Operation) -> tuple[Any, ...]:
         raise ValueError(f"the result of a {operation.op} must be an object, not {result!r:.60}")
     match operation.op:
         case "put":
-            return (_revision(result, 1), _kv(result, "prev", NOT_TOLD))
+            return (_revision(result, 1), _kv(result, "prev", NOT_REPORTED))
         case "get":
             if "kv" not in result:
                 raise ValueError("the result of a get must have a kv: null if the key does not exist")
@@ -63,11 +63,11 @@ def _result(operation: Operation) -> tuple[Any, ...]:
             deleted = integer(result.get("deleted"), "deleted")
             if deleted > 1:
                 raise ValueError("a delete must concern one key")
-            return (_revision(result, deleted), deleted, _kv(result, "prev", NOT_TOLD))
+            return (_revision(result, deleted), deleted, _kv(result, "prev", NOT_REPORTED))
     succeeded = result.get("succeeded")
     if type(succeeded) is not bool:
         raise ValueError("the result of a cas must have succeeded: true or false")
-    kv = NOT_TOLD if succeeded else _kv(result, "kv", NOT_TOLD)
+    kv = NOT_REPORTED if succeeded else _kv(result, "kv", NOT_REPORTED)
     return (_revision(result, int(succeeded)), succeeded, kv)
 
 
@@ -77,7 +77,7 @@ def _revision(result: dict[str, Any], minimum: int) -> int:
 
 def _kv(result: dict[str, Any], name: str, absent: Any) -> Any:
     kv = result.get(name, absent)
-    if kv is None or kv is NOT_TOLD:
+    if kv is None or kv is NOT_REPORTED:
         return kv
     if not isinstance(kv, dict) or "value" not in kv:
         raise ValueError(
@@ -90,7 +90,7 @@ def _kv(result: dict[str, Any], name: str, absent: Any) -> Any:
 
 
 def target_of(kv: Any, target: str) -> Any:
-    """Return the part of a kv that a comparison looks at."""
+    """Return the field of a kv that a comparison tests."""
     if kv is None:
         return UNKNOWN if target == "value" else 0
     return kv[TARGETS.index(target)]

@@ -50,7 +50,7 @@ def _reported_revisions(operation: Operation) -> Iterator[int]:
 
 
 def _find_decrease(operations: Sequence[Operation]) -> Conflict | None:
-    """Find an operation that shows a revision too low for the answers that preceded its call."""
+    """Find an operation whose revision is too low, given the responses that preceded its call."""
     revisions = _known_revisions(operations)
     events = [
         (operation.called, 0, index) for index, operation in enumerate(operations) if index in revisions

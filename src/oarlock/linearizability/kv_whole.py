@@ -1,10 +1,10 @@
-"""Model of a whole key-value store, which judges all keys together.
+"""Model of a whole key-value store, which checks all keys together.
 
-The model in `oarlock.linearizability.kv` judges each key separately, and may miss some contradictions. This
-one misses none, but is slow if many writes were not answered. So use it for small histories.
+The model in `oarlock.linearizability.kv` checks each key separately and may miss some contradictions. This
+model misses none, but is slow if many writes are unanswered, so use it for small histories.
 
-Both models have the same operations. Here, the store begins empty, at revision 1, and the history must
-contain every write to it.
+Both models have the same operations. Here the store starts empty at revision 1, and the history must contain
+every write.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from oarlock.linearizability.history import Operation
-from oarlock.linearizability.kv_answers import NOT_TOLD, read, revision_order, target_of, wrote
+from oarlock.linearizability.kv_answers import NOT_REPORTED, read, revision_order, target_of, wrote
 from oarlock.linearizability.model import UNKNOWN, Model
 from oarlock.linearizability.values import show
 
 Kv = tuple[Any, int, int, int]
 State = tuple[int, tuple[tuple[str, Kv], ...]]
-"""The store's revision; the pairs by key, each with value, create revision, mod revision and version."""
+"""The store's revision, and its key-value pairs with create revision, mod revision and version."""
 
 
 class WholeKeyValue(Model[State]):
@@ -36,9 +36,9 @@ class WholeKeyValue(Model[State]):
         revision = state[0]
         before = next((kv for name, kv in state[1] if name == key), None)
         if op == "get":
-            return state if result is UNKNOWN or _is_true(result, revision, result[1], before) else None
+            return state if result is UNKNOWN or _is_consistent(result, revision, result[1], before) else None
         if op == "put":
-            if result is not UNKNOWN and not _is_true(result, revision + 1, result[1], before):
+            if result is not UNKNOWN and not _is_consistent(result, revision + 1, result[1], before):
                 return None
             return _put(state, key, rest[0], before)
         if op == "delete":
@@ -46,8 +46,8 @@ class WholeKeyValue(Model[State]):
         target, expected, value = rest
         succeeds = target_of(before, target) == expected
         if result is not UNKNOWN:
-            told = NOT_TOLD if succeeds else result[2]
-            if result[1] != succeeds or not _is_true(result, revision + succeeds, told, before):
+            reported = NOT_REPORTED if succeeds else result[2]
+            if result[1] != succeeds or not _is_consistent(result, revision + succeeds, reported, before):
                 return None
         return _put(state, key, value, before) if succeeds else state
 
@@ -73,9 +73,9 @@ class WholeKeyValue(Model[State]):
         return f"revision {state[0]}; {', '.join(pairs) or 'empty'}"
 
 
-def _is_true(result: Any, revision: int, told: Any, before: Kv | None) -> bool:
-    """Whether an answer is true: its revision, and the previous kv if it reports one."""
-    return result[0] in (0, revision) and told in (NOT_TOLD, before)
+def _is_consistent(result: Any, revision: int, reported: Any, before: Kv | None) -> bool:
+    """Whether a response has the right revision and, if it reports one, the right previous kv."""
+    return result[0] in (0, revision) and reported in (NOT_REPORTED, before)
 
 
 def _put(state: State, key: str, value: Any, before: Kv | None) -> State:
@@ -89,7 +89,7 @@ def _delete(state: State, key: str, result: Any, before: Kv | None) -> State | N
     there = before is not None
     if result is not UNKNOWN:
         _, deleted, prev = result
-        if bool(deleted) != there or not _is_true(result, state[0] + there, prev, before):
+        if bool(deleted) != there or not _is_consistent(result, state[0] + there, prev, before):
             return None
     return (state[0] + 1, tuple(pair for pair in state[1] if pair[0] != key)) if there else state
 

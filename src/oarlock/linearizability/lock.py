@@ -1,8 +1,7 @@
 """Model of locks: each has one owner at a time, and a fencing token that grows from owner to owner.
 
-- `acquire` [owner] → the token, a whole number from 1, or false if another owner holds the lock. An owner
-  that already holds the lock gets the same token again. For locks without tokens, the answer is true instead
-  of a token.
+- `acquire` [owner] → the token, a positive integer, or false if another owner holds the lock. An owner that
+  already holds the lock gets the same token again. Locks without tokens return true instead.
 - `release` [owner] → true if the owner held the lock and has released it, or false if it did not hold it.
 - `holder` [] → the owner, or null.
 
@@ -12,7 +11,7 @@ new name after an unanswered operation, but still own their locks.
 If a lock can expire, add an unanswered `release` to the history, called when the lock is acquired. It may
 take effect at any later time, or never.
 
-The `key` of an operation names the lock. Each lock is judged separately.
+The `key` of an operation names the lock. Each lock is checked separately.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ State = tuple[Any, int]
 
 
 class Lock(Model[State]):
-    """The model of a lock with fencing tokens, against which histories are checked."""
+    """Model of a lock with fencing tokens."""
 
     name = "lock"
 
@@ -88,7 +87,7 @@ def _acquire(state: State, who: Any, result: Any) -> State | None:
     if result is False:
         return state if owner not in (None, who) else None
     if result is UNKNOWN and owner is not None:
-        return state  # the lock was refused, or the owner got it again
+        return state  # the acquire failed, or the owner reacquired the lock
     new = result if type(result) is int else 0  # 0: the token was not reported
     if owner is None:
         lowest = abs(token) + 1

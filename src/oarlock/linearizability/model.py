@@ -1,7 +1,7 @@
 """Models: the sequential specifications that histories are checked against.
 
-A model defines what an object does if one operation comes after the other. Your own model is a class with two
-methods. A counter::
+A model defines how an object behaves when operations run sequentially. A custom model is a class with two
+methods. For example, a counter::
 
     class Counter(Model[int]):
         def init(self) -> int:
@@ -12,12 +12,12 @@ methods. A counter::
                 return state + args[0]
             return state if result in (UNKNOWN, state) else None
 
-`step` returns the state after an operation with this answer, or None if the answer is impossible in this
-state. An operation without an answer has the result `UNKNOWN`: return the state after its execution. The
-checker itself considers that it may never have been executed.
+`step` returns the state after an operation with the given result, or None if that result is impossible in
+this state. An unanswered operation has the result `UNKNOWN`: return the state after executing it. The checker
+itself covers the case that it never executed.
 
-States must be hashable, and not None. Two states must be equal if no later operation can tell them apart, and
-only then.
+States must be hashable and not None. Two states must be equal if and only if no later operation can
+distinguish them.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ UNKNOWN = Unknown.UNKNOWN
 
 
 class Conflict(msgspec.Struct, frozen=True):
-    """Operations whose answers contradict each other, in whatever order they took effect."""
+    """Operations whose responses contradict each other in any order."""
 
     message: str
     operations: tuple[int, ...]
@@ -64,20 +64,20 @@ class Footprint(msgspec.Struct, frozen=True):
     state: Any = None
     """The operation only distinguishes this state from all others. None: it treats all states alike."""
     needed: bool = False
-    """The operation fits only in that state."""
+    """Whether the operation is valid only in `state`."""
     brings: Any = None
-    """The state after the operation, if it changes the state. None: it never does."""
+    """The state after the operation, or None if the operation never changes the state."""
 
 
 class Model(ABC, Generic[State]):
-    """Specifies what an object answers if operations come one after the other.
+    """The sequential specification of an object.
 
     Only `init` and `step` are required. The other methods speed up the search in large histories.
     """
 
     name: str = ""
     partitioned: bool = True
-    """Judge each key separately, as linearizability is local (Herlihy and Wing 1990)."""
+    """Whether to check each key separately, as linearizability is local (Herlihy and Wing 1990)."""
 
     @abstractmethod
     def init(self) -> State:
@@ -98,26 +98,25 @@ class Model(ABC, Generic[State]):
     def simplify(self, operations: Sequence[Operation]) -> list[Operation | None]:
         """Simplify the parsed operations of one partition, using what they reveal together.
 
-        Each operation is replaced by one that is more specific (an unanswered write whose value was read was
-        certainly executed by then), or by None if it can be left out. The new history must be linearizable if
-        and only if the old one is.
+        Each operation is replaced by a more specific one (an unanswered write whose value was read must have
+        executed by then), or by None if it can be omitted. The new history must be linearizable if and only
+        if the old one is.
         """
         return list(operations)
 
     def is_read(self, operation: Operation) -> bool:
-        """Whether the operation, with its answer, leaves every state that it fits in unchanged.
+        """Whether the operation, given its result, never changes a state in which it is valid.
 
-        The search never needs to try such operations at another place. Return True for reads, and for
-        operations that were refused.
+        The search never backtracks over such operations. Return True for reads and for rejected operations.
         """
         return False
 
     def interest(self, operation: Operation) -> Footprint | None:
-        """Return the states that the operation depends on and leads to; None: the model cannot tell."""
+        """Return the states that the operation depends on and produces, or None if unknown."""
         return None
 
     def order(self, operation: Operation) -> int | None:
-        """Return a number by which the partition's operations take effect in order; None: no constraint.
+        """Return a sort key for when the operation takes effect in its partition, or None if unknown.
 
         Operations with equal numbers may take effect in any order.
         """

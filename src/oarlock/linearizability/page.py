@@ -6,14 +6,14 @@ The page is one file without scripts, fonts or network access.
 from __future__ import annotations
 
 from oarlock.linearizability.checker import Partition, Result, Verdict, describe
-from oarlock.linearizability.picture import escape, near_the_break, picture, short
+from oarlock.linearizability.picture import escape, near_violation, picture, short
 
 BROKEN_MAX = 5
-"""Most broken partitions that are drawn."""
+"""Maximum number of violating partitions to draw."""
 ROWS_MAX = 15
-"""Most steps of an order that are listed."""
+"""Maximum number of steps to list for an order."""
 LISTED_MAX = 500
-"""Most partitions that are listed."""
+"""Maximum number of partitions to list."""
 
 _STYLE = """
 body { font: 15px/1.5 system-ui, sans-serif; margin: 2em auto; max-width: 72em; padding: 0 1em;
@@ -89,9 +89,9 @@ def _broken(partition: Partition) -> str:
 
 
 def _contradiction(partition: Partition) -> list[str]:
-    told = "".join(f"<li><code>{escape(describe(one))}</code></li>" for one in partition.operations)
+    reported = "".join(f"<li><code>{escape(describe(one))}</code></li>" for one in partition.operations)
     return [
-        f"<p>These operations contradict each other: {escape(partition.conflict)}.</p><ul>{told}</ul>",
+        f"<p>These operations contradict each other: {escape(partition.conflict)}.</p><ul>{reported}</ul>",
         f'<div class="scroll">{picture(partition)}</div>',
         "<p>Each row is a client, time runs to the right, and a bar is an operation from call to answer.</p>",
     ]
@@ -101,7 +101,7 @@ def _dead_end(partition: Partition) -> list[str]:
     blocked = partition.operations[partition.blocked or 0]
     states = [end.states[-1] if end.states else "the initial state" for end in partition.dead_ends]
     reached = "".join(f"<li><code>{escape(state)}</code></li>" for state in states)
-    hidden = len(partition.operations) - len(near_the_break(partition))
+    hidden = len(partition.operations) - len(near_violation(partition))
     return [
         f"<p>At most {len(partition.order):,} of {len(partition.operations):,} operations can be put in an "
         f"order that explains their answers. Then this operation has to come next:</p>"

@@ -1,8 +1,7 @@
-"""Draws why a history is not linearizable.
+"""Draws the timeline of a linearizability violation.
 
-The picture shows the clients' timelines, and the longest order of operations that still fits their results.
-Each operation is a bar from its call to its return. Numbered dots, joined by a line, show the order: each dot
-is the moment at which an operation takes effect.
+The picture shows the clients' timelines and the longest partial linearization. Each operation is a bar from
+its call to its return. Numbered dots, joined by a line, mark the linearization points.
 
 Time runs to the right, but not to scale. Each call and each return takes one step, so that short operations
 stay visible.
@@ -25,7 +24,7 @@ BEFORE = 14
 AFTER = 8
 """Number of operations shown that are not in the order."""
 STEP_MIN, STEP_MAX, WIDTH = 44, 160, 1_000
-"""Steps are as wide as fits into the width, within these bounds; a wider picture scrolls."""
+"""The step width is chosen to fill `WIDTH`, within these bounds; a wider picture scrolls."""
 ROW = 40
 BAR = 26
 LEFT = 96
@@ -37,7 +36,7 @@ _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff\ufffe\uffff]")
 
 def picture(partition: Partition) -> str:
     """Draw a partition as an SVG element."""
-    shown = near_the_break(partition)
+    shown = near_violation(partition)
     operations = partition.operations
     times = _steps([operations[index] for index in shown])
     steps = max(end for _, end in times) + 1
@@ -61,8 +60,8 @@ def picture(partition: Partition) -> str:
     return "\n".join(parts)
 
 
-def near_the_break(partition: Partition) -> list[int]:
-    """Select the operations to show, by their calls: the end of the order, and those that should follow."""
+def near_violation(partition: Partition) -> list[int]:
+    """Select the operations to show, sorted by call: the end of the order, and those that should follow."""
     placed = set(partition.order)
     chosen = set(partition.order[-BEFORE:])
     waiting = [index for index in range(len(partition.operations)) if index not in placed]

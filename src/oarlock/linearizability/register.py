@@ -1,9 +1,8 @@
 """Model of registers: `read` [] → value, `write` [value] → anything, `cas` [expected, new] → true or false.
 
-A register is initially null. `key` names the register; each is judged separately.
+A register is initially null. `key` names the register; each register is checked separately.
 
-How the model makes the search shorter
---------------------------------------
+How the model reduces the search space --------------------------------------
 
 *Values that were seen.* Let v be a value, not null, that only one operation w writes. An operation x shows
 that the register was v if x is a read that returned v, or a compare-and-swap that expected v and succeeded.
@@ -39,13 +38,13 @@ import msgspec
 
 from oarlock.linearizability.history import Operation
 from oarlock.linearizability.model import UNKNOWN, Footprint, Model
-from oarlock.linearizability.values import NOBODY_LOOKS, arguments, freeze, show
+from oarlock.linearizability.values import UNOBSERVED, arguments, freeze, show
 
 State = tuple[Any]
 
 
 class Register(Model[State]):
-    """The model of a register with compare-and-swap, against which histories are checked."""
+    """Model of a register with compare-and-swap."""
 
     name = "register"
 
@@ -118,7 +117,7 @@ def _may_write(operation: Operation) -> bool:
 
 
 def _mark_seen_writes(operations: list[Operation | None]) -> bool:
-    """Set the returns of writes whose value was seen; returns whether that revealed something new."""
+    """Tighten the return times of writes whose value was observed. Return whether any became answered."""
     present = [operation for operation in operations if operation is not None]
     writers = Counter(operation.args[-1] for operation in present if _may_write(operation))
     seen_at: dict[Any, float] = {}
@@ -126,7 +125,7 @@ def _mark_seen_writes(operations: list[Operation | None]) -> bool:
         value = _shown(reader)
         if value is not UNKNOWN and value is not None and reader.returned is not None:
             seen_at[value] = min(reader.returned, seen_at.get(value, reader.returned))
-    news = False
+    changed = False
     for index, operation in enumerate(operations):
         if operation is None or not _may_write(operation):
             continue
@@ -134,29 +133,29 @@ def _mark_seen_writes(operations: list[Operation | None]) -> bool:
         if writers[value] != 1 or value not in seen_at:
             continue
         if operation.op == "cas" and operation.args[0] == value:
-            continue  # it leaves the value unchanged, so it is not the write that brought it about
+            continue  # a no-op cas cannot be the write that produced the value
         end = max(operation.called, seen_at[value])
         if operation.returned is None or end < operation.returned:
-            news = news or operation.returned is None
+            changed = changed or operation.returned is None
             operations[index] = msgspec.structs.replace(operation, returned=end, result=True)
-    return news
+    return changed
 
 
 def _drop_unseen_writes(operations: list[Operation | None]) -> None:
-    looked_for: dict[Any, None] = {}
+    observed: dict[Any, None] = {}
     a_cas_failed = False
     for operation in operations:
         if operation is None:
             continue
-        looked_for[_shown(operation)] = None
+        observed[_shown(operation)] = None
         if operation.op == "cas":
-            looked_for[operation.args[0]] = None
+            observed[operation.args[0]] = None
             a_cas_failed = a_cas_failed or (operation.returned is not None and not operation.result)
     for index, operation in enumerate(operations):
         if operation is None or operation.returned is not None or not _may_write(operation):
             continue
-        if operation.args[-1] not in looked_for:
-            args = (*operation.args[:-1], NOBODY_LOOKS)
+        if operation.args[-1] not in observed:
+            args = (*operation.args[:-1], UNOBSERVED)
             operations[index] = msgspec.structs.replace(operation, args=args) if a_cas_failed else None
 
 

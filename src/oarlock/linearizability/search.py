@@ -1,21 +1,21 @@
-"""Searches for an order that explains a history: the algorithm of Wing and Gong, with Lowe's improvements.
+"""Searches for a linearization of a history: Wing and Gong's algorithm, with Lowe's improvements.
 
-An operation takes effect at one moment between its call and its return. So a history is linearizable if its
-operations can be put in an order in which the model accepts every answer. If one operation returned before
-another was called, it has to come first in this order.
+An operation takes effect at one instant between its call and its return. A history is linearizable if its
+operations can be put in an order in which the model accepts every response, and in which an operation that
+returned before another was called comes first.
 
-The search builds such an order from the front. The *candidates* for the next place are the operations that
-were called before any other remaining operation returned. The search places one of them and continues. If no
-candidate fits, it removes the operation that it placed last, and tries another in its place.
+The search builds such an order from the front. The *candidates* for the next position are the operations
+called before any remaining operation returned. The search places one candidate and continues; if none fits,
+it backtracks.
 
 What makes it fast (Wing and Gong 1993, Lowe 2017, and some additions):
 
 - Calls and returns are in a linked list. An operation is unlinked when it is placed, and linked again when it
   is removed from the order.
-- Memoisation. The set of placed operations and the state after them are a *point* of the search. What can
-  follow depends only on the point. So a point that was reached before and failed is not tried again.
-- A read that fits is placed at once, and no later place is tried for it: a read changes nothing, so its place
-  makes no difference to other operations.
+- Memoization. The set of placed operations and the resulting state form a *point* of the search. What can
+  follow depends only on the point, so a point that has already failed is not tried again.
+- A read that fits is placed immediately and never tried later: it changes nothing, so its position does not
+  affect other operations.
 - Among several candidates the one that returns first is tried first, because it has the least time left.
 - If the model knows on which state each operation depends (`Model.interest`), the search never leaves a state
   that an operation still needs, unless another operation can restore that state. States on which no operation
@@ -23,9 +23,9 @@ What makes it fast (Wing and Gong 1993, Lowe 2017, and some additions):
 - If the model knows in which order some operations took effect, such as writes with revisions, only the first
   of them that is not placed yet is a candidate.
 
-Operations without an answer have no return. They may be placed at any time after their call, or never, so the
-search ends when all answered ones are placed. Unanswered operations are tried after the other candidates.
-Three rules save work:
+Unanswered operations have no return. They may be placed at any time after their call, or never, so the search
+ends when all answered operations are placed. They are tried after the other candidates, and three rules prune
+them:
 
 - An unanswered operation that leaves the state unchanged need not be placed at all.
 - Equal unanswered operations are placed in the order of their calls, because they can swap places.
@@ -46,7 +46,7 @@ from oarlock.linearizability.history import Operation
 from oarlock.linearizability.model import UNKNOWN, Footprint, Model
 
 _UNNEEDED = object()
-"""Stands for all states that no remaining operation looks for."""
+"""Stands for all states that no remaining operation depends on."""
 
 DEAD_ENDS_MAX = 8
 """Number of longest orders that are kept for the page."""
@@ -55,7 +55,7 @@ DEAD_ENDS_MAX = 8
 class Frame:
     """A point to which the search can backtrack.
 
-    A frame keeps the operations ordered so far, and those that may come next.
+    A frame holds the operations placed so far, and those that may come next.
     """
 
     __slots__ = ("ahead", "first_return", "late", "low", "mark", "moves", "state", "used")
@@ -76,17 +76,16 @@ class Frame:
 
 
 class Search:
-    """Searches for an order of operations in which the model accepts every answer.
+    """Searches for an order of operations in which the model accepts every response.
 
     Operations are identified by their indices in `operations`. That sequence has None in place of each
     operation that can be left out (`Model.simplify`).
 
     Attributes:
         found: whether such an order exists; None until this is known.
-        steps: how often the model was called.
-        points: how many points the search remembers. A point is a set of placed operations, with the state
-            after them.
-        dead_ends: the longest orders that could not be continued; the one found first comes first.
+        steps: number of model calls.
+        points: number of memoized points. A point is a set of placed operations and the resulting state.
+        dead_ends: the longest orders that could not be extended, in order of discovery.
     """
 
     def __init__(
@@ -95,8 +94,8 @@ class Search:
         """Prepare the search.
 
         Args:
-            look_ahead: give up early, when an operation needs a state that cannot return. Without it the
-                search takes longer, but its dead ends are at the place where people see the violation.
+            look_ahead: prune early when an operation needs a state that cannot recur. Without pruning, the
+                search is slower, but its dead ends are where a person would locate the violation.
         """
         self.found: bool | None = None
         self.steps = 0
@@ -114,7 +113,7 @@ class Search:
         self._frames: list[Frame] = []
         self._enter(model.init())
 
-    # ── the events ─────────────────────────────────────────────────────────────────────────────────
+    # ---- Events
 
     def _lay_out(self, operations: Sequence[Operation | None]) -> None:
         """Number the operations by call and the events by time; at equal times calls precede returns."""
@@ -126,7 +125,7 @@ class Search:
         self._unanswered = [i for i, _ in unanswered]
         self._what = [(operation.op, operation.args, operation.result) for _, operation in answered]
         self._is_read = [self._model.is_read(operation) for _, operation in answered]
-        self._asked = [(operation.op, operation.args) for _, operation in unanswered]
+        self._pending = [(operation.op, operation.args) for _, operation in unanswered]
 
         events = [(operation.called, 0, n) for n, (_, operation) in enumerate(answered)]
         events += [(operation.returned or 0.0, 1, n) for n, (_, operation) in enumerate(answered)]
@@ -138,11 +137,11 @@ class Search:
         self._is_return[-1] = True  # a sentinel that looks like a return, because no call follows it
         self._call_at = [0] * len(answered)
         self._return_at = [0] * len(answered)
-        self._asked_at = [0] * len(unanswered)
+        self._pending_at = [0] * len(unanswered)
         linked = [0]
         for at, (_, kind, number) in enumerate(events, 1):
             if kind < 0:
-                self._asked_at[number] = at
+                self._pending_at[number] = at
                 continue
             linked.append(at)
             self._owner[at] = number
@@ -158,7 +157,7 @@ class Search:
     def _group_equal(self) -> list[list[int]]:
         """Group the unanswered operations that are equal, each group in the order of the calls."""
         groups: dict[Any, list[int]] = {}
-        for number, (op, args) in enumerate(self._asked):
+        for number, (op, args) in enumerate(self._pending):
             try:
                 groups.setdefault((op, tuple(args)), []).append(number)
             except TypeError:  # unhashable arguments: the operation gets its own group
@@ -183,36 +182,36 @@ class Search:
         self._rank = 0
 
     def _watch(self, operations: Sequence[Operation | None]) -> None:
-        """Count, for each state, the remaining operations that look for it, need it, or lead to it."""
-        self._interests: list[Footprint] = []
-        """Interests indexed by move: answered operations by number, unanswered ones from the end."""
-        self._looking: Counter[Hashable] = Counter()
-        self._needing: Counter[Hashable] = Counter()
-        self._bringing: Counter[Hashable] = Counter()
-        self._has_refused = False
-        """Whether some answered operation may fit because the state is not the one that it looks for."""
+        """Count, for each state, the remaining operations that test for it, need it, or produce it."""
+        self._footprints: list[Footprint] = []
+        """Footprints indexed by move: answered operations by number, unanswered ones from the end."""
+        self._testers: Counter[Hashable] = Counter()
+        self._dependents: Counter[Hashable] = Counter()
+        self._producers: Counter[Hashable] = Counter()
+        self._has_mismatch = False
+        """Whether some answered operation, such as a failed cas, may fit because the state does not match."""
         for index in [*self._answered, *reversed(self._unanswered)]:
             operation = operations[index]
             interest = None if operation is None else self._model.interest(operation)
             if interest is None:
-                self._interests.clear()
+                self._footprints.clear()
                 return
-            self._interests.append(interest)
+            self._footprints.append(interest)
             refused = interest.state is not None and not interest.needed
             if operation is not None and operation.returned is not None and refused:
-                self._has_refused = True
-        for interest in self._interests:
+                self._has_mismatch = True
+        for interest in self._footprints:
             self._count(interest, 1)
 
     def _count(self, interest: Footprint, by: int) -> None:
         if interest.state is not None:
-            self._looking[interest.state] += by
+            self._testers[interest.state] += by
             if interest.needed:
-                self._needing[interest.state] += by
+                self._dependents[interest.state] += by
         if interest.brings is not None:
-            self._bringing[interest.brings] += by
+            self._producers[interest.brings] += by
 
-    # ── the search ─────────────────────────────────────────────────────────────────────────────────
+    # ---- Search
 
     def run(self, steps: int) -> bool | None:
         """Continue the search for about this many steps.
@@ -273,7 +272,7 @@ class Search:
                     self.steps += 1
                     reached = step(state, op, args, result)
                     if reached is not None:
-                        # A write that leaves this state unchanged might change it at a later place.
+                        # A write that is a no-op in this state might change the state at a later position.
                         if (reached == state and self._is_read[number]) or self._is_idle(state, reached):
                             self._place(number)
                             placed = again = True
@@ -287,8 +286,8 @@ class Search:
                 return moves, at
 
     def _known(self, state: Any) -> bool:
-        """Whether this point, or one that leaves more options, was reached before; if not, remember it."""
-        if self._interests and not self._looking[state]:
+        """Whether this point, or one with more options, was already visited. If not, memoize it."""
+        if self._footprints and not self._testers[state]:
             state = _UNNEEDED
         seen = self._seen.setdefault((self._low, self._ahead, state), [])
         for used in seen:
@@ -305,8 +304,8 @@ class Search:
             for number in group:
                 if frame.used >> number & 1:
                     continue
-                if self._asked_at[number] < frame.first_return:
-                    op, args = self._asked[number]
+                if self._pending_at[number] < frame.first_return:
+                    op, args = self._pending[number]
                     self.steps += 1
                     reached = self._model.step(frame.state, op, args, UNKNOWN)
                     if (
@@ -323,28 +322,29 @@ class Search:
         return self._rank < len(self._numbers) and self._model.too_late(state, self._numbers[self._rank])
 
     def _is_idle(self, state: Any, reached: Any) -> bool:
-        """Whether a move is a write between two states that no remaining operation looks for.
+        """Whether a move is a write between two states that no remaining operation tests for.
 
-        Such a write can be moved here in any order. The state before its old place then lasts longer; but the
-        operations that followed there looked for no state, or else they would not have fitted.
+        Any valid order stays valid if such a write is moved here. The state before its old position then
+        lasts longer, but the operations that followed there tested for no state, or they would not have
+        fitted.
         """
-        if not self._interests or self._has_refused:
+        if not self._footprints or self._has_mismatch:
             return False
-        return not self._looking[state] and not self._looking[reached]
+        return not self._testers[state] and not self._testers[reached]
 
     def _is_missed(self, state: Any, reached: Any, move: int) -> bool:
-        """Whether an operation still needs the state that this move leaves, and nothing can bring it back."""
-        if not self._interests or reached == state or self._bringing[state]:
+        """Whether this move leaves a state that an operation still needs and nothing can restore."""
+        if not self._footprints or reached == state or self._producers[state]:
             return False
-        interest = self._interests[move]
-        return self._needing[state] > (interest.needed and interest.state == state)
+        interest = self._footprints[move]
+        return self._dependents[state] > (interest.needed and interest.state == state)
 
-    # ── placing and taking back ────────────────────────────────────────────────────────────────────
+    # ---- Placing and backtracking
 
     def _place(self, move: int) -> None:
         self._trail.append(move)
-        if self._interests:
-            self._count(self._interests[move], -1)
+        if self._footprints:
+            self._count(self._footprints[move], -1)
         if move < 0:
             self._used |= 1 << ~move
             return
@@ -359,15 +359,15 @@ class Search:
                 self._rank += 1
 
     def _undo(self, frame: Frame) -> None:
-        """Return to a point; remember the order reached if it is among the longest."""
+        """Backtrack to a frame, recording the current order if it is among the longest."""
         stuck = len(self._trail) > frame.mark or not frame.moves
         if stuck and self._placed >= self._longest:
             self._remember()
         after, before, trail = self._after, self._before, self._trail
         while len(trail) > frame.mark:
             move = trail.pop()
-            if self._interests:
-                self._count(self._interests[move], 1)
+            if self._footprints:
+                self._count(self._footprints[move], 1)
             if move < 0:
                 continue
             for at in (self._return_at[move], self._call_at[move]):

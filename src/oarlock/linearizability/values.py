@@ -11,8 +11,8 @@ import msgspec
 
 _encode = msgspec.json.Encoder(order="deterministic").encode
 
-NOBODY_LOOKS = b"?"
-"""Placeholder for written values that nobody saw. It differs from the JSON of every value."""
+UNOBSERVED = b"?"
+"""Placeholder for unobserved written values. It differs from the JSON of every value."""
 
 
 def freeze(value: Any) -> str | int | bytes | None:
@@ -31,7 +31,7 @@ def freeze(value: Any) -> str | int | bytes | None:
 
 def show(value: Any) -> str:
     """Return the original value of a frozen one, as text."""
-    if value == NOBODY_LOOKS and type(value) is bytes:
+    if value == UNOBSERVED and type(value) is bytes:
         return "(a value that nobody read)"
     return value.decode() if type(value) is bytes else _encode(value).decode()
 
