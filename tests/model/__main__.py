@@ -6,15 +6,12 @@ import argparse
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import nullcontext
 from dataclasses import replace
 
 from tests.model import core
-from tests.model.clauses import UNNEEDED
 from tests.model.explorer import STATES_MAX, Model, explore
 from tests.model.life_cycle import LifeCycle, Scenario
 from tests.model.scenarios import SCENARIOS
-from tests.raft.mutation import broken
 
 
 def larger(scenario: Scenario, more: int) -> Scenario:
@@ -36,24 +33,19 @@ def models(names: list[str], more: int) -> Iterator[tuple[str, Model]]:
 
 
 def main() -> int:
-    unneeded = {clause.name: clause for clause in UNNEEDED}
     parser = argparse.ArgumentParser(prog="python -m tests.model", description="Runs the model checks.")
     parser.add_argument("names", nargs="*", help="scenarios, 'life cycle' or 'core'; by default all")
     parser.add_argument(
         "--more", type=int, default=1, help="additional elections and writes; 0 as in the tests"
     )
     parser.add_argument("--states", type=int, default=STATES_MAX, help="where a scenario stops, incomplete")
-    parser.add_argument(
-        "--without", choices=unneeded, metavar="CLAUSE", help="remove one of clauses.UNNEEDED"
-    )
     options = parser.parse_args()
     runs = violations = 0
-    with broken(unneeded[options.without].removal) if options.without else nullcontext():
-        for name, model in models(options.names, options.more):
-            began = time.process_time()
-            result = explore(model, options.states)
-            print(f"{name} ({time.process_time() - began:.1f} s): {result}", flush=True)
-            runs, violations = runs + 1, violations + bool(result.violation)
+    for name, model in models(options.names, options.more):
+        began = time.process_time()
+        result = explore(model, options.states)
+        print(f"{name} ({time.process_time() - began:.1f} s): {result}", flush=True)
+        runs, violations = runs + 1, violations + bool(result.violation)
     if not runs:
         parser.error("there is no such scenario: see tests/model/scenarios.py and tests/model/core.py")
     return 1 if violations else 0

@@ -13,13 +13,18 @@ from tests.model.properties import (
     HEALS,
     KEPT,
     NO_SPLICE,
+    NOT_LOST,
     ONE_CLUSTER,
     ONE_DIRECTORY,
     ONE_LOG,
+    SEPARATE,
     SERVES,
     SETTLES,
+    STATE_KEPT,
     STAYS,
+    STAYS_OUT,
     TRUSTED,
+    UNDISTURBED,
 )
 from tests.raft.mutation import Mutation
 
@@ -103,7 +108,7 @@ NEEDED = {
         "fork and compaction",
         KEPT,
     ),
-    Clause("a recovery supersedes one cluster", rules.supersedes, " or cluster_id != old.cluster_id", ""): (
+    Clause("a recovery supersedes one cluster", rules.supersedes, "cluster_id != old.cluster_id", "False"): (
         "recover beside a restore",
         SERVES,
     ),
@@ -162,8 +167,8 @@ NEEDED = {
     Clause(
         "a lone member yields to a caller of its name",
         _yields,
-        "(same_name or (incarnation",
-        "(False or (incarnation",
+        "same_name or (incarnation",
+        "False or (incarnation",
     ): ("sole founder", ONE_CLUSTER),
     Clause(
         "a lone member yields to a renamed cluster", _yields, "(incarnation and peer.has_leader)", "False"
@@ -294,60 +299,46 @@ NEEDED = {
     Clause(
         "a follower defends compacted entries", RaftLog.check_committed, "term > self.base_term", "False"
     ): ("fork and compaction", NO_SPLICE),
-}
-"""With the scenario that has a counterexample without the clause, and the property that it violates."""
-
-UNNEEDED = {
     Clause(
         "a stranger does not join a history with an ID", _same, "not (theirs if one.id else ours) and", ""
-    ): "The stranger is also refused as an initial member, and then sends the other empty members away.",
-    Clause(
-        "a member without a history has to be known", _same, " and (known or not one.id)", ""
-    ): "It is for a member that release 0.1 has added, which the model leaves out.",
-    Clause(
-        "the ID is adopted", rules.merged, "peer.id and not history.id", "False"
-    ): "Incarnations identify the history until the ID arrives through the log.",
-    Clause(
-        "own incarnations take precedence",
-        rules.merged,
-        "dict(peer.incarnations) | dict(history.incarnations)",
-        "dict(history.incarnations) | dict(peer.incarnations)",
-    ): "Members that disagree about one incarnation still agree about another.",
-    Clause(
-        "only a recovery supersedes", rules.supersedes, "new.origin != Origin.RECOVERY or ", ""
-    ): "Implied: no other history has a parent.",
-    Clause(
-        "a cluster with a leader does not yield", _yields, "None if own.has_leader else ", ""
-    ): "A choice: nothing is promised for a cluster that an operator has ended.",
-    Clause(
-        "a lone member yields only to a caller", _yields, "if called and", "if True and"
-    ): "A lone member dials nobody.",
-    Clause(
-        "an empty member yields only if it is remembered", _yields, " and theirs.landmarks", ""
-    ): "It has nothing to lose, and examines its directory again.",
-    Clause(
-        "a replacement is stored", rules.is_proven, "Cause.REPLACED, ", ""
-    ): "A removed ID is refused anyway.",
-    Clause(
-        "a split is stored", rules.is_proven, "Cause.SPLIT, ", ""
-    ): "It keeps the member from serving again before it is replaced, which happens either way.",
+    ): ("late volumes, new ID, first history named", SEPARATE),
+    Clause("a member without a history has to be known", _same, " and (known or not one.id)", ""): (
+        "late volumes, new ID, second history named",
+        SEPARATE,
+    ),
+    Clause("the ID is adopted", rules.merged, "peer.id and not history.id", "False"): (
+        "late volumes, new ID, name not committed",
+        SEPARATE,
+    ),
+    Clause("a cluster with a leader does not yield", _yields, "None if own.has_leader else ", ""): (
+        "recover",
+        UNDISTURBED,
+    ),
+    Clause("an empty member yields only if it is remembered", _yields, " and theirs.landmarks", ""): (
+        "interrupted bootstrap",
+        NOT_LOST,
+    ),
+    Clause("a replacement is stored", rules.is_proven, "Cause.REPLACED, ", ""): (
+        "replaced directory",
+        STAYS_OUT,
+    ),
+    Clause("a split is stored", rules.is_proven, "Cause.SPLIT, ", ""): ("sole founder", STAYS_OUT),
     Clause(
         "a superseded member returns to any history", rules.history_to_return_to, "Cause.SUPERSEDED, ", ""
-    ): "`may_replace` also accepts the members of a recovery's parent.",
-    Clause(
-        "a bug is not damage", rules.remedy, "rebuilt and damaged", "rebuilt"
-    ): "It spares needless replacements. The quarantine would keep the data.",
-    Clause(
-        "diverged data is kept", _redundant, "Cause.DIVERGED, ", "None, "
-    ): "It protects a state that differs although the logs agree, which the model leaves out.",
-    Clause(
-        "ordered data is kept", _redundant, ", Cause.ORDERED", ", None"
-    ): "A choice: the other clauses already keep all that is not redundant.",
-    Clause(
-        "data of a history without an ID is kept", _redundant, "not current.id or ", ""
-    ): "In the model, a cluster that has such data beside it has an ID.",
-    Clause(
-        "a tail of the current term is kept", _redundant, "term_is_over and ", ""
-    ): "A successor only gets its seat when it has caught up with the leader.",
+    ): ("recover twice", HEALS),
+    Clause("a bug is not damage", rules.remedy, "rebuilt and damaged", "rebuilt"): ("damage", TRUSTED),
+    Clause("diverged data is kept", _redundant, "Cause.DIVERGED, ", "None, "): ("damage", STATE_KEPT),
+    Clause("ordered data is kept", _redundant, ", Cause.ORDERED", ", None"): (
+        "ordered replacement",
+        STATE_KEPT,
+    ),
+    Clause("data of a history without an ID is kept", _redundant, "not current.id or ", ""): (
+        "sole founder, no ID",
+        KEPT,
+    ),
+    Clause("a tail of the current term is kept", _redundant, "term_is_over and ", ""): (
+        "two leaders of a term, and damage",
+        KEPT,
+    ),
 }
-"""Clauses without which the model finds no counterexample, with the probable reason."""
+"""With the scenario that has a counterexample without the clause, and the property that it violates."""

@@ -35,6 +35,8 @@ BOOTSTRAPPED, RESTORED = 1000, 2000
 """The cluster IDs that follow from the flags, and from the flags and the backup."""
 SETTLE = "settle"
 """In a prelude: the members run without accidents until they come to rest."""
+REPLICATE = "replicate"
+"""In a prelude: each leader brings its connected followers up to date."""
 _SETTLING_STEPS_MAX = 200
 
 
@@ -113,6 +115,8 @@ class LifeCycle:
         kind, _, names = step.partition(": ")
         if step == SETTLE:
             after = self._settled(world, tuple(PLACES))
+        elif step == REPLICATE:
+            after = self._replicated(world)
         elif kind in self.accidents:
             after = self._hit(world, kind, names)
         else:
@@ -129,7 +133,7 @@ class LifeCycle:
         candidates = scenario.victims.get("election", NAMES) if "election" in left else ""
         for step, after in self._automatic(world, candidates, "write" in left):
             if after != world:
-                for violated in properties.removals(world, after):
+                for violated in properties.of_step(world, after):
                     after = self._violate(after, violated)
                 yield step, after
         yield from self._repairs(world)
@@ -307,6 +311,8 @@ class LifeCycle:
         dial = self._members.dial
         caller, listener, welcome = dial(caller, listener, to, one in led, other in led)
         if welcome:
+            if 0 != caller.disk.lineage != listener.disk.lineage != 0:
+                world = self._violate(world, properties.SEPARATE)  # the caller may send whatever it likes
             listener, caller, welcome = dial(listener, caller, caller.disk.member, other in led, one in led)
         elif to != listener.disk.member:
             return world.put(caller, listener)  # a connection with the ID that is there stays

@@ -222,11 +222,12 @@ class Members:
         return is_alone(disk)
 
     def give_way(self, member: Member, led: bool, peer: Disk, peer_led: bool, *, called: bool) -> Member:
+        assert called or not is_alone(member.disk), "a lone member dials nobody"
         disk = member.disk
         own, theirs = self.side(disk, led), self.side(peer, peer_led)
         if rules.relation(own, theirs, known=True) is not Relation.OTHER:
-            return self.suspect(member, Cause.SPLIT) if called and is_alone(disk) else member
-        cause = rules.yields_to(own, theirs, has_data=has_data(disk), alone=is_alone(disk), called=called)
+            return self.suspect(member, Cause.SPLIT) if is_alone(disk) else member
+        cause = rules.yields_to(own, theirs, has_data=has_data(disk), alone=is_alone(disk))
         return member if cause is None else self.suspect(member, cause)
 
     def _bind(self, listener: Member, hello: Disk) -> tuple[Member, bool]:
@@ -325,7 +326,8 @@ class Members:
         if disk.wal and max(len(disk.log), len(disk.applied)) <= FOUNDING_INDEX:
             return disk.quarantines
         wal = disk.wal and Wal(log=disk.log)
-        return (*disk.quarantines, (member.cause, Disk(disk.member, disk.history, wal, disk.applied)))
+        kept = Disk(disk.member, disk.history, wal, disk.applied, damage=disk.damage, given_up=disk.given_up)
+        return (*disk.quarantines, (member.cause, kept))
 
     def redundant(self, cause: Cause, old: Disk, history: History, applied: Log) -> bool:
         extent = None

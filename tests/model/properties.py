@@ -16,15 +16,22 @@ ONE_LOG = "(a) a history has one leader in a term, and one committed entry at an
 ONE_DIRECTORY = "(a) in a history, no ID votes or acknowledges with a second directory"
 NO_SPLICE = "(a) a follower acknowledges only entries that it has"
 ONE_CLUSTER = "(a) once all members reach each other, no accidental second cluster serves"
+STAYS_OUT = "(a) a directory whose ID or accidental cluster was replaced never participates again"
 KEPT = "(b) no automatic step removes the last copy of a committed entry"
 KEPT_IF_KNOWN = "(b) no automatic step removes the last copy of an entry that its holder has applied"
+STATE_KEPT = "(b) no automatic step deletes a state that may differ from the majority's"
 SERVES = "(c) a cluster serves again once a majority's data is intact and reachable"
 STAYS = "(c) a member with data leaves its history only for an operator, or if it was always alone in it"
-TRUSTED = "(d) intact data is never found stale"
+UNDISTURBED = "(c) an intact member that follows a leader with a quorum stays in service"
+TRUSTED = "(d) intact data is never found stale or damaged"
+NOT_LOST = "(d) before the first commit, a machine's first directory is never taken for a lost one"
 HEALS = "(d) a cluster that serves gets each member back, unless that has data of another history or a fork"
 SETTLES = "(d) without accidents, the members come to rest"
 EVENTUAL = (ONE_CLUSTER, SERVES, HEALS, SETTLES)
-ALL = (SEPARATE, ONE_LOG, ONE_DIRECTORY, NO_SPLICE, KEPT, KEPT_IF_KNOWN, STAYS, TRUSTED, *EVENTUAL)
+ALL = (
+    *(SEPARATE, ONE_LOG, ONE_DIRECTORY, NO_SPLICE, STAYS_OUT, KEPT, KEPT_IF_KNOWN, STATE_KEPT),
+    *(STAYS, UNDISTURBED, TRUSTED, NOT_LOST, *EVENTUAL),
+)
 
 
 @cache
@@ -36,7 +43,30 @@ def _entries(disk: Disk | None, applied_only: bool = False) -> frozenset[Entry]:
     return frozenset(disk.applied).union(() if applied_only else disk.log, *quarantined)
 
 
-def removals(before: World, after: World) -> Iterator[str]:
+def of_step(before: World, after: World) -> Iterator[str]:
+    """Yield the properties that an automatic step has violated."""
+    yield from _removals(before, after)
+    for old, new in zip(before.members, after.members, strict=True):
+        if old is new or old.disk is None:
+            continue
+        if len(_doubtful(new.disk)) < len(_doubtful(old.disk)):
+            yield STATE_KEPT
+        if old.cause in (Cause.REPLACED, Cause.SPLIT) and new.listens and new.disk.member == old.disk.member:
+            yield STAYS_OUT
+        if old.listens and not new.listens:
+            if _is_intact(old.disk) and not is_lone_bootstrap(old.disk) and old.place in before.led():
+                yield UNDISTURBED
+            if new.cause is Cause.EMPTY and not before.committed and before.machines[old.place].drawn == 1:
+                yield NOT_LOST
+
+
+def _doubtful(disk: Disk) -> list[Disk]:
+    """Return the directory and those of its quarantines whose state is damaged or distrusted."""
+    disks = (disk, *(old for _, old in disk.quarantines))
+    return [each for each in disks if each.applied and (each.given_up or each.damage is Damage.SNAPSHOT)]
+
+
+def _removals(before: World, after: World) -> Iterator[str]:
     """Yield the properties that an automatic step has violated by removing entries."""
     for old, new in zip(before.members, after.members, strict=True):
         if old.disk is new.disk or not (gone := _entries(old.disk) - _entries(new.disk)):
@@ -71,7 +101,7 @@ def _is_intact(disk: Disk | None) -> bool:
 
 
 def is_wronged(member: Member) -> bool:
-    return member.cause is Cause.STALE and _is_intact(member.disk) and has_data(member.disk)
+    return member.cause in (Cause.STALE, Cause.DIVERGED) and _is_intact(member.disk) and has_data(member.disk)
 
 
 def is_lone_bootstrap(disk: Disk) -> bool:
@@ -133,7 +163,7 @@ def _needs_operator(world: World, member: Member, leader: Disk) -> bool:
     disk = member.disk
     if member.listens and not disk.log:
         return disk.member in leader.config.removed  # it knows no peer that could tell it so
-    if disk is None or not has_data(disk) or disk.given_up:
+    if disk is None or not has_data(disk) or disk.given_up or member.cause is Cause.SUPERSEDED:
         return False
     if disk.lineage in world.ended and leader.history.parent[0] == disk.history.cluster_id:
         return False

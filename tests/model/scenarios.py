@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.model.life_cycle import SETTLE, Scenario
+from tests.model.life_cycle import REPLICATE, SETTLE, Scenario
 from tests.model.properties import HEALS, KEPT, NO_SPLICE, ONE_DIRECTORY, ONE_LOG, SERVES, TRUSTED
 
 _STARTED = ("a starts", "b starts", "c starts")
@@ -19,6 +19,18 @@ _SNAPSHOTS = (
     *("crash: a", "roll back: bc"),
 )
 """Needs `lagging`. All machines are restored from snapshots, and only that of a has term 3."""
+_C_REPLACED = (
+    REPLICATE,
+    "wipe: c",
+    "c starts",
+    "a replaces c, with b",
+    REPLICATE,
+    "a gives c its seat, with b",
+    REPLICATE,
+)
+_UPGRADED_NEW_ID = (*_WITHOUT_ID, *_C_REPLACED, "upgrade: abc")
+"""Release 0.1 has given c an ID that is not an initial member's."""
+_SECOND_WITHOUT_ID = ("unmount: abc", *_WITHOUT_ID)
 
 SCENARIOS = {
     # ── directories that vanish ────────────────────────────────────────────────────────────────────
@@ -77,6 +89,60 @@ SCENARIOS = {
         prelude=(*_UPGRADED, SETTLE, "unmount: ab", "a starts without reaching c", "c dials a", "unmount: c"),
         partitions=True,
         reaches=("elects c in term 2", "mount: c"),
+    ),
+    "late volumes, new ID, first history named": Scenario(
+        {"election": 1},
+        {"election": "b"},
+        prelude=(*_UPGRADED_NEW_ID, SETTLE, *_SECOND_WITHOUT_ID, "mount: c"),
+        compacts=True,
+        reaches=("c starts",),
+    ),
+    "late volumes, new ID, second history named": Scenario(
+        {"election": 1},
+        {"election": "b"},
+        prelude=(*_UPGRADED_NEW_ID, *_SECOND_BOOTSTRAP, "mount: c"),
+        compacts=True,
+        reaches=("c starts",),
+    ),
+    "late volumes, new ID, name not committed": Scenario(
+        {"election": 1},
+        {"election": "b"},
+        prelude=(
+            *(*_UPGRADED_NEW_ID, *_STARTED, "b elects a in term 3", "a replicates to b"),
+            *("a names the history, with b", "a dials c", *_SECOND_WITHOUT_ID, "mount: c"),
+        ),
+        lagging=True,
+        reaches=("c starts",),
+    ),
+    "replaced directory": Scenario(
+        {},
+        prelude=(SETTLE, "unmount: b", SETTLE, "mount: b"),
+        partitions=True,
+        reaches=("b is suspect (replaced)",),
+    ),
+    "ordered replacement": Scenario(
+        {"election": 1, "order replacement": 1}, {"order replacement": "b"}, reaches=("gives b its seat",)
+    ),
+    "sole founder, no ID": Scenario(
+        {"election": 1},
+        {"election": "b"},
+        prelude=(
+            *(
+                "a starts",
+                "a elects itself",
+                "add: b",
+                "b starts",
+                "a replaces b",
+                "a dials b",
+                "a gives b its seat, with b",
+            ),
+            *("add: c", "c starts", "a replaces c, with b", "a dials c", "a gives c its seat, with b"),
+            *("wipe: a", "a starts without reaching b or c", "a elects itself"),
+        ),
+        founders="a",
+        partitions=True,
+        compacts=True,
+        reaches=("gives a its seat",),
     ),
     "late logs": Scenario(
         {"election": 1, "unmount log": 1},
@@ -242,6 +308,17 @@ SCENARIOS = {
         waived=(ONE_LOG,),
         reaches=("replaces a",),
     ),
+    "two leaders of a term, and damage": Scenario(
+        {"election": 1},
+        {"election": "b"},
+        prelude=(
+            *(SETTLE, "copy: bc", "c elects b in term 3", *("b appends a write",) * 4),
+            *("b replicates to a", "damage file: a", "roll back: bc"),
+        ),
+        lagging=True,
+        waived=(ONE_LOG,),
+        reaches=("gives a its seat",),
+    ),
     "fork and compaction": Scenario(
         {"election": 1, "write": 3},
         {"election": "b"},
@@ -344,6 +421,12 @@ SCENARIOS = {
         {"recover": "a", "add": "b"},
         prelude=(*_UPGRADED, "wipe: c"),
         reaches=("b is suspect (superseded)",),
+    ),
+    "recover twice": Scenario(
+        {"election": 1, "recover": 1, "add": 1},
+        {"recover": "a", "add": "b", "election": "a"},
+        prelude=(SETTLE, "wipe: c", "recover: a", SETTLE, "add: c", SETTLE),
+        reaches=("gives b its seat",),
     ),
     "recover beside a restore": Scenario(
         {"election": 1, "recover": 1, "crash": 1},

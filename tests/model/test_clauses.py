@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from oarlock.lab.without import edited
-from tests.model.clauses import NEEDED, UNNEEDED, Clause
+from tests.model.clauses import NEEDED, Clause
 from tests.model.explorer import explore
 from tests.model.life_cycle import LifeCycle
 from tests.model.scenarios import SCENARIOS
@@ -19,9 +18,3 @@ def test_there_is_a_counterexample_without_the_clause(clause: Clause) -> None:
         result = explore(LifeCycle(SCENARIOS[scenario], checks=[violated]))
     print(result)
     assert result.violation == violated
-
-
-def test_the_clauses_without_a_counterexample_still_exist() -> None:
-    for clause in UNNEEDED:
-        changed = edited(clause.function, clause.old, clause.new, clause.name)
-        assert changed.__code__.co_code != clause.function.__code__.co_code

@@ -281,7 +281,7 @@ class Admission(HandshakePolicy):
         elif refusal is None:
             self._answered(peer, answer)
         elif answer.history is not None:
-            self._give_way(Side(peer, answer.history), called=False)
+            self._give_way(Side(peer, answer.history))
         return refusal or answer
 
     def unreachable(self, peer: NodeId) -> None:
@@ -350,18 +350,16 @@ class Admission(HandshakePolicy):
         reason = _ONE_IS_EMPTY if keeper.one_is_empty(theirs) else _CONFLICTS[relation]
         return HelloRejected(reason, RejectionCode.HISTORY, history=keeper.current())
 
-    def _give_way(self, peer: Side, *, called: bool) -> None:
+    def _give_way(self, peer: Side) -> None:
         """Suspect this member's data if a peer of another history shows that it must not be used."""
         if self._history is None or self._skip:
             return
         own = Side(self._transport.node_id, self._history.current(), self._has_leader())
         if rules.relation(own, peer, known=True) is Relation.OTHER:
-            cause = rules.yields_to(
-                own, peer, has_data=self._has_data(), alone=self._is_alone(), called=called
-            )
+            cause = rules.yields_to(own, peer, has_data=self._has_data(), alone=self._is_alone())
             if cause is not None:
                 self._lose(cause)
-        elif called and self._is_alone():
+        elif self._is_alone():
             self._lose(Cause.SPLIT)  # a member that has never had a peer is not the right side of a fork
 
     # ── this member's own data ─────────────────────────────────────────────────────────────────────
@@ -381,7 +379,7 @@ class Admission(HandshakePolicy):
             self._seekers[hello.sender] = tuple(filter(_is_peer_url, hello.urls))
         if not same_history:
             theirs = hello.history or History(hello.cluster_id)
-            self._give_way(Side(hello.sender, theirs, hello.has_leader), called=True)
+            self._give_way(Side(hello.sender, theirs, hello.has_leader))
         elif hello.cluster_id != self._transport.introductions.cluster_id:
             pass
         elif self._is_alone():

@@ -150,7 +150,7 @@ def thinned(landmarks: Iterable[Landmark]) -> tuple[Landmark, ...]:
 def supersedes(new: History, old: History) -> bool:
     """Return whether an operator has ended the old history, by a forced recovery that began the new one."""
     cluster_id, history_id = new.parent
-    if new.origin != Origin.RECOVERY or cluster_id != old.cluster_id:
+    if cluster_id != old.cluster_id:
         return False
     if history_id and old.id:
         return history_id == old.id
@@ -210,15 +210,15 @@ def is_stale(own: Position, mark: HighWaterMark) -> bool:
     return bool(mark.entry_term) and own.term_at(mark.index) not in (None, mark.entry_term)
 
 
-def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool, called: bool) -> Cause | None:
+def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool) -> Cause | None:
     """Return why a member gives way to a peer of another history. None: both continue, and report it.
 
     Only histories that began without anybody's decision give way, or those that an operator has ended.
 
     Args:
         has_data: whether the member has anything but the first entry of a bootstrap.
-        alone: whether its cluster has never had another member.
-        called: whether the peer has called, so that its cluster has a member at this one's address.
+        alone: whether its cluster has never had another member. Such a member dials nobody, so the peer has
+            dialed it, and the peer's cluster has a member at its address.
     """
     ours, theirs = own.history, peer.history
     if supersedes(theirs, ours):
@@ -230,7 +230,7 @@ def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool, called: boo
     # A restore or a recovery changes the cluster ID, but the flags stay as they are.
     renamed = incarnation is not None and theirs.origin in (Origin.RESTORE, Origin.RECOVERY)
     if alone:
-        return Cause.SPLIT if called and (same_name or (incarnation and peer.has_leader)) else None
+        return Cause.SPLIT if same_name or (incarnation and peer.has_leader) else None
     return Cause.EMPTY if not has_data and theirs.landmarks and (same_name or renamed) else None
 
 
