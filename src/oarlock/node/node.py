@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
@@ -35,7 +35,7 @@ from oarlock.node.suspicion import (
     stored_suspicion,
     suspicion_of,
 )
-from oarlock.raft import Member, NodeId
+from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 from oarlock.runtime.cluster_events import EventHistory
 from oarlock.runtime.status import Quarantined, Status, status_without_core
@@ -403,19 +403,39 @@ class Node:
         runtime.failed.add_done_callback(self._remember_failure)
         if invitation is None and not runtime.configuration.voters:
             # It crashed after it got its identity but before it had a log, so it does not know the others.
-            instance.transport.set_members(GROUP, await self._find_others(runtime.node_id))
+            await self._find_others(instance)
         self.runtime = runtime
         await self._application.serve(runtime, instance.parts)
         instance.admission.on_admitted = partial(self._enter, State.SERVING)
         self._enter(State.SERVING if instance.admission.admitted else State.BOOTSTRAPPING)
         return runtime
 
-    async def _find_others(self, own: NodeId) -> Sequence[Member]:
-        bootstrap = self._settings.bootstrap
-        if bootstrap is None:
-            return (await self._join(own)).members
-        urls = set(self._settings.peer_urls)
-        return [member for member in bootstrap.configuration.members if urls.isdisjoint(member.peer_urls)]
+    async def _find_others(self, instance: MemberInstance) -> None:
+        """Give the transport the other members' addresses, unless a leader sends a configuration first."""
+        bootstrap, runtime = self._settings.bootstrap, instance.runtime
+        if bootstrap is not None:
+            urls = set(self._settings.peer_urls)
+            others = [each for each in bootstrap.configuration.members if urls.isdisjoint(each.peer_urls)]
+            instance.transport.set_members(GROUP, others)
+            return
+
+        async def ask() -> None:
+            members = (await self._join(runtime.node_id)).members
+            if not runtime.configuration.voters:
+                instance.transport.set_members(GROUP, members)
+
+        asking = asyncio.create_task(ask())
+        configured = asyncio.create_task(runtime.until(lambda: bool(runtime.configuration.voters)))
+        try:
+            done, _ = await asyncio.wait((asking, configured), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            asking.cancel()
+            configured.cancel()
+            await asyncio.gather(asking, configured, return_exceptions=True)
+        if asking in done:
+            asking.result()
+        if self.state is State.JOINING:
+            self._enter(State.STARTING)
 
     async def _join(self, own: NodeId = 0) -> JoinResponse:
         self._enter(State.JOINING, f"this member asks {', '.join(self._settings.join)} to join their cluster")
