@@ -25,6 +25,7 @@ import oarlock
 from oarlock import sync
 from oarlock.batteries import Dict, Parts, Queue
 from oarlock.client import Client, Leadership
+from oarlock.machine import Machine
 
 class Counter(oarlock.StateMachine):
     def __init__(self) -> None:
@@ -58,15 +59,21 @@ async def use(replica: oarlock.Replica[Counter]) -> None:
     replica.machine.value
 
     await replica.submit(Counter.add, "5")  # E: arg-type
-    await replica.submit(Counter.add)  # E: call-arg|arg-type
+    await replica.submit(Counter.add)  # E: call-arg
     await replica.submit(Counter.add, 5, 6, 7)  # E: call-arg|arg-type
-    await replica.submit(Counter.add, 5, remark="x")  # E: call-arg|arg-type
+    await replica.submit(Counter.add, 5, remark="x")  # E: call-arg
     await replica.submit(Other.act)  # E: arg-type
+    await replica.submit(b"bytes")  # E: arg-type
     text: str = await replica.submit(Counter.add, 5)  # E: arg-type
     text = await replica.query(Counter.read)  # E: arg-type
     text = replica.peek(Counter.read)  # E: assignment
     await replica.query(Counter.read, 1)  # E: call-arg|arg-type
     await replica.within(0.5).submit(Counter.add, "5")  # E: arg-type
+
+async def store(replica: oarlock.Replica[Machine], blocking: sync.Replica[Machine]) -> None:
+    await replica.submit(b"bytes")
+    await (await replica.session()).submit(b"bytes")
+    blocking.session().submit(b"bytes")
 
 async def assemble() -> None:
     peers = {"a": "http://h:1"}

@@ -1,8 +1,7 @@
 """Raft consensus for Python: replicates a state machine durably and linearizably.
 
-This package has the names that most programs need: `Replica`, `StateMachine`, `command`, `query` and the
-exceptions. Each name is imported when it is first used, because a program that needs only the exceptions
-should not have to load everything.
+This package exports the names that most programs need: `Replica`, `StateMachine`, `command`, `query` and the
+exceptions. Names are imported lazily, so that importing only the exceptions is fast.
 """
 
 from __future__ import annotations

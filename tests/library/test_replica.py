@@ -364,7 +364,7 @@ class TestWrongUse:
             ({"listen": "0.0.0.0:1"}, "peer URL '0.0.0.0:1'"),
             (
                 {"initial_cluster": None},
-                "give either initial_cluster, to found a cluster, or join, to join one",
+                "give either initial_cluster, to bootstrap a cluster, or join, to join one",
             ),
             ({"join": "http://h:1"}, "give either"),
             ({"peer_url": "http://h:1"}, "peer_url is only for join"),

@@ -1,4 +1,4 @@
-"""The base class of the replicated collections. It limits how many items they can have."""
+"""The base class of the replicated collections, which enforces their capacity."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from oarlock.machine.generics import Typed
 T = TypeVar("T")
 
 MAXSIZE = 100_000
-"""How many items fit at first. The state is kept in memory."""
+"""The default capacity. The state is kept in memory."""
 
 
 SECONDS_MAX = 24 * 60 * 60.0
-"""The longest time limit."""
+"""The longest timeout or TTL."""
 
 
 def deadline(seconds: float) -> float:
-    """Return the time on the cluster's clock after this many seconds. Raises `UsageError`."""
+    """Return the cluster time `seconds` from now. Raises `UsageError`."""
     if not 0 < seconds <= SECONDS_MAX:
         raise UsageError(f"a time limit must be more than 0 s and at most a day, not {seconds} s")
     return now() + seconds
@@ -47,8 +47,8 @@ class Stored(msgspec.Struct, Generic[T], array_like=True, frozen=True):
 class Battery(Typed, StateMachine):
     """The base class of the replicated collections, queues and locks.
 
-    The command `limit` sets how many items fit. The limit is a part of the replicated state, so every member
-    refuses the same commands.
+    The command `limit` sets the capacity. It is part of the replicated state, so every member rejects the
+    same commands.
     """
 
     def __init__(self) -> None:
@@ -64,18 +64,18 @@ class Battery(Typed, StateMachine):
 
     @query
     def maxsize(self) -> int:
-        """Return how many items fit."""
+        """Return the capacity."""
         return self._maxsize
 
     @command
     def limit(self, maxsize: int) -> None:
-        """Set how many items fit, at first 100,000. Items that are there already stay."""
+        """Set the capacity, initially 100,000 items. Existing items are kept."""
         if maxsize < 0:
             raise ValueError(f"maxsize must not be negative: {maxsize}")
         self._maxsize = maxsize
 
     def _need_room(self, more: int = 1) -> None:
-        """Raise `Full` unless this number of items fits."""
+        """Raise `Full` unless there is capacity for `more` items."""
         if len(self) + more > self._maxsize:
             name = type(self).__name__
             raise Full(
@@ -84,9 +84,9 @@ class Battery(Typed, StateMachine):
             )
 
     def _exact(self, method: Callable[..., Any], *values: Any) -> list[Any]:
-        """Return copies of the arguments of a method, as a member has them that reads the log or a snapshot.
+        """Return copies of a method's arguments, as they would be decoded from the log or a snapshot.
 
-        Commands of a whole machine can pass anything to its parts, and change it later.
+        A command of the enclosing machine can pass any object to a part, and mutate it later.
 
         Raises:
             UsageError: A value does not match its type, or would change.

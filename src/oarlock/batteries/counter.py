@@ -16,10 +16,10 @@ _NUMBER_MAX = 2**63 - 1
 
 
 class Counter(Battery, Incremental, Generic[T]):
-    """Replicated whole numbers, one for each key: ``Counter[str]()``.
+    """Replicated integers, one for each key: ``Counter[str]()``.
 
-    Each number begins at 0. A key whose number is 0 takes no memory: `copy` omits it, and `size`
-    does not count it.
+    Each number starts at 0. A key whose number is 0 takes no memory: `copy` omits it, and `size` does not
+    count it.
     """
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class Counter(Battery, Incremental, Generic[T]):
 
     @command
     def pop(self, key: T) -> int:
-        """Set the number of a key to 0. Return what it was."""
+        """Set the number of a key to 0. Return the previous number."""
         return self._numbers.pop(key, 0)
 
     @command

@@ -30,7 +30,7 @@ class _FrozenItems(Generic[K, V]):
 
 
 class Dict(Battery, Incremental, Generic[K, V]):
-    """A replicated dictionary that keeps the order in which keys were added: ``Dict[str, int]()``.
+    """A replicated dictionary that preserves insertion order: ``Dict[str, int]()``.
 
     A state machine can have a `Dict` as a part, and use it like a `dict`: ``self.stock["oar"] = 5``.
     """
@@ -61,7 +61,7 @@ class Dict(Battery, Incremental, Generic[K, V]):
 
     @command
     def replace(self, key: K, expected: V | None, value: V | None) -> bool:
-        """Set the value of a key if it is the expected one. Return whether it was.
+        """Compare and set: store `value` if the key's value is `expected`, and return whether it was.
 
         None means that there is no such key: ``replace("a", None, 5)`` adds it, and ``replace("a", 5, None)``
         deletes it. Raises `Full`.
@@ -77,7 +77,7 @@ class Dict(Battery, Incremental, Generic[K, V]):
 
     @command
     def update(self, items: dict[K, V]) -> None:
-        """Set several values: all or, if they do not fit, none. Raises `Full`."""
+        """Set several values atomically. Raises `Full`."""
         [items] = self._exact(Dict.update, items)
         self._need_room(sum(key not in self._items for key in items))
         for key in items if self._replaced_values else ():

@@ -32,7 +32,7 @@ class List(Battery, Incremental, Generic[T]):
 
     @command
     def extend(self, items: list[T]) -> None:
-        """Add several items at the end: all or, if they do not fit, none. Raises `Full`."""
+        """Append several items atomically. Raises `Full`."""
         [items] = self._exact(List.extend, items)
         self._need_room(len(items))
         self._items += items
@@ -62,7 +62,7 @@ class List(Battery, Incremental, Generic[T]):
 
     @command
     def remove(self, item: T) -> None:
-        """Remove the first item that is equal to this one. Raises `ValueError` if there is none."""
+        """Remove the first item that equals `item`. Raises `ValueError` if there is none."""
         if item not in self._items:
             raise ValueError("list.remove(x): x not in list")
         index = self._items.index(item)

@@ -15,9 +15,8 @@ T = TypeVar("T")
 class Set(Battery, Incremental, Generic[T]):
     """A replicated set: ``Set[str]()``.
 
-    The items stay in the order in which they were added. This order is the same on every member, so the
-    commands of a state machine may iterate over the set. The order of a Python `set` may differ between
-    members.
+    Items keep their insertion order. Unlike the order of a Python `set`, it is the same on every member, so
+    commands may iterate over the set.
     """
 
     def __init__(self) -> None:
@@ -36,7 +35,7 @@ class Set(Battery, Incremental, Generic[T]):
 
     @command
     def update(self, items: list[T]) -> None:
-        """Add several items: all or, if they do not fit, none. Raises `Full`."""
+        """Add several items atomically. Raises `Full`."""
         [items] = self._exact(Set.update, items)
         new = dict.fromkeys(item for item in items if item not in self._items)
         self._need_room(len(new))
@@ -44,7 +43,7 @@ class Set(Battery, Incremental, Generic[T]):
 
     @command
     def discard(self, item: T) -> bool:
-        """Remove an item. Return whether it was there."""
+        """Remove an item. Return whether it was present."""
         if item not in self._items:
             return False
         del self._items[item]

@@ -28,10 +28,10 @@ def replica_command() -> None:
 @_data_dir
 @_timeout
 def _snapshot(data_dir: Path, timeout: float) -> None:
-    """Let the member that runs in DATA_DIR write a snapshot."""
-    from oarlock.library.admin_requests import give_order
+    """Make the member that is running in DATA_DIR write a snapshot."""
+    from oarlock.library.admin_requests import send_request
 
-    click.echo(f"The member has a snapshot up to index {give_order(data_dir, 'snapshot', timeout)}.")
+    click.echo(f"The member has a snapshot up to index {send_request(data_dir, 'snapshot', timeout)}.")
 
 
 @replica_command.command("backup")
@@ -41,16 +41,16 @@ def _snapshot(data_dir: Path, timeout: float) -> None:
 def _backup(data_dir: Path, file: Path, timeout: float) -> None:
     """Write the state of the member in DATA_DIR to FILE.
 
-    If the member runs, the backup has every command that was answered before. If it was stopped cleanly, the
-    backup has what it had applied by then.
+    If the member is running, the backup includes every command acknowledged so far. If it was stopped
+    cleanly, the backup includes everything that it had applied.
     """
-    from oarlock.library.admin_requests import give_order, is_running
+    from oarlock.library.admin_requests import is_running, send_request
     from oarlock.library.backups import check_target, read_backup, write_backup
     from oarlock.library.replay import newest_snapshot, read_log
 
     check_target(file)
     if is_running(data_dir):
-        give_order(data_dir, "snapshot", timeout)
+        send_request(data_dir, "snapshot", timeout)
     else:
         log = read_log(data_dir)
         if not log.snapshot_index or any(log.commands(after=log.snapshot_index)):
@@ -77,10 +77,10 @@ def _restore(file: Path, data_dir: Path, name: str, initial_cluster: str, token:
 @replica_command.command("upgrade")
 @_data_dir
 def _upgrade(data_dir: Path) -> None:
-    """Switch the cluster to the version of the class that runs in DATA_DIR. There is no way back."""
-    from oarlock.library.admin_requests import give_order
+    """Switch the cluster to the version of the class that runs in DATA_DIR. This cannot be undone."""
+    from oarlock.library.admin_requests import send_request
 
-    click.echo(f"The cluster is at version {give_order(data_dir, 'upgrade', 60.0)}.")
+    click.echo(f"The cluster is at version {send_request(data_dir, 'upgrade', 60.0)}.")
 
 
 def show_backup(file: Path) -> bool:
@@ -104,7 +104,7 @@ def show_commands(data_dir: Path, first: int | None, limit: int) -> None:
 
     log = read_log(data_dir)
     if not any(map(is_call, islice(log.commands(), 1))):
-        return  # it has none, or is a server
+        return  # the log has no commands, or belongs to a server
     commands = list(log.commands(after=(first or 1) - 1))
     shown = commands[max(len(commands) - limit, 0) :] if first is None else commands[:limit]
     click.echo(f"Its snapshot ends at index {log.snapshot_index}. {len(shown)} of {len(commands)} commands:")

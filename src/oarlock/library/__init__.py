@@ -1,8 +1,7 @@
 """The library: replicates a state machine inside the processes of an application.
 
-`replica` has `Replica`, which programs use. `requests` submits commands and queries, and `session` repeats
-commands safely. `leadership` lets a program work only while its member leads, and `changes` reports changes
-of the state. `access` runs the member in the program's own process. `shared` runs it in a separate process,
-which several processes can use. `members` describes and changes the membership, `identity` determines a
-member's IDs, and `assembly` puts a member together.
+`replica` defines `Replica`, the entry point. `requests` submits commands and queries, and `session` retries
+commands safely. `leadership` runs work only on the leader, and `changes` reports state changes. `access` runs
+the member in-process, and `shared` in a separate process that several processes can use. `members` describes
+and changes the membership, `identity` derives a member's IDs, and `assembly` wires a member together.
 """

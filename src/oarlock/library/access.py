@@ -1,4 +1,4 @@
-"""`Access`: what a `Replica` needs from its member, which runs in this process or in another one.
+"""`Access`: the interface between a `Replica` and its member, in this process or in another.
 
 `LocalAccess` runs the member in this process. `oarlock.library.shared` has the other implementation.
 """
@@ -37,15 +37,15 @@ T = TypeVar("T")
 NOT_STARTED = "the replica was not started: use `async with`"
 CLOSED = "the replica was closed"
 ONE_LOOP = "start, use and close a Replica within one asyncio.run, in one process"
-_DOUBTED = "a majority has contradicted this member, and its state is being compared"
+_UNVERIFIED = "this member's results differ from the majority's, and its state is being verified"
 WRITE_SECONDS = 3600.0
-"""The default time limit for a snapshot or a backup."""
+"""Default timeout for a snapshot or a backup."""
 _SWITCH_SECONDS = 2.0
 """How long a command that needs a new version waits for announcements and for the switch."""
 
 
 class ClusterView(msgspec.Struct, frozen=True):
-    """The leader and the members of the cluster, as far as one member knows."""
+    """One member's view of the leader and the membership."""
 
     leads: bool
     """Whether this member is the leader."""
@@ -79,25 +79,25 @@ class Access(ABC):
 
     @abstractmethod
     async def start(self) -> None:
-        """Start the member, and wait until it takes part in the cluster."""
+        """Start the member, and wait until it participates in the cluster."""
 
     @abstractmethod
     def refuse(self) -> None:
-        """Refuse all further requests. Idempotent. Raises `UsageError` on another event loop."""
+        """Reject all further requests. Idempotent. Raises `UsageError` on another event loop."""
 
     @abstractmethod
     async def close(self) -> None:
-        """End the use of the member, after `refuse`. Idempotent."""
+        """Release the member, after `refuse`. Idempotent."""
 
     @property
     @abstractmethod
     def failed(self) -> asyncio.Future[BaseException]:
-        """A future that is done when the member has failed."""
+        """A future that resolves when the member fails."""
 
     @property
     @abstractmethod
     def removed(self) -> asyncio.Future[str]:
-        """A future that is done when the member was removed from the cluster."""
+        """A future that resolves when the member is removed from the cluster."""
 
     @abstractmethod
     def submit(self, command: bytes, timeout: float) -> Awaitable[Any]:
@@ -109,7 +109,7 @@ class Access(ABC):
 
     @abstractmethod
     async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
-        """Read the state linearizably, or with a limited staleness."""
+        """Read the state linearizably, or with bounded staleness."""
 
     @abstractmethod
     def peek(self, question: QueryCall, timeout: float) -> Any:
@@ -117,11 +117,11 @@ class Access(ABC):
 
     @abstractmethod
     def applied_index(self) -> int:
-        """Return the index up to which the member has applied the log, perhaps as of a second ago."""
+        """Return the member's applied index, which may be up to a second old."""
 
     @abstractmethod
     async def next_change(self, after: int) -> StateChange:
-        """Wait, however long, until the state has changed after this index of the log."""
+        """Wait indefinitely for a state change after the given log index."""
 
     @abstractmethod
     async def wait_for_leader(self, timeout: float) -> None:
@@ -149,15 +149,15 @@ class Access(ABC):
 
     @abstractmethod
     def view(self) -> ClusterView | None:
-        """Return what the member knows of the cluster, or None before the start. Works in any thread."""
+        """Return the member's view of the cluster, or None before it has started. Thread-safe."""
 
     @abstractmethod
     def status(self, timeout: float) -> Status:
-        """Return the status of the member. Works in any thread."""
+        """Return the member's status. Thread-safe."""
 
     @abstractmethod
     def check(self) -> None:
-        """Raise the exception that a request from here would raise, if the member cannot be used."""
+        """Raise the exception that a request would raise if the member is unusable."""
 
     @abstractmethod
     def running(self) -> Runtime:
@@ -165,13 +165,13 @@ class Access(ABC):
 
 
 class LocalAccess(Access):
-    """A member that runs in this process, on the event loop that has started it.
+    """A member that runs in this process, on the event loop that started it.
 
     A forked child has no running member: its requests raise `UsageError`.
 
     Attributes:
         sources: The source files of the state machine.
-        code: Their checksum before the start.
+        code: The checksum of those files at startup.
     """
 
     def __init__(self, machine: MachineAdapter, assembly: Assembly) -> None:
@@ -213,12 +213,12 @@ class LocalAccess(Access):
             except DataLost:
                 if not (self._machine.applied_index and self._machine.can_snapshot):
                     raise
-                self._machine.reset()  # it has loaded a snapshot of the data that it now gives up
+                self._machine.reset()  # it has loaded a snapshot of the data that is now quarantined
                 runtime, checked = await self._open(parts)
             self._safeguards = Safeguards(
                 runtime, checked, data_dir, auto_upgrade=self._assembly.auto_upgrade
             )
-            await self._safeguards.start(parts, self._orders())
+            await self._safeguards.start(parts, self._admin_handlers())
             self._own_loop = OwnLoop("this Replica", "replica.submit(…)", ONE_LOOP)
             self._runtime = runtime
             self._parts = parts.pop_all()
@@ -235,7 +235,7 @@ class LocalAccess(Access):
 
     async def close(self) -> None:
         if self._starting is not None and not self._starting.done():
-            self._starting.cancel()  # it may wait for other members, however long that takes
+            self._starting.cancel()  # startup may wait for other members indefinitely
             await asyncio.wait([self._starting])
         await self._parts.aclose()
 
@@ -249,17 +249,17 @@ class LocalAccess(Access):
         self._removed = _follow(self.started().removed, self._removed)
         return self._removed
 
-    # ---- The runtime, for callers that may use it
+    # ---- Runtime accessors
 
     def started(self) -> Runtime:
-        """Return the runtime, even if it has stopped. Raises `Stopped` before the start."""
+        """Return the runtime, even if it has stopped. Raises `Stopped` before startup."""
         if self._runtime is None:
             raise Stopped(NOT_STARTED)
         self._own_loop.check_process()
         return self._runtime
 
     def working(self) -> Runtime:
-        """Return the runtime, for callers in any thread. Raises `Stopped` after the end, too."""
+        """Return the runtime to a caller in any thread. Raises `Stopped` unless the member is running."""
         return self._unless_stopped(self.started())
 
     def _unless_stopped(self, runtime: Runtime) -> Runtime:
@@ -272,7 +272,7 @@ class LocalAccess(Access):
         return runtime
 
     def running(self) -> Runtime:
-        if self._runtime is not None and self._own_loop.is_here:  # which it is not in a forked child
+        if self._runtime is not None and self._own_loop.is_here:  # false in a forked child
             return self._unless_stopped(self._runtime)
         runtime = self.working()
         self._own_loop.check()
@@ -319,7 +319,9 @@ class LocalAccess(Access):
         with suppress(TimeoutError):
             await asyncio.wait_for(runtime.until(decided), min(timeout, _SWITCH_SECONDS))
         if self._machine.version < needed:
-            raise WrongVersion(f"{refusal}: {rollout.obstacle(needed) or 'the switch is under way'}", needed)
+            raise WrongVersion(
+                f"{refusal}: {rollout.obstacle(needed) or 'the switch is in progress'}", needed
+            )
 
     async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
         ask = prepare_query(question.machine, question.method, question.args, question.kwargs)
@@ -327,7 +329,7 @@ class LocalAccess(Access):
         return self.read(ask)
 
     async def barrier(self, timeout: float, max_staleness: float) -> None:
-        """Wait until the state is recent enough, and no majority doubts it."""
+        """Wait until the state is recent enough and is not awaiting verification."""
         await self.running().barrier(timeout, max_staleness)
         if not (trusted := self._safeguards.check.trusted).is_set():
             with suppress(TimeoutError):
@@ -337,7 +339,7 @@ class LocalAccess(Access):
         """Run a query on the event loop, unless the state must not be read."""
         self.started().check_state()
         if not self._safeguards.check.trusted.is_set():
-            raise Busy(_DOUBTED)
+            raise Busy(_UNVERIFIED)
         return self._machine.ask(ask)
 
     def peek(self, question: QueryCall, timeout: float) -> Any:
@@ -393,8 +395,8 @@ class LocalAccess(Access):
         except TimeoutError:
             raise RequestTimeout(timeout, False) from None
 
-    def _orders(self) -> dict[str, Callable[[], Awaitable[int]]]:
-        """Return what the command line may ask for."""
+    def _admin_handlers(self) -> dict[str, Callable[[], Awaitable[int]]]:
+        """Return the handlers of the admin requests from the command line."""
         seconds = self._assembly.limits.request_timeout
         return {
             "snapshot": partial(self.snapshot, None, WRITE_SECONDS),
@@ -421,5 +423,5 @@ class LocalAccess(Access):
 
 
 def _follow(source: asyncio.Future[T], follower: asyncio.Future[T] | None) -> asyncio.Future[T]:
-    """Return a future with the same result, which callers may cancel: a time limit for waiting does that."""
+    """Return a future that mirrors `source` and can be cancelled safely, for example by `wait_for`."""
     return asyncio.shield(source) if follower is None or follower.cancelled() else follower

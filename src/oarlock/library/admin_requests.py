@@ -1,7 +1,7 @@
-"""Lets the command line give an order to a running `Replica`, through files in its data directory.
+"""Passes admin requests from the command line to a running `Replica`, through files in its data directory.
 
-So whoever may write there may give orders, and no port has to be protected. The member removes a file
-`ORDER.ID.order`, does what it says, and writes the outcome to `ORDER.ID.done`.
+File permissions provide the access control, so no port has to be protected. The member deletes the file
+`REQUEST.ID.order`, executes the request, and writes the outcome to `REQUEST.ID.done`.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from oarlock.library.in_thread import in_thread
 from oarlock.storage import DataDir, RealFiles
 from oarlock.storage.datadir import unusable
 
-_LOOK_SECONDS = 0.5
+_SCAN_SECONDS = 0.5
 _POLL_SECONDS = 0.05
 _VALID_SECONDS = 10.0
-"""An older order is ignored, because its sender has given up."""
+"""Older requests are ignored, because their sender has timed out."""
 _NAME = re.compile(r"([a-z]+)\.[0-9a-f]{16}\.(order|done)")
-_ANSWER_BYTES_MAX = 1 << 16
+_RESPONSE_BYTES_MAX = 1 << 16
 
 
 def is_running(data_dir: Path) -> bool:
-    """Return whether a process uses a member's directory. Raises `DataDirError` if it is not one."""
+    """Return whether a process has locked a data directory. Raises `DataDirError` for other directories."""
     if DataDir.identity(data_dir) is None:
         raise DataDirError(f"{data_dir}: this is not a member's data directory")
     try:
@@ -41,24 +41,24 @@ def is_running(data_dir: Path) -> bool:
     return False
 
 
-def give_order(data_dir: Path, order: str, timeout: float) -> int:
-    """Let the running member carry out an order, and return the result. Blocks. Raises `OarlockError`."""
+def send_request(data_dir: Path, request: str, timeout: float) -> int:
+    """Send a request to the running member, and return the result. Blocks. Raises `OarlockError`."""
     if not is_running(data_dir):
-        raise DataDirError(f"{data_dir}: its member does not run")
-    path = data_dir / f"{order}.{secrets.token_hex(8)}.order"
+        raise DataDirError(f"{data_dir}: the member is not running")
+    path = data_dir / f"{request}.{secrets.token_hex(8)}.order"
     done, began = path.with_suffix(".done"), time.monotonic()
     try:
         path.touch()
-        while not (done.exists() and (answer := done.read_bytes()[:_ANSWER_BYTES_MAX]).endswith(b"\n")):
+        while not (done.exists() and (response := done.read_bytes()[:_RESPONSE_BYTES_MAX]).endswith(b"\n")):
             waited = time.monotonic() - began
             if waited > _VALID_SECONDS and path.exists():
                 raise OarlockError(
-                    f"{data_dir}: no Replica takes the order: is it a server, or an old release?"
+                    f"{data_dir}: no Replica accepted the request: is the member a server, or Oarlock 0.1?"
                 )
             if waited > _VALID_SECONDS and not is_running(data_dir) and not done.exists():
-                raise OarlockError(f"{data_dir}: the member has ended before it had finished")
+                raise OarlockError(f"{data_dir}: the member exited before completing the request")
             if waited > timeout:
-                raise OarlockError(f"{data_dir}: the member has not finished within {timeout:g} s")
+                raise OarlockError(f"{data_dir}: the request did not complete within {timeout:g} s")
             time.sleep(_POLL_SECONDS)
     except OSError as error:
         raise unusable(data_dir, error) from None
@@ -66,28 +66,28 @@ def give_order(data_dir: Path, order: str, timeout: float) -> int:
         for each in (path, done):
             with suppress(OSError):
                 each.unlink()
-    text = answer.decode(errors="replace").strip()
+    text = response.decode(errors="replace").strip()
     if not text.isdecimal():
         raise OarlockError(text)
     return int(text)
 
 
-async def take_orders(data_dir: Path, orders: Mapping[str, Callable[[], Awaitable[int]]]) -> None:
-    """Carry out the orders in a data directory. Runs until cancelled."""
+async def serve_requests(data_dir: Path, handlers: Mapping[str, Callable[[], Awaitable[int]]]) -> None:
+    """Execute the admin requests that appear in a data directory. Runs until cancelled."""
     while True:
-        await asyncio.sleep(_LOOK_SECONDS)
+        await asyncio.sleep(_SCAN_SECONDS)
         with suppress(OSError):  # the sender times out
             for path in await in_thread(_collect, data_dir):
-                perform = orders.get(path.name.partition(".")[0])
+                perform = handlers.get(path.name.partition(".")[0])
                 try:
-                    answer = "this release does not know the order" if perform is None else await perform()
+                    response = "unsupported request" if perform is None else await perform()
                 except OarlockError as error:
-                    answer = str(error)
-                await in_thread(path.with_suffix(".done").write_text, f"{answer}\n", "utf-8")
+                    response = str(error)
+                await in_thread(path.with_suffix(".done").write_text, f"{response}\n", "utf-8")
 
 
 def _collect(data_dir: Path) -> list[Path]:
-    """Remove and return the orders, and remove old answers."""
+    """Delete and return the pending requests, and delete stale responses."""
     found = []
     for path in [data_dir / name for name in os.listdir(data_dir) if _NAME.fullmatch(name)]:
         fresh = time.time() - path.stat().st_mtime < _VALID_SECONDS

@@ -1,4 +1,4 @@
-"""Starts the member of a `Replica`: its state machine and its monitoring, on a `Node`."""
+"""Starts the member of a `Replica`: a `Node` with the state machine and the monitoring pages."""
 
 from __future__ import annotations
 
@@ -40,9 +40,9 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     data_dir: Path | None
     """None: keep everything in memory."""
     address: Address
-    """The address to listen on for the other members."""
+    """The listen address for peer traffic."""
     monitor: Address | None
-    """Where to serve the pages for monitoring."""
+    """The listen address for the monitoring pages."""
     certificates: Certificates
     config: Config
     """The core's settings. The `id` is ignored, because the member's ID is determined later."""
@@ -61,10 +61,10 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
                 )
 
     async def start(self, machine: Machine, parts: AsyncExitStack) -> Runtime:
-        """Recover the stored state, and take part in the cluster.
+        """Recover the stored state, and start participating in the cluster.
 
         Args:
-            parts: Receives a callback for each part that has to be closed in the end.
+            parts: Collects the cleanup callbacks.
 
         Raises:
             UsageError, StorageError: See `Replica.start`.
@@ -79,7 +79,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             data_dir=self.data_dir,
             bootstrap=origin.bootstrap,
             join=origin.join,
-            peers=origin.founders,
+            peers=origin.members,
             config=self.config,
             own=self.own,
             policy=self.policy,
@@ -123,7 +123,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Embedded(Application):
-    """A program's own state machine, which exists only once: after its first entry, it cannot begin again."""
+    """An application's state machine: a single instance, which cannot be reopened after its first entry."""
 
     def __init__(self, assembly: Assembly, machine: Machine) -> None:
         self._assembly = assembly
@@ -154,10 +154,10 @@ class _Embedded(Application):
             )
         bootstrap = origin.bootstrap
         foreign = bootstrap is not None and runtime.cluster_id != bootstrap.cluster_id
-        # A new directory is that of a replacement, perhaps in a cluster that has superseded the initial one.
+        # A new directory belongs to a replacement, whose cluster may have superseded the initial cluster.
         if foreign and not self._is_new and not runtime.raft.log.last_index:
             raise DataDirError(
-                f"{data_dir}: belongs to cluster {runtime.cluster_id:x}, which has other founding "
-                "members or another token, and its log is empty: give this member its own data directory, or "
-                "the initial_cluster and token with which it was created"
+                f"{data_dir}: belongs to cluster {runtime.cluster_id:x}, which has different initial "
+                "members or a different token, and its log is empty: give this member its own data "
+                "directory, or the initial_cluster and token with which it was created"
             )

@@ -1,4 +1,4 @@
-"""Backups of a `Replica`: a snapshot in a file of its own."""
+"""Backups of a `Replica`: a snapshot in a standalone file."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def back_up(runtime: Runtime, machine: MachineAdapter, path: Path) -> int:
 
 
 def check_target(path: Path) -> None:
-    """Raise `StorageError` if a backup would be inside a data directory, whose files it could replace."""
+    """Raise `StorageError` if the path is inside a data directory, where a backup could overwrite data."""
     for directory in path.resolve().parents:
         if os.path.exists(directory / "IDENTITY") and os.path.exists(directory / "LOCK"):
             raise StorageError(f"{path}: cannot write the backup into the data directory {directory}")
@@ -46,9 +46,9 @@ def _paced(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def write_backup(path: Path, snapshot: Snapshot, chunks: Iterable[bytes]) -> None:
-    """Write a backup durably, which only its owner can read. Blocks. Raises `StorageError`.
+    """Write and fsync a backup that only its owner can read. Blocks. Raises `StorageError`.
 
-    An existing file is replaced when the new one is complete.
+    An existing file is replaced atomically.
     """
     files, temporary = RealFiles(), None
     try:
@@ -73,7 +73,7 @@ def write_backup(path: Path, snapshot: Snapshot, chunks: Iterable[bytes]) -> Non
 
 
 def read_backup(path: Path) -> tuple[Snapshot, Iterator[bytes]]:
-    """Return the description and the data of a backup or snapshot file, whose blocks are checked on the way.
+    """Return the metadata and the data of a backup or snapshot file. Blocks are verified as they are read.
 
     Raises:
         StorageError: The file cannot be read, or is not a backup. The iterator raises it, too.
@@ -87,7 +87,7 @@ def read_backup(path: Path) -> tuple[Snapshot, Iterator[bytes]]:
     except OSError as error:
         raise StorageError(f"{path}: cannot read the backup: {error.strerror or error}") from None
     except CorruptSnapshot as error:
-        raise StorageError(f"{path}: this is no complete backup of a Replica: {error.reason}") from None
+        raise StorageError(f"{path}: this is not a complete backup of a Replica: {error.reason}") from None
 
     def chunks() -> Iterator[bytes]:
         try:
@@ -102,7 +102,7 @@ def read_backup(path: Path) -> tuple[Snapshot, Iterator[bytes]]:
 
 
 class ReadOnlyFiles(RealFiles):
-    """Opens files without the right to write, which a copy or a backup may lack."""
+    """Opens files read-only, because a copy or a backup may not be writable."""
 
     def open(self, path: Path) -> RealFile:
         return RealFile(os.open(path, os.O_RDONLY))

@@ -1,4 +1,4 @@
-"""`StateChanges`: tells a program that the replicated state has changed at its member.
+"""`StateChanges`: notifies a program when the replicated state changes on its member.
 
 ::
 
@@ -20,22 +20,22 @@ from oarlock.machine import MachineAdapter
 
 
 class StateChange(msgspec.Struct, frozen=True):
-    """A change of the replicated state at this member: all that happened since the previous event."""
+    """A state change on this member, covering everything since the previous event."""
 
     index: int
-    """The position in the log that this member has reached. It grows with each event."""
+    """The member's applied index, which increases with each event."""
     commands: frozenset[str]
     """The names of the commands that ran, such as `add`, or `stock.set` for a part."""
     replaced: bool
-    """Whether a snapshot replaced the whole state. The commands before it are not in `commands`."""
+    """Whether a snapshot replaced the whole state. `commands` omits the commands in the snapshot."""
 
 
 class StateChanges:
-    """An endless iterator over the changes of the state at one member. `Replica.changes` makes it.
+    """An endless iterator over the state changes on one member, returned by `Replica.changes`.
 
     Args:
-        wait: Returns the next change after an index of the log.
-        after: The index at which to begin.
+        wait: Returns the next change after a log index.
+        after: The index after which to start.
     """
 
     def __init__(self, wait: Callable[[int], Awaitable[StateChange]], after: int) -> None:
@@ -49,12 +49,12 @@ class StateChanges:
         """Wait for the next change. Raises `Stopped` when this member stops."""
         while True:
             change = await self._wait(self._index)
-            if change.index > self._index:  # no other task has got it
+            if change.index > self._index:  # unless another task has consumed it
                 self._index = change.index
                 return change
 
 
 def change_since(machine: MachineAdapter, index: int) -> StateChange:
-    """Return all that has changed after this index of the log."""
+    """Return everything that has changed after the given log index."""
     commands = frozenset(name for name, run in machine.last_run.items() if run > index)
     return StateChange(machine.applied_index, commands, machine.replaced_at > index)

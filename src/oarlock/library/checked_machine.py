@@ -1,9 +1,9 @@
 """`CheckedMachine`: checks that a replay reproduces what the member has acknowledged.
 
-After a start, a member applies the log since its last snapshot again, with today's code. If that code has
-changed, the old commands may have another effect, and acknowledged writes would vanish on all members alike.
-So the member records a checksum of each result, and now and then of the state, and compares the replay with
-them. At a difference it applies nothing more, and so writes no snapshot that would make the loss permanent.
+On startup, a member replays the log since its last snapshot with the current code. If the code has changed,
+old commands may have a different effect, and acknowledged writes would vanish on all members alike. The
+member therefore records a checksum of each result, and periodically of the state, and compares the replay
+with these checksums. On a mismatch it halts, so that no snapshot makes the loss permanent.
 """
 
 from __future__ import annotations
@@ -27,19 +27,19 @@ from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.datadir import DataDir, unusable
 
 _STATES_MAX = 16
-"""Number of recorded states that a replay checks. More of them narrow down the guilty commands."""
+"""Number of recorded states that a replay checks. Each one narrows down the offending commands."""
 _STATE_SECONDS = 1.0
-"""Time for that. The last state is checked in any case."""
+"""Time budget for checking states. The last state is always checked."""
 _INITIAL = "INITIAL"
 """The file with the initial state of a `Machine`."""
 _BEGINNING = Snapshot(1, 1, Configuration(voters=(1,)), 1)
-"""A valid description for that file, which nothing reads."""
+"""Placeholder metadata for the file `INITIAL`. It is never read."""
 NAMES_MAX = 5
 """Number of commands that are named if a state differs."""
 
 
 class ReplayDiffers(IncompatibleCode):
-    """A replayed command has another effect than it had when it was first applied.
+    """A replayed command had a different effect when it was first applied.
 
     Attributes:
         difference: The command and its index, without advice.
@@ -55,13 +55,14 @@ class CheckedMachine:
     """The state machine as the runtime sees it: a `MachineAdapter` whose results are recorded and checked.
 
     Args:
-        data_dir: The member's directory, which is first read with the first entry. None: nothing is stored.
+        data_dir: The data directory, which is read when the first entry is applied. None: nothing is stored.
 
     Attributes:
         files: The stored checksums, from the first entry on.
         halted: Returns why the state must not go into a snapshot, or None.
-        closing: Whether the member shuts down. It need not write a snapshot then, so it takes no risk.
-        snapshot_problem: Why the latest capture has failed, or "".
+        closing: Whether the member is shutting down. The snapshot is optional then, so it is verified
+            strictly.
+        snapshot_problem: Why the latest capture failed, or "".
     """
 
     def __init__(self, adapter: MachineAdapter, data_dir: Path | None) -> None:
@@ -76,7 +77,7 @@ class CheckedMachine:
         self._recorded = RecordedChecksums()
         self._stops: dict[int, list[Callable[[], None]]] = {}
         self._equal_at = 0
-        """The latest index at which the replayed state is known to be the recorded one."""
+        """The latest index at which the replayed state is known to match the recorded state."""
         self._seconds = 0.0
 
     @property
@@ -88,7 +89,7 @@ class CheckedMachine:
         return self.adapter.can_snapshot
 
     def at(self, index: int, call: Callable[[], None]) -> None:
-        """Call a function when the state is exactly that at a later index, unless a snapshot skips it."""
+        """Schedule a callback for when exactly this index is applied, unless a snapshot skips the index."""
         self._stops.setdefault(index, []).append(call)
 
     def expect(self, recorded: RecordedChecksums) -> None:
@@ -154,7 +155,7 @@ class CheckedMachine:
             self._read_checksums(self._data_dir)
 
     def _rewind(self, machine: Machine) -> None:
-        """Bring a `Machine` that has kept its state back to the beginning, because there is no snapshot."""
+        """Reset a persistent `Machine` to its initial state, because there is no snapshot to start from."""
         path = None if self._data_dir is None else self._data_dir / _INITIAL
         if not machine.applied_index:
             if path is not None and machine.can_snapshot:

@@ -1,8 +1,9 @@
 """`ChecksumFiles`: stores the checksums of what a member has applied, so that a replay can be checked.
 
-The directory has files of about a megabyte, each named after the first index that it may contain. A record
-is written before its commands are answered, but only synced every few seconds. So it survives the end of the
-process, and a power failure loses the latest ones. Missing records only leave their commands unchecked.
+The directory contains files of about a megabyte, each named after the first index that it may contain. A
+record is written before its commands are acknowledged, but fsync runs only every few seconds. Records
+therefore survive a process crash, while a power failure loses the latest ones. Commands without a record are
+not checked.
 """
 
 from __future__ import annotations
@@ -32,14 +33,14 @@ _HEADER = struct.Struct("<BQI")
 """The kind of a record, an index, and the size of the data. The data and a CRC-32 of both follow."""
 _CRC_BYTES = 4
 _OWNER, _RESULTS, _STATE = 1, 2, 3
-"""Kinds of records. A file begins with its owner, whose member ID is in place of the index."""
+"""Kinds of records. A file starts with an owner record, which has the member ID in the index field."""
 
 
 class RecordedChecksums:
     """The checksums that earlier runs of a member have stored.
 
     Attributes:
-        results: The first index and the checksums of each unbroken part of the log, in order.
+        results: The first index and the checksums of each contiguous range of the log, in order.
         states: The checksums of the state, by index.
         last: The last index with a result.
     """
@@ -58,7 +59,7 @@ class RecordedChecksums:
 
 
 def read_checksums(directory: Path, owner: int) -> RecordedChecksums:
-    """Read the records of the member with this ID, and change nothing. Raises `OSError`."""
+    """Read the records of the given member, without modifying any file. Raises `OSError`."""
     found = RecordedChecksums()
     for path in _files(directory):
         records = _records(path.read_bytes())
@@ -76,8 +77,8 @@ class ChecksumFiles:
     """Appends the checksums of one member. If the disk fails, the member continues without them.
 
     Args:
-        owner: The member's ID. Checksums of an earlier member in this directory do not count.
-        last: The last index whose result is stored already.
+        owner: The member's ID. Checksums of an earlier member in this directory are ignored.
+        last: The last index whose result is already stored.
     """
 
     def __init__(self, directory: Path, owner: int, last: int) -> None:
@@ -91,7 +92,7 @@ class ChecksumFiles:
         self._failing = False
 
     def add_results(self, first: int, sums: bytes) -> None:
-        """Store the checksums from an index on, as far as they are new."""
+        """Store the checksums that start at index `first`, skipping those already stored."""
         if first <= self._last:
             first, sums = self._last + 1, sums[SUM_BYTES * (self._last + 1 - first) :]
         if sums:
@@ -143,7 +144,7 @@ class ChecksumFiles:
         self._directory.mkdir(exist_ok=True)
         self._path, self._size = self._directory / f"{self._last + 1:016x}.sums", 0
         for path in _files(self._directory):
-            if path > self._path:  # of an earlier member
+            if path > self._path:  # left by an earlier member
                 path.unlink()
         self._unsynced.add(self._directory)
         return os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)

@@ -1,7 +1,7 @@
 """Waits for a data directory that the previous process of a program has not released yet.
 
-A web server that reloads starts the new worker while the old one finishes its requests. gunicorn shuts down
-if the new one fails.
+On reload, a web server starts the new worker while the old worker is still finishing its requests. gunicorn
+shuts down if the new worker fails.
 """
 
 from __future__ import annotations
@@ -19,26 +19,26 @@ from oarlock.errors import DataDirError
 T = TypeVar("T")
 
 HANDOVER_SECONDS = 35.0
-"""gunicorn and Kubernetes give a process 30 seconds to end."""
+"""gunicorn and Kubernetes give a process 30 seconds to exit."""
 _POLL_SECONDS = 0.05
 
 _log = logging.getLogger("oarlock.library")
 
 
 async def when_released(directory: Path | None, start: Callable[[], Awaitable[T]]) -> T:
-    """Start a member, and try again for a while if another process has locked its data directory."""
+    """Start a member, retrying for a while if another process has locked its data directory."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + HANDOVER_SECONDS
-    told = False
+    logged = False
     while True:
         try:
             return await start()
         except DataDirError as error:
             if directory is None or not _is_locked(error) or _is_ours(directory) or loop.time() >= deadline:
                 raise
-            if not told:
+            if not logged:
                 _log.warning("waiting up to %g s for the data directory: %s", HANDOVER_SECONDS, error)
-                told = True
+                logged = True
         await asyncio.sleep(_POLL_SECONDS)
 
 

@@ -1,8 +1,8 @@
 """Derives the IDs of a `Replica`'s initial cluster from its arguments.
 
-The IDs of founding members are derived from their names and the cluster's token, so every member can compute
-them. Members that are added later get random IDs. So if the name of a removed member is used again, the new
-member still has a different ID. From a member's second start on, its IDs come from its data directory.
+The IDs of the initial members are derived from their names and the cluster token, so every member can compute
+them. Members that are added later get random IDs, so reusing the name of a removed member does not reuse its
+ID. After the first start, a member reads its IDs from its data directory.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from oarlock.transport import parse_peer_url
 
 
 class BootstrapArguments(msgspec.Struct, frozen=True):
-    """The arguments that determine the IDs of a new `Replica`: it either founds a cluster or joins one."""
+    """The arguments that determine the IDs of a new `Replica`: it bootstraps a cluster or joins one."""
 
     name: str
     token: str
     peer_url: str
     """The URL at which the other members reach this one."""
-    founders: tuple[Member, ...] = ()
+    members: tuple[Member, ...] = ()
     """The members of the initial cluster. Empty if this member joins a cluster."""
     join: tuple[str, ...] = ()
     """Peer URLs of members of the cluster to join."""
@@ -42,7 +42,7 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
     ) -> BootstrapArguments:
         """Check the arguments of a `Replica`. Raises `UsageError`."""
         if (initial_cluster is None) == (join is None):
-            raise UsageError("give either initial_cluster, to found a cluster, or join, to join one")
+            raise UsageError("give either initial_cluster, to bootstrap a cluster, or join, to join one")
         if not name:
             raise UsageError("name must not be empty")
         if join is not None:
@@ -56,32 +56,32 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
             return cls(name, token, peer_url, join=urls)
         if peer_url is not None:
             raise UsageError("peer_url is only for join: initial_cluster already has this member's URL")
-        founders = founding_members(initial_cluster or {}, token)
-        own = next((member for member in founders if member.name == name), None)
+        members = initial_members(initial_cluster or {}, token)
+        own = next((member for member in members if member.name == name), None)
         if own is None:
-            known = ", ".join(member.name for member in founders)
+            known = ", ".join(member.name for member in members)
             raise UsageError(f"name {name!r} is not in initial_cluster, which has {known}")
-        return cls(name, token, own.peer_urls[0], founders)
+        return cls(name, token, own.peer_urls[0], members)
 
     @property
     def bootstrap(self) -> Bootstrap | None:
-        """The cluster that this member begins if it has no data; None if it joins one."""
-        if not self.founders:
+        """The cluster that this member bootstraps if it has no data; None if it joins one."""
+        if not self.members:
             return None
         return Bootstrap(
-            cluster_id(self.token, (founder.name for founder in self.founders)),
+            cluster_id(self.token, (member.name for member in self.members)),
             member_id(self.token, self.name),
-            Configuration(voters=tuple(founder.id for founder in self.founders), members=self.founders),
+            Configuration(voters=tuple(member.id for member in self.members), members=self.members),
         )
 
 
 def member_id(token: str, name: str) -> int:
-    """Derive a founding member's ID from its name, so that it stays the same if the address changes."""
+    """Derive an initial member's ID from its name, so that the ID survives a change of address."""
     return _derived_id(b"member", token, name)
 
 
 def cluster_id(token: str, names: Iterable[str]) -> int:
-    """Derive the ID of the cluster that these members found."""
+    """Derive the cluster ID from the names of the initial members."""
     return _derived_id(b"cluster", token, *sorted(names))
 
 
@@ -94,7 +94,7 @@ def _derived_id(kind: bytes, *parts: str) -> int:
     return int.from_bytes(digest.digest(), "big") or 1
 
 
-def founding_members(initial_cluster: Mapping[str, str] | str, token: str) -> tuple[Member, ...]:
+def initial_members(initial_cluster: Mapping[str, str] | str, token: str) -> tuple[Member, ...]:
     """Return all members of the initial cluster, sorted by ID. Raises `UsageError`."""
     if isinstance(initial_cluster, str):
         pairs = [part.strip().partition("=") for part in initial_cluster.split(",") if part.strip()]

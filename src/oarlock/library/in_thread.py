@@ -1,4 +1,4 @@
-"""`in_thread`: runs the regular chores of a `Replica` in a worker thread, as long as there is one."""
+"""`in_thread`: runs the blocking maintenance work of a `Replica` in a worker thread, if one is available."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ Ts = TypeVarTuple("Ts")
 
 
 async def in_thread(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
-    """Call a function in a worker thread, or in this one if Python has stopped its executors.
+    """Call a function in a worker thread, or inline if Python has shut down its executors.
 
-    It does when the main thread ends, although a replica may still run in another thread.
+    Python shuts them down when the main thread exits, although a replica may still run in another thread.
     """
     try:
         call = asyncio.get_running_loop().run_in_executor(None, function, *arguments)

@@ -1,4 +1,4 @@
-"""`ReplicaLeadership`: lets a program work only while its member leads the cluster.
+"""`ReplicaLeadership`: runs work only while the program's member is the leader.
 
 ::
 
@@ -7,10 +7,9 @@
     async with replica.leadership() as leading:    # leads once
         await work(leading)
 
-If a process is suspended while its member leads, another member may be elected. When the process continues,
-it works for a moment as if its member still led. So pass the fencing token to whatever the work changes, such
-as a database. Each new leader has a higher token, so the database can refuse a token that is lower than one
-it has seen.
+If the leader's process is suspended, another member may be elected. When the process resumes, it briefly acts
+as if it were still the leader. Pass the fencing token to whatever the work modifies, such as a database: each
+new leader has a higher token, so the database can reject tokens below the highest it has seen.
 """
 
 from __future__ import annotations
@@ -31,19 +30,19 @@ R = TypeVar("R")
 _log = logging.getLogger("oarlock.library")
 
 PAUSE_SECONDS = 0.1
-"""Pause before another attempt to lead."""
+"""Delay before waiting for the leadership again."""
 
 
 class ReplicaLeadership:
-    """The leadership of this member, for one `async with` block or for a job. `Replica.leadership` makes it.
+    """The leadership of this member, for one `async with` block or a job. See `Replica.leadership`.
 
     Attributes:
-        token: The fencing token: a number that is higher than that of every earlier leader. It is the term.
+        token: The fencing token, which is higher than that of every earlier leader. It equals the term.
     """
 
     _runtime: Runtime
     _block: asyncio.Timeout
-    """Cancels the block. It never expires, except when the leadership is lost."""
+    """Cancels the block. It expires only when the leadership is lost."""
     _loss: asyncio.Task[LeadershipLost]
 
     def __init__(self, access: Access) -> None:
@@ -53,12 +52,12 @@ class ReplicaLeadership:
     async def run(self, job: Callable[[ReplicaLeadership], Awaitable[R]]) -> R:
         """Run a job whenever this member leads, and return its result.
 
-        When this member loses the leadership, the job is cancelled, and called again when this member leads
-        again, however long an outage lasts. So the job must be ready to be cancelled at any `await`, and to
-        begin again here or at another member.
+        When this member steps down, the job is cancelled. It is restarted when this member is elected again,
+        however long an outage lasts. The job must therefore tolerate cancellation at any `await`, and a
+        restart on any member.
 
-        If the job raises `RequestTimeout`, `OutcomeUnknown` or `Busy`, it is called again, too, because these
-        are signs of an outage. Any other exception is raised here. This member then continues to lead.
+        The job is also restarted if it raises `RequestTimeout`, `OutcomeUnknown` or `Busy`, which indicate an
+        outage. Any other exception propagates, and this member remains the leader.
 
         Args:
             job: A coroutine function. Its argument is the leadership, with the fencing token.
@@ -80,7 +79,7 @@ class ReplicaLeadership:
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def __aenter__(self) -> ReplicaLeadership:
-        """Wait until this member leads, has confirmed it, and has applied what earlier leaders committed."""
+        """Wait until this member is the confirmed leader and has applied all earlier committed entries."""
         self._runtime = runtime = self._access.running()
         if self.token:
             raise UsageError("this leadership was used before: call replica.leadership() for each block")
@@ -106,20 +105,20 @@ class ReplicaLeadership:
         try:
             await self._block.__aexit__(kind, error, traceback)
         except TimeoutError:
-            kind = None  # the cancellation came from here
+            kind = None  # the cancellation was ours
         if lost and kind is None:
             raise self._loss.result() from None
 
     def check(self) -> None:
         """Raise `LeadershipLost` if this member may have lost the leadership. This sends no message.
 
-        The block is cancelled automatically, but only at an `await`. So call this after a long computation.
+        The block is cancelled automatically, but only at an `await`, so call this after a long computation.
         """
         if not self._runtime.leads(self.token):
             raise self._lost()
 
     async def _cancel_when_lost(self) -> LeadershipLost:
-        """Cancel the block when this member loses the leadership or begins to hand it over."""
+        """Cancel the block when this member steps down or starts a leadership transfer."""
         raft, token = self._runtime.raft, self.token
         try:
             await self._runtime.until(
@@ -134,15 +133,15 @@ class ReplicaLeadership:
     def _lost(self, reason: str = "") -> LeadershipLost:
         raft = self._runtime.raft
         if raft.transferring:
-            reason = "it hands over to another one"
+            reason = "it is transferring the leadership"
         elif raft.role is Role.LEADER:
-            reason = reason or "it has not heard from a majority lately"
-        because = reason or raft.leaderless_because or "another one was elected"
+            reason = reason or "it has lost contact with the quorum"
+        because = reason or raft.leaderless_because or "another member was elected"
         return LeadershipLost(f"this member no longer leads in term {self.token}: {because}")
 
 
 def is_interruption(error: Exception) -> bool:
-    """Return whether the leader's job is to be called again after this exception. Then log it."""
+    """Return whether a job should be restarted after this exception, and log the exception if so."""
     if isinstance(error, ExceptionGroup):  # from an `asyncio.TaskGroup` in the job
         return all(map(is_interruption, error.exceptions))
     interrupted = isinstance(error, LeadershipLost | RequestTimeout | OutcomeUnknown | Busy)

@@ -1,6 +1,6 @@
-"""Describes and changes a cluster's membership, for applications that know the members by name.
+"""Describes and changes a cluster's membership, identifying members by name.
 
-The core only knows members by ID. The leader decides which changes are allowed: see
+The core identifies members by ID. The leader decides which changes are allowed: see
 `oarlock.raft.reconfiguration`.
 """
 
@@ -74,7 +74,7 @@ def new_member(name: str, peer_url: str) -> Member:
 
 
 def disconnected_peers(status: Status) -> str:
-    """Describe in one line the members to which this one has no connection, and why; "" if there are none."""
+    """Describe in one line which peers are disconnected, and why; "" if all are connected."""
     return "; ".join(
         f"{peer.name or peer.id} at {connection.address}: {connection.last_error or 'no connection yet'}"
         for peer in status.peers
@@ -92,7 +92,7 @@ async def change_with_new_voters(
     """Add members as learners, wait until they have caught up, and promote them as a part of `change`.
 
     Args:
-        commit: Makes one change, within the given number of seconds.
+        commit: Commits one change, with a timeout in seconds.
         add: The names and peer URLs of the new members.
         timeout, progress: See `Replica.change_members`, also for the exceptions.
     """

@@ -1,8 +1,8 @@
-"""Makes a `Replica` as easy to watch as a server: its health, its metrics, and pages over HTTP.
+"""Gives a `Replica` the monitoring of a server: health checks, metrics and status pages over HTTP.
 
-The pages are those of `oarlock.monitoring`, which a server has, too. `oarlock doctor` and `oarlock lab` read
-them. Each member puts the address of its pages into the cluster's configuration, where a server has its
-client URLs. So one address is enough to find the pages of all members.
+The pages come from `oarlock.monitoring`; `oarlock doctor` and `oarlock lab` read them. Each member publishes
+their address as its client URL in the cluster configuration, so one address is enough to discover all
+members.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
 
 _LOOPBACK = "127.0.0.1"
 _GRACE_SECONDS = 0.5
-"""Time to answer the last requests at the end."""
+"""Grace period for in-flight requests at shutdown."""
 
 
 def page_address(monitor: int | str | None) -> Address | None:
-    """Return where to serve the pages, from the argument `monitor` of a `Replica`. Raises `UsageError`."""
+    """Parse the `monitor` argument of a `Replica` into a listen address. Raises `UsageError`."""
     if monitor is None:
         return None
     text = str(monitor)
@@ -43,9 +43,9 @@ def page_address(monitor: int | str | None) -> Address | None:
 
 
 def page_urls(address: Address | None, peer_url: str) -> tuple[str, ...]:
-    """Return the URL of the pages for the cluster's configuration, or none if only this machine reaches them.
+    """Return the URL to advertise for a listen address, or none if other machines cannot reach it.
 
-    If the members are on one machine, that is enough.
+    A loopback address is advertised if the peer URL is on loopback, too.
 
     Args:
         address: Where the pages are served.
@@ -76,13 +76,13 @@ def serve_pages(
 ) -> Callable[[], Awaitable[None]]:
     """Serve a member's pages as soon as it has to wait, if there is an address for them.
 
-    Not earlier, because the process that still has the data directory has the address, too.
+    Listening earlier would fail while the previous process still holds the data directory and the address.
 
     Args:
-        parts: Receives a callback for each part that has to be closed in the end.
+        parts: Collects the cleanup callbacks.
 
     Returns:
-        A function that serves the pages at once, and raises `UsageError` if the address cannot be used.
+        A function that starts listening immediately, and raises `UsageError` if the address cannot be used.
     """
     if address is None:
         return partial(asyncio.sleep, 0)
@@ -112,22 +112,22 @@ def serve_pages(
     return listen
 
 
-def check_health(ask: Callable[[], Status]) -> Health:
-    """Return whether a member can serve requests, from its status or from the reason why there is none."""
+def check_health(get_status: Callable[[], Status]) -> Health:
+    """Return whether a member can serve requests, based on its status or the error in getting it."""
     try:
-        return health_because(problem_of(ask()))
+        return health_because(problem_of(get_status()))
     except OarlockError as error:
         return health_because(str(error))
 
 
-def make_collector(ask: Callable[[], Status]) -> Collector:
+def make_collector(get_status: Callable[[], Status]) -> Collector:
     """Return a collector of a member's metrics, for a registry of `prometheus_client`."""
     from oarlock.monitoring.metrics import MemberCollector, member_metrics
 
     def collect() -> Iterable[Metric]:
         try:
-            return member_metrics(ask())
+            return member_metrics(get_status())
         except OarlockError:
-            return ()  # it does not run: the program's other metrics are still wanted
+            return ()  # the member is not running; do not break the program's other metrics
 
     return MemberCollector(collect)

@@ -1,4 +1,4 @@
-"""Reads the log of a `Replica` that does not run: to list its commands, or to try them with new code."""
+"""Reads the log of a stopped `Replica`, to list its commands or to replay them with new code."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ class Replayed(msgspec.Struct, frozen=True):
     commands: int
     """Number of commands that were applied."""
     compared: int
-    """Number of those whose results the member had recorded."""
+    """Number of applied commands that had a recorded result."""
     version: int
-    """The version at which the state machine is in the end."""
+    """The final version of the state machine."""
 
 
 class StoredLog(NamedTuple):
@@ -80,7 +80,7 @@ def read_log(data_dir: Path) -> StoredLog:
 
 
 def is_call(command: Command) -> bool:
-    """Return whether a command is one of a `Replica`, and not of the key-value store."""
+    """Return whether a command belongs to a `Replica` rather than to the key-value store."""
     try:
         decode_call(command.data)
     except DECODE_ERRORS:
@@ -111,14 +111,14 @@ def listing(log: StoredLog, commands: Iterable[Command]) -> Iterator[str]:
 
 
 def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
-    """Try new code on a backup, or on a copy of a data directory, and change neither. This function blocks.
+    """Test new code against a backup or a copy of a data directory, without modifying it. Blocks.
 
-    It loads the snapshot, applies the log after it, and compares each result with the recorded one. If the
-    log is still whole, it applies all of it, too. Then it runs the upgrades that are due, and checks that a
-    snapshot can be written. A backup has no log.
+    The function loads the snapshot, applies the log after it, and compares each result with the recorded
+    result. If the log was never compacted, it applies the whole log instead. It then runs the pending
+    upgrades, and checks that a snapshot can be written. A backup has no log.
 
     Args:
-        machine: The state machine, in its initial state. It has the final state afterwards.
+        machine: The state machine, in its initial state. It is left in the final state.
 
     Raises:
         IncompatibleCode: A command behaves differently or is missing, or the snapshot does not fit. The
@@ -145,8 +145,8 @@ def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
     try:
         checked.apply(commands, commands[-1].index if commands else adapter.applied_index)
     except ReplayDiffers as error:
-        guilty = [describe(each) for each in commands if each.index == error.index]
-        raise IncompatibleCode(": ".join([error.difference, *guilty])) from None
+        offending = [describe(each) for each in commands if each.index == error.index]
+        raise IncompatibleCode(": ".join([error.difference, *offending])) from None
     index = adapter.applied_index + 1
     if adapter.version < adapter.code_version:
         adapter.apply([Command(index, 0, encode_switch(adapter.code_version))], index)

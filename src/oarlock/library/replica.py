@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 M = TypeVar("M", bound=StateMachine | Machine)
 
 _CHANGE_SECONDS = 300.0
-"""Enough time to start new members, which then have to catch up."""
+"""Long enough to start new members and let them catch up."""
 _in_use: WeakValueDictionary[int, StateMachine | Machine] = WeakValueDictionary()
 """State machines that have a replica, by `id`. A second replica would apply every command again."""
 
@@ -65,11 +65,11 @@ class Replica(Requests[M]):
             await replica.submit(Counter.add, 5)
             await replica.query(Counter.read)
 
-    The founding members are started with the same `initial_cluster` and `token`, each with its own `name` and
-    `data_dir`. To add a member later, call `add_member` on any member, and start the new one with `join` in
-    place of `initial_cluster`. From its second start on, a member's identity comes from its data directory,
-    and the other members and their addresses come from the log. A `Replica` can be started only once. To
-    restart a member, create a new `Replica` with a new state machine.
+    Start the initial members with the same `initial_cluster` and `token`, each with its own `name` and
+    `data_dir`. To add a member later, call `add_member` on any member, and start the new member with `join`
+    instead of `initial_cluster`. After the first start, a member reads its identity from its data directory,
+    and the membership from the log. A `Replica` can be started only once: to restart a member, create a new
+    `Replica` with a new state machine.
 
     Args:
         machine: The state machine, in its initial state. The snapshot and the log restore its state. After
@@ -78,42 +78,43 @@ class Replica(Requests[M]):
         data_dir: The directory for this member's data, created if it does not exist. None keeps everything in
             memory, which is only for tests: such a member must not be restarted, because it forgets its
             votes.
-        initial_cluster: The names and peer URLs of the founding members, including this one, as a mapping or
+        initial_cluster: The names and peer URLs of the initial members, including this one, as a mapping or
             as ``a=http://host:port,b=…``.
         join: The peer URLs of one or several members of an existing cluster, to join it. Use either this or
             `initial_cluster`.
         peer_url: Only with `join`: the URL with which this member was added.
-        listen: The URL to listen on for the other members. None: this member's peer URL.
+        listen: The URL to listen on for peer traffic. None: this member's peer URL.
         tls: The certificates for https URLs. With a `trusted_ca_file`, the members verify each other. Without
             TLS, anyone who can connect to the port can pose as a member.
         token: A name that distinguishes clusters whose members have the same names.
         election_timeout: Seconds without a leader before a member starts an election. It should be at least
-            ten times the time for a message and a write to the disk.
+            ten times the network round trip plus the fsync latency.
         heartbeat_interval: Seconds between a leader's heartbeats, at most a fifth of the election timeout.
-        request_timeout: The time limit in seconds for each request. The method `within` sets another one.
-        priority: The preference for this member as leader. A leader hands over to a member that has caught up
-            and has a higher priority. None keeps the stored priority, which is 0 for a new member.
+        request_timeout: The timeout in seconds for each request. `within` overrides it.
+        priority: The preference for this member as leader. A leader transfers leadership to an up-to-date
+            member with a higher priority. None keeps the stored priority, which is 0 for a new member.
         lease_reads: Let the leader answer queries without contacting a majority each time (section 6.4.1 of
             the Raft dissertation). Their correctness then depends on the clocks: none may run more than 10 %
             faster or slower than another. All members need the same setting and the same election timeout.
         snapshots: When to write a snapshot, and how much of the log to keep. This only applies to state
             machines with the methods `snapshot` and `restore`.
-        limits: How many requests may wait at this member. At the limit, new requests fail with `Busy`; they
-            can be sent again later.
+        limits: How many requests may wait at this member. At the limit, new requests fail with `Busy` and can
+            be retried later.
         monitor: Where to serve the pages for `oarlock doctor`, `oarlock lab`, Prometheus and probes: a port
             on 127.0.0.1, or a URL such as ``http://0.0.0.0:7101``. Anyone who can connect can read them.
             None: they are not served.
-        unsafe_skip_founding_check: Take part immediately with an empty `data_dir`. Normally, a founding
+        unsafe_skip_founding_check: Participate immediately with an empty `data_dir`. Normally, an initial
             member first waits until enough of the others have confirmed that it never had data: in a cluster
             of three, both other members; in a cluster of five, three of the other four. If this check is
             skipped for a member that did have data, acknowledged commands may be lost.
         auto_upgrade: Whether the cluster switches to a new `version` of the state machine as soon as all
-            members have it. If one member says False, only `upgrade` does, so a rollback stays possible.
-        auto_replace: Whether a member whose data is lost, damaged or stale asks the cluster for a new ID, and
-            keeps that data in quarantine. If False, `start` waits until `oarlock member replace` was run.
+            members have it. If any member passes False, only `upgrade` switches, so a rollback stays
+            possible.
+        auto_replace: Whether a member whose data is lost, damaged or stale quarantines that data and requests
+            a new ID. If False, `start` waits for `oarlock member replace`.
         shared: Whether all processes of this machine that use this `data_dir`, such as the workers of a web
-            server, share one member. The member then runs in a process of its own, which starts
-            automatically, and again if it dies: see `oarlock.library.shared`.
+            server, share one member. The member then runs in a separate process, which is started and
+            restarted automatically: see `oarlock.library.shared`.
 
     Raises:
         UsageError: An argument is invalid.
@@ -190,13 +191,13 @@ class Replica(Requests[M]):
             state = "a copy in a forked process"
         return f"<Replica {self._name!r} of {type(self.machine).__name__}, {state}>"
 
-    # ---- Start and end
+    # ---- Startup and shutdown
 
     async def start(self) -> None:
-        """Recover the stored state and take part in the cluster. ``async with`` calls this and `close`.
+        """Recover the stored state and participate in the cluster. ``async with`` calls this and `close`.
 
-        A member that joins a cluster asks for its identity first, for up to 30 seconds. If it has lost its
-        data, it waits until a majority of the others runs. `close` ends that.
+        A joining member first requests its identity, for up to 30 seconds. A member that has lost its data
+        waits until a majority of the others is running. `close` aborts the wait.
 
         Raises:
             UsageError: The member cannot listen on its address, a certificate cannot be used, the cluster to
@@ -212,8 +213,8 @@ class Replica(Requests[M]):
     async def close(self) -> None:
         """Shut down. Pending requests fail with `Stopped`. The stored data is kept. Idempotent.
 
-        A leader hands over its leadership first, so that the others can continue immediately. Then the
-        member writes a snapshot, so that changed code need not run old commands again.
+        A leader first transfers its leadership, so that the cluster need not wait for an election. The member
+        then writes a snapshot, so that changed code does not have to replay old commands.
         """
         self._access.refuse()
         for session in list(self._sessions):
@@ -231,17 +232,17 @@ class Replica(Requests[M]):
 
     @property
     def failed(self) -> asyncio.Future[BaseException]:
-        """A future that is done when this member has failed, for example its disk. The error is its result.
+        """A future that resolves to the error when this member fails, for example on a disk failure.
 
-        All requests then raise `Stopped`. End the process; the member recovers when it is started again.
+        All requests then raise `Stopped`. Exit the process; the member recovers when it is restarted.
         """
         return self._access.failed
 
     @property
     def removed(self) -> asyncio.Future[str]:
-        """A future that is done when this member was removed from the cluster. The reason is its result.
+        """A future that resolves to the reason when this member is removed from the cluster.
 
-        All requests then raise `Stopped`. To return, add it as a new member with a new data directory.
+        All requests then raise `Stopped`. To rejoin, add it as a new member with a new data directory.
         """
         return self._access.removed
 
@@ -250,14 +251,14 @@ class Replica(Requests[M]):
     async def wait_for_leader(self, timeout: float | None = None) -> None:
         """Wait until there is a leader and this member has caught up with it.
 
-        This tells that the cluster works. It is not needed before a request, because requests wait, too.
+        Use this as a readiness check. Requests do not need it, because they wait for a leader themselves.
 
         Args:
             timeout: Seconds; None: the `request_timeout`.
 
         Raises:
-            RequestTimeout: No majority could be reached in time. The message names the members without a
-                connection, and the reasons.
+            RequestTimeout: No majority could be reached in time. The message names the disconnected members
+                and the reasons.
             Stopped: This member has stopped.
         """
         await self._access.wait_for_leader(self._timeout if timeout is None else timeout)
@@ -265,10 +266,10 @@ class Replica(Requests[M]):
     # ---- Snapshots, backups and versions
 
     async def snapshot(self, timeout: float = WRITE_SECONDS) -> int:
-        """Write a snapshot now, with every command that was answered before, and return its index.
+        """Write a snapshot that includes every command acknowledged so far, and return its index.
 
         Raises:
-            StorageError: It cannot be written, or would not bring the state back.
+            StorageError: The snapshot cannot be written, or would not restore the state.
             UsageError: The state machine has no `snapshot` and `restore`.
             RequestTimeout, Stopped: See `query`.
         """
@@ -277,7 +278,7 @@ class Replica(Requests[M]):
     async def backup(self, path: Path | str, timeout: float = WRITE_SECONDS) -> int:
         """Write the state to a file, for `oarlock.restore`.
 
-        An existing file is replaced when the new one is complete. For the rest, see `snapshot`.
+        An existing file is replaced atomically. See `snapshot` for the result and the exceptions.
         """
         return await self._access.snapshot(Path.cwd() / path, timeout)
 
@@ -298,8 +299,8 @@ class Replica(Requests[M]):
         """Open a client session, which executes each command exactly once (dissertation 6.3).
 
         Args:
-            timeout: Seconds without use after which the cluster forgets the session, from a millisecond to a
-                day. The session keeps itself alive while this replica runs.
+            timeout: Seconds of inactivity after which the session expires, from a millisecond to a day. The
+                session keeps itself alive while this replica runs.
 
         Raises:
             RequestTimeout: No majority could be reached in time.
@@ -315,7 +316,7 @@ class Replica(Requests[M]):
 
         Args:
             id_: The session's `id`.
-            next_serial: The session's `next_serial`. If the last command had no answer, pass that command's
+            next_serial: The session's `next_serial`. If the last command got no response, pass that command's
                 number and submit it again: it is executed only if it was not executed before.
             timeout: The timeout with which the session was opened.
         """
@@ -332,7 +333,7 @@ class Replica(Requests[M]):
 
     @property
     def is_leader(self) -> bool:
-        """Whether this member is the leader, as far as it knows: another one may have been elected since."""
+        """Whether this member is the leader, as far as it knows: it may have been deposed since."""
         view = self._access.view()
         return view is not None and view.leads
 
@@ -357,9 +358,9 @@ class Replica(Requests[M]):
     def health(self) -> Health:
         """Return whether this member can serve requests, and why not, for the health check of a web server.
 
-        The result is a page and its HTTP status. So a view of Flask can return it as it is, and in FastAPI,
-        ``JSONResponse(*replica.health())`` does the same. It counts as true if the member knows a leader and
-        has caught up since its start.
+        The result is a response body and an HTTP status. A Flask view can return it as is; in FastAPI, use
+        ``JSONResponse(*replica.health())``. It is truthy if the member knows a leader and has caught up since
+        startup.
         """
         return check_health(self.status)
 
@@ -373,10 +374,10 @@ class Replica(Requests[M]):
     # ---- Events
 
     def leadership(self) -> ReplicaLeadership:
-        """Let a program work only while this member leads: in an `async with` block, or with `run`.
+        """Run work only while this member is the leader: in an `async with` block, or with `run`.
 
-        The block begins when this member leads. When it loses the leadership, the block is cancelled at its
-        current `await`, and raises `LeadershipLost`. `run` calls a job whenever this member leads.
+        The block starts when this member is elected. When the member steps down, the block is cancelled at
+        its current `await`, and raises `LeadershipLost`. `run` calls a job whenever this member leads.
 
         Example::
 
@@ -386,15 +387,15 @@ class Replica(Requests[M]):
         return ReplicaLeadership(self._access)
 
     def changes(self, *, after: int | None = None) -> StateChanges:
-        """Report when commands have changed the state at this member.
+        """Iterate over the state changes on this member.
 
-        Each event covers all changes since the previous one, so a slow reader gets fewer events. After a
-        start, the member runs the commands in its log again, and reports them, too.
+        Each event covers all changes since the previous one, so a slow reader gets fewer events. The commands
+        that the member replays on startup are reported, too.
 
         Args:
-            after: The `index` of an earlier event, perhaps of another run or member, to continue there. 0:
-                the first event comes at once, unless the state is new. None: only changes after this call,
-                or with `shared`, after about a second before it.
+            after: The `index` of an earlier event, possibly from another run or member, to resume from. 0:
+                the first event arrives immediately, unless no command has run. None: only changes after this
+                call; with `shared`, also those up to a second before it.
 
         Raises:
             Stopped: This member has stopped. The iteration raises it, too.
@@ -413,7 +414,7 @@ class Replica(Requests[M]):
     async def add_member(self, name: str, peer_url: str, *, learner: bool = False) -> int:
         """Add a member to the cluster. Then start it, with `join` and this `peer_url`.
 
-        The new member begins as a learner, and becomes a voter automatically once it has caught up, so that
+        The new member starts as a learner, and becomes a voter automatically once it has caught up, so that
         it never delays the others (dissertation 4.2.1).
 
         Args:
@@ -426,7 +427,7 @@ class Replica(Requests[M]):
 
         Raises:
             ChangeRefused: The change is not allowed. `reason` says why.
-            RequestTimeout: There was no answer in time. `outcome_unknown` says whether the change may still
+            RequestTimeout: There was no response in time. `outcome_unknown` says whether the change may still
                 be made.
             Stopped: This member has stopped.
         """
@@ -463,8 +464,8 @@ class Replica(Requests[M]):
         Args:
             add: The names and peer URLs of new voters.
             remove, promote, demote: One or several names or IDs. Demoted voters become learners.
-            timeout: The time limit in seconds for the whole change. If it is exceeded, the new members remain
-                as learners.
+            timeout: The timeout in seconds for the whole change. If it is exceeded, the new members remain as
+                learners.
             progress: Called with a line of text for each step.
 
         Raises:
@@ -485,7 +486,7 @@ class Replica(Requests[M]):
             to: The name or ID of the new leader. None: the most up-to-date member is chosen.
 
         Raises:
-            NotLeader: This member is not the leader. Call this on the leader.
+            NotLeader: This member is not the leader. Call this method on the leader.
             ChangeRefused: No member can take over, or the target did not do so in time. This member remains
                 the leader.
             RequestTimeout: This member is no longer the leader, and does not know the new one.
@@ -505,7 +506,7 @@ class Replica(Requests[M]):
             id_,
             next_serial,
             timeout=timeout,
-            patience=self._timeout,
+            request_timeout=self._timeout,
             alive=self._sessions,
         )
 

@@ -1,15 +1,16 @@
-"""Finds replicas that differ: compares the results and the state of a user's state machine.
+"""Consistency check: compares the results and the state of an application's replicas.
 
 Twice a second, each member sends the others the checksums of its latest results. Every few seconds, and soon
-after a different result, the leader names an index, and all members exchange checksums of their state there:
-a command may change the state differently, and still return the same.
+after a mismatch, the leader picks an index, and all members exchange checksums of their state at that index:
+a command can diverge in its effect and still return the same result.
 
-Each member judges itself (`oarlock.runtime.hash_vote`). If a majority contradicts its state, it gets the
-majority's (`oarlock.library.repair`). If a majority contradicts one of its results, its queries wait until
-its state is confirmed. Without a majority for one side, all members report the difference and continue.
+Each member evaluates the vote for itself (`oarlock.runtime.hash_vote`). If a majority contradicts its state,
+it fetches the majority's state (`oarlock.library.repair`). If a majority contradicts one of its results, its
+queries wait until its state is verified. If no side has a majority, all members report the mismatch and
+continue.
 
-It does not matter which code a member runs. But checksums only count if they are of the same annotated type,
-so a part with a new field is compared again when a majority has that field.
+Members may run different code, but only checksums of the same annotated type are compared. A part with a new
+field is therefore compared again once a majority has that field.
 """
 
 from __future__ import annotations
@@ -24,10 +25,10 @@ from contextlib import suppress
 
 import msgspec
 
-from oarlock.errors import DECODE_ERRORS
 from oarlock.host.clock import monotonic
 from oarlock.library.checked_machine import NAMES_MAX, CheckedMachine
 from oarlock.library.in_thread import in_thread
+from oarlock.library.peer_messages import send, subscribe
 from oarlock.library.repair import Repair
 from oarlock.machine import CaptureFailed
 from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, conflict, first_conflict
@@ -48,16 +49,16 @@ STATE_INTERVAL = 2.0
 _STATE_SHARE = 100
 """Checksums of the state take at most 1/_STATE_SHARE of a member's time, unless results differ."""
 _URGENT_SHARE = 5
-_PATIENCE = 4
+_DISPUTE_INTERVALS = 4
 """Intervals for which a member waits for the checksums of a result that would decide a dispute."""
 _KEPT = 8
-"""Number of notes with results that are kept of each member, and of indexes with states."""
+"""Number of result messages that are kept per member, and of indexes for which state checksums are kept."""
 _REPORTS_MAX = 20
 """Number of commands whose differences are logged."""
 
 
 class ResultChecksums(msgspec.Struct, frozen=True, tag="results"):
-    """A note with the checksums of the results from an index on."""
+    """An out-of-band message with the checksums of the results, starting at index `first`."""
 
     first: int
     sums: bytes
@@ -71,26 +72,26 @@ class ResultChecksums(msgspec.Struct, frozen=True, tag="results"):
 
 
 class ChecksumRequest(msgspec.Struct, frozen=True, tag="compare"):
-    """A note of the leader that asks for the checksums of the state at an index."""
+    """The leader's out-of-band request for the checksums of the state at an index."""
 
     index: int
 
 
 class StateChecksums(msgspec.Struct, frozen=True, tag="state"):
-    """The answer to the note `ChecksumRequest`, which goes to all members."""
+    """The response to a `ChecksumRequest`, which is broadcast to all members."""
 
     index: int
     sums: StateSums
 
 
-_decode = msgspec.msgpack.Decoder(ResultChecksums | ChecksumRequest | StateChecksums).decode
+Message = ResultChecksums | ChecksumRequest | StateChecksums
 
 
 class ReplicaCheck:
     """Compares one replica of a state machine with the others.
 
     Attributes:
-        trusted: Set unless a majority has contradicted a result, and the state is not confirmed yet.
+        trusted: Cleared while the state is unverified, after a majority has contradicted a result.
     """
 
     def __init__(self, runtime: Runtime, machine: CheckedMachine, repair: Repair) -> None:
@@ -107,7 +108,7 @@ class ReplicaCheck:
         self._waited = 0
         self._states: dict[int, dict[NodeId, StateSums]] = {}
         self._equal_at = 0
-        """The latest index at which all members that ran had the same state."""
+        """The latest index at which all running members had the same state."""
         self._wanted = 0
         """The index at which the state is to be captured, or 0."""
         self._captured: asyncio.Queue[tuple[int, int, StateCapture]] = asyncio.Queue()
@@ -115,23 +116,23 @@ class ReplicaCheck:
         self._sums: tuple[int, StateSums] | None = None
         """The latest checksums of the state, with its `changed_at`."""
         self._cost = 0.0
-        """Seconds that they took."""
-        self._asked_at = self._clock()
+        """CPU seconds that the latest state checksums took."""
+        self._requested_at = self._clock()
         self._urgent = False
-        self._doubt: tuple[int, float, list[NodeId]] | None = None
-        """A contradicted result: its index, until when the state may be confirmed, and the majority."""
+        self._unverified: tuple[int, float, list[NodeId]] | None = None
+        """A contradicted result: its index, the deadline for verifying the state, and the majority."""
         self._wrong: list[NodeId] = []
         """The majority that has contradicted this member's state."""
         self._awake = asyncio.Event()
         self._latest = ""
         self._known: set[str] = set()
-        """Commands that were reported."""
-        runtime.notes.listeners.append(self._hear)
+        """Commands whose mismatch has been logged."""
+        subscribe(runtime, Message, self._receive)
 
     async def run(self) -> None:
         """Compare, and repair this member if necessary. Runs until cancelled."""
-        async with asyncio.TaskGroup() as chores:
-            chores.create_task(self._sum_states())
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._sum_states())
             while True:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(INTERVAL):
@@ -141,12 +142,12 @@ class ReplicaCheck:
                     continue
                 self._send_results()
                 self._compare_results()
-                if self._doubt is not None and self._clock() > self._doubt[1]:
-                    self._wrong = self._doubt[2]
+                if self._unverified is not None and self._clock() > self._unverified[1]:
+                    self._wrong = self._unverified[2]
                 if self._wrong:
                     await self._get_repaired()
                 else:
-                    self._ask_if_due()
+                    self._request_if_due()
 
     async def _get_repaired(self) -> None:
         self._mark(wrong=True)
@@ -157,22 +158,16 @@ class ReplicaCheck:
         if self._runtime.halted is None:
             self._mark(wrong=False)
 
-    def _send(self, note: ResultChecksums | ChecksumRequest | StateChecksums) -> None:
-        self._runtime.notes.send(msgspec.msgpack.encode(note), self._runtime.others)
+    def _send(self, message: Message) -> None:
+        send(self._runtime, message, self._runtime.others)
 
-    def _hear(self, sender: NodeId, note: bytes) -> None:
-        try:
-            said = _decode(note)
-        except DECODE_ERRORS:
-            return  # another kind of note
-        if sender not in self._runtime.configuration.ids:
-            return
-        if isinstance(said, ChecksumRequest):
-            self._capture_at(said.index)
-        elif isinstance(said, StateChecksums):
-            self._add_state(sender, said)
-        elif len(said.sums) <= SUM_BYTES * REMEMBERED:
-            self._results.setdefault(sender, deque(maxlen=_KEPT)).append(said)
+    def _receive(self, sender: NodeId, message: Message) -> None:
+        if isinstance(message, ChecksumRequest):
+            self._capture_at(message.index)
+        elif isinstance(message, StateChecksums):
+            self._add_state(sender, message)
+        elif len(message.sums) <= SUM_BYTES * REMEMBERED:
+            self._results.setdefault(sender, deque(maxlen=_KEPT)).append(message)
 
     # ---- Results
 
@@ -184,18 +179,20 @@ class ReplicaCheck:
         self._sent = own.last
 
     def _compare_results(self, *, waiting: bool = True) -> None:
-        """Judge this member by the first result that another member contradicts.
+        """Evaluate the vote on the first result that another member contradicts.
 
         Args:
             waiting: Whether an interval has passed since the last call.
         """
         runtime, own = self._runtime, self._machine.fingerprints
         configuration = runtime.configuration
-        self._results = {each: notes for each, notes in self._results.items() if each in configuration.ids}
+        self._results = {
+            each: messages for each, messages in self._results.items() if each in configuration.ids
+        }
         conflicts = []
-        for note in [note for notes in self._results.values() for note in notes]:
-            first, last = max(note.first, own.first, self._compared + 1), min(note.last, own.last)
-            place = first_conflict(own.between(first, last) or b"", note.between(first, last))
+        for message in [message for messages in self._results.values() for message in messages]:
+            first, last = max(message.first, own.first, self._compared + 1), min(message.last, own.last)
+            place = first_conflict(own.between(first, last) or b"", message.between(first, last))
             if place is not None:
                 conflicts.append(first + place)
         if not conflicts:
@@ -203,40 +200,42 @@ class ReplicaCheck:
         index = min(conflicts)
         [ours] = array("I", own.between(index, index) or b"")
         values = {runtime.node_id: ours}
-        for member, notes in self._results.items():
-            for note in [note for note in notes if note.first <= index <= note.last]:
-                [theirs] = array("I", note.between(index, index))
+        for member, messages in self._results.items():
+            for message in [message for message in messages if message.first <= index <= message.last]:
+                [theirs] = array("I", message.between(index, index))
                 values[member] = theirs if conflict(ours, theirs) else ours
         verdict = judge(configuration, runtime.node_id, values)
         self._urgent, self._waited = True, self._waited + waiting
-        if verdict is Verdict.DISPUTED and self._waited < _PATIENCE and self._awaits_others(values):
+        if verdict is Verdict.DISPUTED and self._waited < _DISPUTE_INTERVALS and self._awaits_others(values):
             return
         self._waited, self._compared = 0, own.last
         self._report("".join(own.names(index, index)), index, values)
-        if verdict is Verdict.WRONG and self._doubt is None:
+        if verdict is Verdict.WRONG and self._unverified is None:
             seconds = (
-                _PATIENCE * (STATE_INTERVAL + _URGENT_SHARE * self._cost) if self._machine.has_sums else -1
+                _DISPUTE_INTERVALS * (STATE_INTERVAL + _URGENT_SHARE * self._cost)
+                if self._machine.has_sums
+                else -1
             )
-            self._doubt = index, self._clock() + seconds, self._majority(values)
+            self._unverified = index, self._clock() + seconds, self._majority(values)
             self._mark(wrong=True)
             self.trusted.clear()
 
     # ---- State
 
-    def _ask_if_due(self) -> None:
+    def _request_if_due(self) -> None:
         runtime = self._runtime
         pause = _URGENT_SHARE * self._cost if self._urgent else max(STATE_INTERVAL, _STATE_SHARE * self._cost)
         if self._summing or not self._machine.has_sums:
             return
-        if runtime.leader_id == runtime.node_id and self._clock() >= self._asked_at + pause:
-            # No member has applied more than the leader has, when this note arrives.
+        if runtime.leader_id == runtime.node_id and self._clock() >= self._requested_at + pause:
+            # When this request arrives, no member can have applied beyond the leader's last index.
             self._send(ChecksumRequest(runtime.raft.log.last_index))
             self._capture_at(runtime.raft.log.last_index)
-        elif not self._urgent and self._clock() >= self._asked_at + 2 * pause:
-            self._capture_at(self._machine.applied_index)  # for a replay, even if no leader asks
+        elif not self._urgent and self._clock() >= self._requested_at + 2 * pause:
+            self._capture_at(self._machine.applied_index)  # for a replay, even without a request
 
     def _capture_at(self, index: int) -> None:
-        self._asked_at, self._urgent = self._clock(), False
+        self._requested_at, self._urgent = self._clock(), False
         if index <= self._machine.applied_index:
             self._capture(index)
         elif not self._machine.applied_index < self._wanted <= index and self._runtime.halted is None:
@@ -248,7 +247,7 @@ class ReplicaCheck:
         if changed_at > index or self._summing or self._runtime.halted is not None:
             return
         if self._sums is not None and self._sums[0] == changed_at:
-            self._tell(StateChecksums(index, self._sums[1]))
+            self._publish(StateChecksums(index, self._sums[1]))
             return
         began = time.thread_time()
         with suppress(CaptureFailed):  # the next snapshot reports it
@@ -270,7 +269,7 @@ class ReplicaCheck:
             self._sums = changed_at, sums
             if self._checked.files is not None and self._runtime.halted is None:
                 self._checked.files.add_state(index, sums)
-            self._tell(StateChecksums(index, sums))
+            self._publish(StateChecksums(index, sums))
 
     def _sum(self, capture: StateCapture) -> StateSums:
         """Return the checksums of a captured state, in a worker thread."""
@@ -285,13 +284,13 @@ class ReplicaCheck:
             self._cost += time.thread_time() - began
         return sums
 
-    def _tell(self, state: StateChecksums) -> None:
+    def _publish(self, state: StateChecksums) -> None:
         self._send_results()  # first, so that the others can name the command if the states differ
         self._send(state)
         self._add_state(self._runtime.node_id, state)
 
     def _add_state(self, member: NodeId, state: StateChecksums) -> None:
-        """Judge this member by all checksums of the state at one index."""
+        """Record a member's state checksums, and evaluate the vote at their index."""
         runtime, index = self._runtime, state.index
         again = member in self._states.get(index, ())
         stated = self._states[index] = {**self._states.get(index, {}), member: state.sums}
@@ -326,7 +325,7 @@ class ReplicaCheck:
         if verdicts == {Verdict.RIGHT} and not self._wrong:
             if alike and not self._awaits_others(stated):
                 self._equal_at = max(self._equal_at, index)
-            if self._doubt is not None and self._doubt[0] <= index:
+            if self._unverified is not None and self._unverified[0] <= index:
                 self._trust()
                 self._mark(wrong=False)
             found = runtime.difference
@@ -342,7 +341,7 @@ class ReplicaCheck:
     # ---- Verdicts
 
     def _awaits_others(self, values: Mapping[NodeId, object]) -> bool:
-        """Whether a voter that runs has not stated its value."""
+        """Whether a connected voter has not reported its value yet."""
         voters = self._runtime.configuration.voters
         return any(each not in values and self._runtime.is_connected(each) for each in voters)
 
@@ -351,7 +350,7 @@ class ReplicaCheck:
         return [member for member, value in values.items() if value == agreed]
 
     def _trust(self) -> None:
-        self._doubt = None
+        self._unverified = None
         self.trusted.set()
 
     def _mark(self, **fields: bool) -> None:
@@ -359,7 +358,7 @@ class ReplicaCheck:
             self._runtime.difference = msgspec.structs.replace(self._runtime.difference, **fields)
 
     def _report(self, command: str, index: int, values: Mapping[NodeId, int], *, state: bool = False) -> None:
-        """Log a difference, and make it a part of the status, unless it follows from an earlier one."""
+        """Log a difference, and publish it in the status, unless it follows from an earlier one."""
         groups: dict[int, list[str]] = {}
         for member, value in values.items():
             groups.setdefault(value, []).append(member_name(self._runtime.raft, member))

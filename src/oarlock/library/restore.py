@@ -23,10 +23,10 @@ def restore(
     initial_cluster: Mapping[str, str] | str,
     token: str = "oarlock",
 ) -> int:
-    """Create the data directory of one member of a new cluster, which has the state in a backup.
+    """Create the data directory of one member of a new cluster from a backup.
 
     Do this for each member with the same file, `initial_cluster` and `token`. Then start each `Replica` with
-    these arguments. Members of the old cluster cannot take part. This function blocks.
+    these arguments. Members of the old cluster cannot join it. This function blocks.
 
     Args:
         backup: A file from `Replica.backup`.
@@ -40,14 +40,14 @@ def restore(
         StorageError: The backup is damaged, or the disk is full.
     """
     backup, origin = Path(backup), BootstrapArguments.of(name, token, initial_cluster or {}, None, None)
-    begins = cast(Bootstrap, origin.bootstrap)  # because it does not join
+    bootstrap = cast(Bootstrap, origin.bootstrap)  # never None without `join`
     saved, chunks = read_backup(backup)
     digest = blake2b()
     for chunk in chunks:
         digest.update(chunk)
     # The same on all members, but only if they restore the same backup.
-    ids = cluster_id(f"{begins.cluster_id} {saved.index}", [digest.hexdigest()]), begins.member_id
-    snapshot = Snapshot(saved.index, TERM, begins.configuration, saved.index, saved.time)
+    ids = cluster_id(f"{bootstrap.cluster_id} {saved.index}", [digest.hexdigest()]), bootstrap.member_id
+    snapshot = Snapshot(saved.index, TERM, bootstrap.configuration, saved.index, saved.time)
 
     def build(path: Path) -> None:
         directory = DataDir.open(path, cluster_id=ids[0], member_id=ids[1])

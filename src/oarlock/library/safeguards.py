@@ -1,4 +1,4 @@
-"""`Safeguards`: runs everything that keeps a member right while the code of its state machine changes."""
+"""`Safeguards`: the background tasks that keep a member consistent while its state machine's code changes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from oarlock.errors import IncompatibleCode, RequestError, Stopped, StorageError
-from oarlock.library.admin_requests import take_orders
+from oarlock.library.admin_requests import serve_requests
 from oarlock.library.checked_machine import CheckedMachine
 from oarlock.library.in_thread import in_thread
 from oarlock.library.repair import Repair
@@ -19,14 +19,14 @@ from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.status import MachineStatus
 
-_TIDY_SECONDS = 2.0
+_MAINTENANCE_SECONDS = 2.0
 
 
 class Safeguards:
-    """The checks of one started member, and the switch of its version.
+    """The consistency checks and the version rollout of one running member.
 
     Attributes:
-        rollout: Knows the versions of all members.
+        rollout: Tracks the versions of all members.
         check: Compares this member with the others.
     """
 
@@ -43,12 +43,14 @@ class Safeguards:
         machine.halted = lambda: runtime.halted
         runtime.machine_status = self._status
 
-    async def start(self, parts: AsyncExitStack, orders: Mapping[str, Callable[[], Awaitable[int]]]) -> None:
-        """Replay the log as far as it is known to be committed, and begin the checks.
+    async def start(
+        self, parts: AsyncExitStack, admin_handlers: Mapping[str, Callable[[], Awaitable[int]]]
+    ) -> None:
+        """Replay the log as far as it is known to be committed, and start the checks.
 
         Args:
-            parts: Receives a callback for each part that has to be closed before the runtime.
-            orders: See `oarlock.library.admin_requests`.
+            parts: Collects the cleanup callbacks, which run before the runtime closes.
+            admin_handlers: See `oarlock.library.admin_requests`.
 
         Raises:
             IncompatibleCode: The replay has failed.
@@ -60,18 +62,18 @@ class Safeguards:
             await runtime.until(lambda: runtime.applied_index >= committed or runtime.halted is not None)
         if isinstance(runtime.halted, IncompatibleCode):
             raise runtime.halted
-        chores = [self.rollout.run, self.check.run, self._repair.serve]
+        tasks = [self.rollout.run, self.check.run, self._repair.serve]
         if self._data_dir is not None:
-            chores += [self._tidy, partial(take_orders, self._data_dir, orders)]
-        for chore in [*chores, self._catch_up]:
-            parts.push_async_callback(_cancel, asyncio.create_task(self._run(chore)))
+            tasks += [self._maintain, partial(serve_requests, self._data_dir, admin_handlers)]
+        for task in [*tasks, self._catch_up]:
+            parts.push_async_callback(_cancel, asyncio.create_task(self._run(task)))
         runtime.snapshot_at_close = self._data_dir is not None and self._machine.can_snapshot
         parts.callback(setattr, self._machine, "closing", True)
 
-    async def _run(self, chore: Callable[[], Awaitable[None]]) -> None:
+    async def _run(self, task: Callable[[], Awaitable[None]]) -> None:
         try:
-            await chore()
-        except Exception as error:  # a member without its checks would be wrong in silence
+            await task()
+        except Exception as error:  # without its checks, the member could diverge silently
             self._runtime.fail(error)
 
     async def snapshot(self) -> int:
@@ -84,20 +86,20 @@ class Safeguards:
             raise
 
     async def _catch_up(self) -> None:
-        """Let the status say that the member has caught up, even if it was repaired before it had."""
+        """Mark the member as caught up, even if a repair interrupted its initial catch-up."""
         while not self._runtime.status().caught_up:
-            await asyncio.sleep(_TIDY_SECONDS)
+            await asyncio.sleep(_MAINTENANCE_SECONDS)
             if self._runtime.difference is not None:
                 with suppress(RequestError):
                     await self._runtime.barrier()
 
-    async def _tidy(self) -> None:
+    async def _maintain(self) -> None:
         while True:
             newest = self._runtime.raft.snapshots.newest
-            await in_thread(self._tidy_files, 0 if newest is None else newest.snapshot.index)
-            await asyncio.sleep(_TIDY_SECONDS)
+            await in_thread(self._maintain_files, 0 if newest is None else newest.snapshot.index)
+            await asyncio.sleep(_MAINTENANCE_SECONDS)
 
-    def _tidy_files(self, covered: int) -> None:
+    def _maintain_files(self, covered: int) -> None:
         if self._machine.files is not None:
             self._machine.files.tidy(covered)
         with suppress(OSError):

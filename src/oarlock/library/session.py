@@ -1,13 +1,12 @@
 """A client session: each command is executed exactly once, even if it has to be sent repeatedly.
 
-If the outcome of a plain `submit` is unknown, submitting the command again may execute it twice. In a
-session, the cluster keeps the result of each command until the client has received it, and answers a repeated
-command with that result (section 6.3 of the Raft dissertation). So a session can repeat commands
-automatically, when a leader fails or a message is lost. Another member can resume a session, given its ID and
-next serial number.
+If the outcome of a plain `submit` is unknown, a retry may execute the command twice. In a session, the
+cluster caches each result until the client has received it, and responds to a retry with the cached result
+(section 6.3 of the Raft dissertation). A session therefore retries automatically when a leader fails or a
+message is lost. Another member can resume a session, given its ID and next serial number.
 
-If a session remains unused for longer than its timeout, the cluster forgets it. Repeating a command then
-fails, because the cluster no longer knows whether it was executed.
+A session that is idle for longer than its timeout expires. A retry then fails, because the cluster no longer
+knows whether the command was executed.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from oarlock.errors import (
     Busy,
@@ -27,6 +26,7 @@ from oarlock.errors import (
     UsageError,
 )
 from oarlock.host import OwnLoop
+from oarlock.library.requests import TakesBytes
 from oarlock.machine import (
     OUTSTANDING_MAX,
     Machine,
@@ -49,7 +49,7 @@ P = ParamSpec("P")
 _RESUME = "resume the session with `resume_session` of a Replica that runs here"
 _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.05, 1.0
 _ATTEMPT_SECONDS = 2.0
-"""How long to wait for an answer before the command is sent again."""
+"""How long to wait for a response before retrying a command."""
 
 
 class Session(Generic[M]):
@@ -71,56 +71,59 @@ class Session(Generic[M]):
         next_serial: int,
         *,
         timeout: float,
-        patience: float,
+        request_timeout: float,
         alive: dict[Session[M], None],
     ) -> None:
         """Called by `Replica`.
 
         Args:
-            send: Submits an encoded command with a time limit in seconds, and returns the result.
-            patience: The time limit in seconds for a command, over all attempts.
+            send: Submits an encoded command with a timeout in seconds, and returns the result.
+            request_timeout: The timeout in seconds for a command, including all retries.
             alive: The replica's open sessions, from which this one removes itself.
         """
         self._own_loop = OwnLoop("this session", "session.submit(…)", _RESUME)
         self.id = id_
         self.next_serial = next_serial
-        self._machine = machine
+        self.machine = machine
         self._send = send
         self._alive = alive
         alive[self] = None
-        self._patience = patience
+        self._request_timeout = request_timeout
         self._outstanding: dict[int, None] = {}
-        """The serial numbers of commands without an answer, oldest first."""
+        """The serial numbers of the commands in flight, oldest first."""
         self._capacity = asyncio.Semaphore(OUTSTANDING_MAX - 1)
         self._used = True
         """Whether a command was sent since `_keep_alive` last checked."""
         self._ended: RequestError | None = None
         self._keeping_alive = asyncio.get_running_loop().create_task(self._keep_alive(timeout / 3))
 
+    @overload
     async def submit(
-        self, command: Callable[Concatenate[M, P], R] | bytes, /, *args: P.args, **kwargs: P.kwargs
-    ) -> R:
+        self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
+    @overload
+    async def submit(self: TakesBytes, command: bytes, /) -> Any: ...
+    async def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Run a command exactly once: ``await session.submit(Counter.add, 5)``.
 
-        The command is sent repeatedly until there is an answer, or until the replica's `request_timeout` has
-        passed.
+        The command is retried until there is a response, or until the replica's `request_timeout` has passed.
 
         Raises:
             CommandFailed: The method raised an exception.
-            RequestTimeout: There was no answer in time. `outcome_unknown` says whether the command may still
-                be applied.
-            SessionExpired: The cluster has forgotten the session. An earlier attempt that had no answer may
-                have executed the command.
+            RequestTimeout: There was no response in time. `outcome_unknown` says whether the command may
+                still be applied.
+            SessionExpired: The session has expired. An earlier attempt that got no response may have executed
+                the command.
             Stopped: This member has stopped; `outcome_unknown` as above. Another member can resume the
                 session.
             UsageError: This is not a command of the state machine, or an argument or the result does not
                 match its annotation.
         """
-        return cast(R, await self._submit(self._machine, "", command, args, kwargs))
+        return await self._submit(self.machine, "", command, args, kwargs)
 
     def part(self, part: Part) -> SessionPart[Part]:
         """Address a part of the state machine: see `Replica.part`."""
-        return SessionPart(self, part, f"{name_of_part(self._machine, part)}.")
+        return SessionPart(self, part, f"{name_of_part(self.machine, part)}.")
 
     async def _submit(
         self,
@@ -131,30 +134,30 @@ class Session(Generic[M]):
         kwargs: dict[str, Any],
     ) -> Any:
         self._own_loop.check()
-        # Before the command gets a serial number, so that wrong arguments use up none.
+        # Encode first, so that invalid arguments do not consume a serial number.
         if isinstance(command, bytes):
             call = encode_bytes(machine, command, args, kwargs)
         else:
             check_method(machine, command)
             call = encode_call(command, args, kwargs, machine, prefix=prefix)
-        deadline = asyncio.get_running_loop().time() + self._patience
-        return await self._run(call, self._patience, deadline)
+        deadline = asyncio.get_running_loop().time() + self._request_timeout
+        return await self._run(call, self._request_timeout, deadline)
 
-    async def _run(self, call: bytes, patience: float, deadline: float) -> Any:
+    async def _run(self, call: bytes, request_timeout: float, deadline: float) -> Any:
         """Run an encoded command exactly once.
 
         Args:
-            patience: The time limit in seconds, over all attempts.
-            deadline: When it ends, on the clock of the event loop.
+            request_timeout: The timeout in seconds, including all retries.
+            deadline: When the timeout expires, on the event loop's clock.
 
         Raises:
-            Refused: The command was not executed. It can be run again, which gives it another serial number.
+            Refused: The command was not executed. It can be retried with a new serial number.
         """
         try:
             async with asyncio.timeout_at(deadline):
                 await self._capacity.acquire()
         except TimeoutError:
-            raise RequestTimeout(patience, outcome_unknown=False) from None
+            raise RequestTimeout(request_timeout, outcome_unknown=False) from None
         serial = self.next_serial
         self.next_serial += 1
         self._outstanding[serial] = None
@@ -163,18 +166,18 @@ class Session(Generic[M]):
             return encode_in_session(call, self.id, serial, lowest=next(iter(self._outstanding)))
 
         try:
-            return await self._until_answered(encode, deadline, patience)
+            return await self._retry(encode, deadline, request_timeout)
         finally:
             del self._outstanding[serial]
             self._capacity.release()
 
     async def close(self) -> None:
-        """End the session. Idempotent. Without a leader, the session expires later."""
+        """Close the session. Idempotent. Without a leader, the session expires later."""
         await self.leave()
         if self._ended is None:
             self._ended = SessionExpired(f"session {self.id} was closed")
             with contextlib.suppress(RequestError):
-                await self._send(encode_close(self.id), self._patience)
+                await self._send(encode_close(self.id), self._request_timeout)
 
     async def leave(self) -> None:
         """Stop using the session but leave it open, so that another member can resume it. Idempotent."""
@@ -189,44 +192,44 @@ class Session(Generic[M]):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _until_answered(self, encode: Callable[[], bytes], deadline: float, patience: float) -> Any:
-        in_doubt = False
+    async def _retry(self, encode: Callable[[], bytes], deadline: float, request_timeout: float) -> Any:
+        maybe_applied = False
         pause = _PAUSE_SECONDS
         while True:
             if self._ended is not None:
                 ended = type(self._ended)(str(self._ended))
-                ended.outcome_unknown = in_doubt
+                ended.outcome_unknown = maybe_applied
                 raise ended
             left = deadline - asyncio.get_running_loop().time()
             if left <= 0.0:
-                raise RequestTimeout(patience, in_doubt)
+                raise RequestTimeout(request_timeout, maybe_applied)
             try:
                 self._used = True
-                return await self._send(encode(), min(left, max(_ATTEMPT_SECONDS, patience / 5)))
+                return await self._send(encode(), min(left, max(_ATTEMPT_SECONDS, request_timeout / 5)))
             except RequestTimeout as error:
-                in_doubt = in_doubt or error.outcome_unknown
+                maybe_applied = maybe_applied or error.outcome_unknown
             except OutcomeUnknown:
-                in_doubt = True
+                maybe_applied = True
             except Stopped as error:
-                if in_doubt and not error.outcome_unknown:
+                if maybe_applied and not error.outcome_unknown:
                     raise Stopped("the replica has stopped", outcome_unknown=True) from None
                 raise
             except SessionExpired as error:
                 self._ended = error
-                error.outcome_unknown = in_doubt
+                error.outcome_unknown = maybe_applied
                 raise
             except Refused:
                 raise
             except Busy:
-                if in_doubt and left <= pause:
-                    raise RequestTimeout(patience, outcome_unknown=True) from None
+                if maybe_applied and left <= pause:
+                    raise RequestTimeout(request_timeout, outcome_unknown=True) from None
                 if left <= pause:
                     raise
                 await asyncio.sleep(pause)
                 pause = min(2 * pause, _PAUSE_SECONDS_MAX)
 
     async def _keep_alive(self, interval: float) -> None:
-        """Send a keep-alive command for each `interval` seconds without another command."""
+        """Send a keepalive whenever the session has been idle for `interval` seconds."""
         while self._ended is None:
             await asyncio.sleep(interval)
             if self._used:
@@ -239,7 +242,7 @@ class Session(Generic[M]):
             except Stopped:
                 return
             except RequestError:
-                continue  # without a leader, the cluster's clock stands still, so the session does not expire
+                continue  # without a leader, the cluster clock stops, so the session does not expire
 
 
 class SessionPart(Generic[M]):
@@ -247,17 +250,21 @@ class SessionPart(Generic[M]):
 
     def __init__(self, session: Session[Any], machine: M, prefix: str) -> None:
         self._session = session
-        self._machine = machine
+        self.machine = machine
         self._prefix = prefix
 
+    @overload
     async def submit(
-        self, command: Callable[Concatenate[M, P], R] | bytes, /, *args: P.args, **kwargs: P.kwargs
-    ) -> R:
+        self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
+    @overload
+    async def submit(self: TakesBytes, command: bytes, /) -> Any: ...
+    async def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Run a command of the part exactly once: see `Session.submit`."""
-        return cast(R, await self._session._submit(self._machine, self._prefix, command, args, kwargs))
+        return await self._session._submit(self.machine, self._prefix, command, args, kwargs)
 
 
 def check_session_numbers(id_: int, next_serial: int) -> None:
-    """Raise `UsageError` unless the numbers are possible."""
+    """Raise `UsageError` unless the session ID and the serial number are valid."""
     if id_ < 1 or next_serial < 1:
         raise UsageError(f"a session's ID and serial number must be at least 1, not {id_} and {next_serial}")

@@ -1,4 +1,4 @@
-"""Tells whether two processes run the same code of a state machine."""
+"""Detects whether two processes run the same state machine code."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from zlib import crc32
 from oarlock.machine import MachineAdapter
 
 _NOT_FOLLOWED = {"oarlock", *sys.stdlib_module_names} - {"__main__"}
-"""Packages whose modules do not count unless they define a class of the state machine."""
+"""Packages whose modules are ignored unless they define a class of the state machine."""
 
 
 def code_of(files: Iterable[Path]) -> int:
-    """Return a checksum of source files as they are now, wherever they are."""
+    """Return a checksum of the current contents of source files, independent of their paths."""
     sums = []
     for file in files:
         with suppress(OSError):  # the module may be in an archive

@@ -1,6 +1,6 @@
-"""`Watchdog`: reports a command that takes long, with its stack.
+"""`Watchdog`: logs slow commands with their stack traces.
 
-Commands run on the event loop, so only another thread can report one that never ends.
+Commands run on the event loop, so only another thread can report a command that hangs.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from oarlock.machine.calls import decode_call
 _log = logging.getLogger("oarlock.library")
 
 SLOW_SECONDS = 1.0
-"""A command is reported after this time, and again whenever it has taken four times as long."""
+"""A command is reported after this time, and again each time its duration has quadrupled."""
 _FRAMES_MAX = 12
 
 
@@ -46,7 +46,7 @@ class Watchdog:
                 due *= 4
                 frame = sys._current_frames().get(self._watched)
                 _log.error(
-                    "the command %r at index %d has run for %g s, and this member does nothing else. %s\n%s",
+                    "the command %r at index %d has run for %g s, and is blocking this member. %s\n%s",
                     *(decode_call(command.data).name, command.index, seconds, way_past(command)),
                     "".join(traceback.format_stack(frame, _FRAMES_MAX) if frame else ()).rstrip(),
                 )

@@ -7,9 +7,9 @@
         with client.lock("door", ttl=10) as lock:
             lock.check()
 
-Read `background` first: it runs the event loop. Then read `held` and `items`, and `client`, `lease` and
-`watch`, or `replica`, `leadership` and `changes`.
-Results and errors have the same types as in `oarlock.client` and `oarlock`.
+Reading order: `background`, which runs the event loop; then `held` and `items`, and `client`, `lease` and
+`watch`, or `replica`, `leadership` and `changes`. Results and errors have the same types as in
+`oarlock.client` and `oarlock`.
 """
 
 from __future__ import annotations

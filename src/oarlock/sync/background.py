@@ -1,8 +1,8 @@
 """Runs coroutines on an event loop in a background thread, which all synchronous objects of a process share.
 
 The thread starts when it is first needed. It is a daemon thread, so it does not keep the program running. A
-forked child has no copy of the thread, and starts its own if necessary. It is recognized by its process ID,
-because uWSGI forks without telling Python.
+forked child has no copy of the thread, and starts its own if necessary. A fork is detected by the process ID,
+because uWSGI forks without running Python's fork handlers.
 """
 
 from __future__ import annotations
@@ -34,18 +34,18 @@ R = TypeVar("R")
 Ts = TypeVarTuple("Ts")
 
 EXIT_SECONDS = 3.0
-"""Limit for releasing locks and closing replicas that are still in use when the program ends."""
+"""Timeout for releasing locks and closing replicas that are still in use at exit."""
 GRACE_SECONDS = 1.0
-"""How long the background thread may be silent after the time limit of a call, before the caller gives up."""
+"""How long a caller waits beyond its timeout for an unresponsive background thread."""
 
 _log = logging.getLogger("oarlock.sync")
 
 
 class _Loop(asyncio.SelectorEventLoop):
-    """An event loop that can still look up host names after the main thread has ended.
+    """An event loop that can still resolve host names after the main thread has exited.
 
-    A standard event loop cannot, because its look-ups need an executor, and Python stops all standard
-    executors when the main thread ends. Clients in other threads may still have to connect.
+    A standard event loop cannot, because name resolution needs an executor, and Python shuts down all
+    standard executors when the main thread exits. Clients in other threads may still have to connect.
     """
 
     def time(self) -> float:
@@ -67,7 +67,7 @@ class _Loop(asyncio.SelectorEventLoop):
 
         try:
             threading.Thread(target=work, name="oarlock.sync.worker", daemon=True).start()
-        except RuntimeError:  # the program is ending, and Python starts no more threads
+        except RuntimeError:  # Python starts no threads during interpreter shutdown
             work()
         return asyncio.wrap_future(result, loop=self)
 
@@ -79,7 +79,7 @@ class _Background:
         self._lock = unpatched("_thread", "allocate_lock")()
         self._loop: asyncio.AbstractEventLoop | None = None
         self.held: set[asyncio.Task[None]] = set()
-        """Tasks that have to clean up before the program ends."""
+        """Tasks that have to clean up at exit."""
 
     def loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
@@ -90,13 +90,13 @@ class _Background:
             return self._loop
 
     def silence(self) -> None:
-        """Report nothing about unfinished tasks, in a forked child that has a copy of them."""
+        """Suppress warnings about unfinished tasks, in a forked child that has a copy of them."""
         if self._loop is not None:
             self._loop.set_exception_handler(lambda loop, context: None)
 
 
 def _check_host() -> None:
-    """Refuse or warn if the program does not let a background thread run."""
+    """Raise or warn if the host program prevents a background thread from running."""
     patcher = sys.modules.get("eventlet.patcher")
     if patcher is not None and patcher.is_monkey_patched("thread"):
         raise UsageError("oarlock.sync does not work with eventlet's green threads: use gevent, or threads")
@@ -119,7 +119,7 @@ def _start() -> asyncio.AbstractEventLoop:
         finally:
             starting.release()
         while True:
-            with suppress(SystemExit, KeyboardInterrupt):  # from a query, whose caller gets it
+            with suppress(SystemExit, KeyboardInterrupt):  # raised by a query; its caller receives it
                 loop.run_forever()
 
     start_thread(run, "oarlock.sync")
@@ -130,13 +130,13 @@ def _start() -> asyncio.AbstractEventLoop:
 
 
 _backgrounds: dict[int, _Background] = {}
-"""The background of this process by its ID, or that of the parent until the fork is noticed."""
+"""The background thread by process ID. A forked child has its parent's until it detects the fork."""
 _inherited: list[_Background] = []
 """The parent's event loops. They are kept, because deleting their connections could disturb the parent."""
 
 
 def _here() -> _Background:
-    """Return the background of this process."""
+    """Return the background thread of this process."""
     process = os.getpid()
     if process not in _backgrounds:
         close_inherited()
@@ -166,9 +166,9 @@ def prepare(ask: Callable[[], Awaitable[R]], instead: str) -> Call[R]:
 
 
 def finish(call: Call[Any], timeout: float | None) -> bool:
-    """Wait until a call is done. Return False if its time is up, and the background thread is blocked.
+    """Wait until a call is done. Return False if it has timed out and the background thread is blocked.
 
-    Otherwise, the call enforces its time limit itself, and knows whether anything was done.
+    Otherwise, the call enforces its own timeout, because only the call knows whether it had an effect.
     """
     if call.wait(timeout):
         return True
@@ -185,11 +185,11 @@ def wait(ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = 
 
     Args:
         instead: The asynchronous class, for the error message.
-        timeout: The time limit that the function has, in seconds.
+        timeout: The function's own timeout, in seconds.
 
     Raises:
-        UsageError: An event loop runs in this thread, and would stand still meanwhile.
-        RequestTimeout: The time is up, and the background thread is blocked.
+        UsageError: The call would block an event loop that is running in this thread.
+        RequestTimeout: The timeout has expired, and the background thread is blocked.
     """
     call = prepare(ask, instead)
     try:
@@ -207,7 +207,7 @@ class Synchronous(Protocol[A_co]):
 
     _instead: str
     _timeout: float
-    """The time limit of calls that are given none."""
+    """The default timeout of calls."""
 
     def _asynchronous(self) -> A_co:
         """The asynchronous object. Called in the background thread."""
@@ -246,7 +246,7 @@ def makes(
 
 
 def hold(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """Start a task, in the background, that is cancelled and can clean up before the program ends."""
+    """Start a background task that is cancelled at exit, and given time to clean up."""
     task = asyncio.create_task(coroutine)
     held = _here().held
     held.add(task)
@@ -267,5 +267,5 @@ def _clean_up() -> None:
 atexit.register(_clean_up)
 if hasattr(os, "register_at_fork"):  # Windows has no fork
     os.register_at_fork(after_in_child=_here)
-if (3, 12) <= sys.version_info < (3, 12, 2):  # they start no more threads once the main thread has ended
+if (3, 12) <= sys.version_info < (3, 12, 2):  # these cannot start threads after the main thread exits
     _here().loop()

@@ -1,4 +1,4 @@
-"""`StateChanges`: tells a program without an event loop that the replicated state has changed.
+"""`StateChanges`: notifies a program without an event loop of state changes.
 
 ::
 
@@ -16,7 +16,7 @@ from oarlock.sync.items import Items
 
 
 class StateChanges:
-    """An endless iterator over the changes of the state at this member. `Replica.changes` makes it.
+    """An endless iterator over the state changes on this member, returned by `Replica.changes`.
 
     Several threads can share one object: each event goes to one of them.
     """

@@ -72,7 +72,7 @@ class Client:
         self.close()
 
     def _asynchronous(self) -> AsyncClient:
-        """The asynchronous client of this process. Only the background thread calls this, so it is safe."""
+        """Return this process's asynchronous client. No lock is needed: only the background thread calls."""
         if self._process != os.getpid() and not self._client._closed:
             self._client, self._process = self._make(), os.getpid()
         return self._client
@@ -92,7 +92,7 @@ class Client:
     # ---- Leases, locks and elections
 
     def lease(self, ttl: int, *, on_lost: OnLost | None = None) -> Lease:
-        """A new lease for the duration of a `with` block. `on_lost` is called if the lease is lost.
+        """Grant a lease for the duration of a `with` block. `on_lost` is called if the lease is lost.
 
         Example::
 
@@ -114,7 +114,7 @@ class Client:
         Args:
             ttl: Seconds after which the lock is released if this process dies.
             timeout: Seconds to wait for the lock before `RequestTimeout` is raised; None: no limit.
-            on_lost: A function to call if the lock is lost. It runs in a thread of its own.
+            on_lost: A function to call if the lock is lost. It runs in a separate thread.
 
         Example::
 
@@ -124,7 +124,7 @@ class Client:
         return Lock(self._asynchronous, ttl, name, timeout=timeout, on_lost=on_lost)
 
     def election(self, name: Key) -> Election:
-        """The election with this name. This sends no request."""
+        """Return the election with this name, without sending a request."""
         return Election(self, name)
 
     lease_grant = waits(AsyncClient.lease_grant)
@@ -173,7 +173,7 @@ class Client:
 
 
 class Election:
-    """An election between clients, identified by its name. `Client.election` makes it."""
+    """An election between clients, identified by its name. Returned by `Client.election`."""
 
     def __init__(self, client: Client, name: Key) -> None:
         self._client = client
@@ -200,11 +200,12 @@ class Election:
         ttl: int = 60,
         on_lost: OnLost | None = None,
     ) -> R:
-        """Run a job at one of all clients at a time, and return its result.
+        """Run a job on one client at a time, and return its result.
 
         This is `oarlock.client.Election.run`, except that a function cannot be cancelled. The job has to call
         `check` on its argument before each step: it raises `LeaseLost` if another client may lead. If the
-        leadership is lost before the job returns, the client campaigns again, and its result is ignored.
+        leadership is lost before the job returns, the client campaigns again, and the job's result is
+        discarded.
 
         Example::
 

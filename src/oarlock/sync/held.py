@@ -1,11 +1,10 @@
-"""`Held`: what a process holds while a `with` block runs, such as a lease, a lock or the leadership.
+"""`Held`: a resource that is held for the duration of a `with` block, such as a lease or a lock.
 
-If a lock is lost, for example, its block continues. So call `check` regularly in the block: after the loss,
-it raises an exception. To react at once, pass a function as `on_lost`, which is then called in a thread of
-its own.
+The block keeps running if the resource is lost, so call `check` regularly: it raises after the loss. To react
+immediately, pass an `on_lost` callback, which runs in a separate thread.
 
 A signal handler can raise an exception between any two instructions, as Celery's soft time limit does, even
-before the first one of `__exit__`. What the block holds is given back in any case: see `_Exit`.
+before `__exit__` starts. The resource is released regardless: see `_Exit`.
 """
 
 from __future__ import annotations
@@ -26,17 +25,17 @@ from oarlock.host.threads import Messenger, messenger
 from oarlock.sync.background import GRACE_SECONDS, hold, soon, wait
 
 OnLost = Callable[[], object]
-"""A function that is called once, in a thread of its own, when something is lost."""
-_LOOK_SECONDS = 0.25
-"""How often the background thread looks whether a block has ended without `__exit__`."""
+"""A callback that runs once, in a separate thread, when a resource is lost."""
+_POLL_SECONDS = 0.25
+"""How often the background thread checks whether a block was left without `__exit__`."""
 
 
 class _Exit:
-    """Wraps `Held.__exit__`, to notice the end of a block in which that method was interrupted.
+    """Wraps `Held.__exit__`, to detect the end of a block even if that method was interrupted.
 
     A `with` statement looks up the bound method before it calls `__enter__`, and drops it when the block is
-    left in any way. So the background thread polls a weak reference to it. A callback of that reference would
-    run in the block's thread, and swallow the exception of a signal that arrived meanwhile.
+    left in any way. The background thread therefore polls a weak reference to the method. A weakref callback
+    would run in the block's thread, and swallow the exception of a signal that arrived meanwhile.
     """
 
     def __init__(self, function: Callable[..., None]) -> None:
@@ -51,7 +50,7 @@ class _Exit:
 
 
 class Held(ABC):
-    """Something that a task in the background holds while a `with` block runs, and that can be lost."""
+    """A resource that a background task holds during a `with` block, and that can be lost."""
 
     _instead: ClassVar[str]
     """The asynchronous class, for error messages."""
@@ -61,7 +60,7 @@ class Held(ABC):
         """Prepare the object for one block.
 
         Args:
-            timeout: Seconds to wait at the beginning of the block; None: no limit.
+            timeout: Seconds to wait for the resource; None: indefinitely.
         """
         self._timeout = timeout
         self._on_lost = on_lost
@@ -72,10 +71,10 @@ class Held(ABC):
 
     @abstractmethod
     def _holding(self) -> AbstractAsyncContextManager[object]:
-        """Return the block that the task runs. If what it holds is lost, the block raises `_Loss`."""
+        """Return the context manager that holds the resource. It raises `_Loss` if the resource is lost."""
 
     def check(self) -> None:
-        """Raise an exception if what this object holds is lost."""
+        """Raise an exception if the resource is lost."""
         kind = type(self).__name__
         if not self._process:
             raise UsageError(f"this {kind} is not held yet: use `with`")
@@ -84,13 +83,13 @@ class Held(ABC):
         if self._lost is not None:
             raise self._Loss(str(self._lost)) from self._lost
         if self._task.done():
-            raise self._Loss(f"this {kind} was given back at the end of its block")
+            raise self._Loss(f"this {kind} was released at the end of its block")
 
     def __enter__(self) -> Self:
-        """Wait for what the block needs.
+        """Acquire the resource.
 
         Raises:
-            RequestTimeout: The time was up.
+            RequestTimeout: The timeout expired.
             UsageError: This object was used for another block, perhaps by another thread.
         """
         left = asyncio.Event()
@@ -105,7 +104,7 @@ class Held(ABC):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """Give back what the block needed. Raise `_Loss` if it was lost and the block raised nothing else."""
+        """Release the resource. Raise `_Loss` if it was lost and the block raised nothing else."""
         if os.getpid() != self._process:
             return  # a forked child leaves the block, but the parent is still in it
         wait(self._end, self._instead)
@@ -116,7 +115,7 @@ class Held(ABC):
         __exit__ = _Exit(__exit__)
 
     async def _begin(
-        self, left: asyncio.Event, method: weakref.ref[MethodType] | None, tell: Messenger
+        self, left: asyncio.Event, method: weakref.ref[MethodType] | None, notify: Messenger
     ) -> None:
         if self._process:
             raise UsageError(
@@ -125,15 +124,15 @@ class Held(ABC):
         self._process = os.getpid()
         self._left = left
         if method is not None:
-            _look(method, left)
+            _poll_exit(method, left)
         entered = asyncio.get_running_loop().create_future()
-        self._task = hold(self._hold(entered, tell))
+        self._task = hold(self._hold(entered, notify))
         try:
             await asyncio.wait([entered], timeout=self._timeout)
         finally:
             if not entered.done():
                 self._task.cancel()
-                await asyncio.wait([self._task], timeout=GRACE_SECONDS)  # the server may not answer
+                await asyncio.wait([self._task], timeout=GRACE_SECONDS)  # the server may not respond
         if not entered.done():
             raise RequestTimeout(self._timeout or 0, outcome_unknown=False)
         entered.result()
@@ -142,8 +141,8 @@ class Held(ABC):
         self._left.set()
         await asyncio.wait([self._task])
 
-    async def _hold(self, entered: asyncio.Future[None], tell: Messenger) -> None:
-        """Run the block in a task of its own, which is cancelled when what it holds is lost."""
+    async def _hold(self, entered: asyncio.Future[None], notify: Messenger) -> None:
+        """Hold the resource in a separate task, which is cancelled when the resource is lost."""
         try:
             async with self._holding():
                 entered.set_result(None)
@@ -154,14 +153,14 @@ class Held(ABC):
                 return
             self._lost = error
             if self._on_lost is not None:
-                tell(partial(_report, self._on_lost))
+                notify(partial(_report, self._on_lost))
 
 
-def _look(method: weakref.ref[MethodType], left: asyncio.Event) -> None:
+def _poll_exit(method: weakref.ref[MethodType], left: asyncio.Event) -> None:
     if method() is None:
         left.set()
     elif not left.is_set():
-        asyncio.get_running_loop().call_later(_LOOK_SECONDS, _look, method, left)
+        asyncio.get_running_loop().call_later(_POLL_SECONDS, _poll_exit, method, left)
 
 
 def _report(on_lost: OnLost) -> None:

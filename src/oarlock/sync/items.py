@@ -1,4 +1,4 @@
-"""`Items`: passes the items of an asynchronous iterator to threads, which may give up waiting for one."""
+"""`Items`: passes the items of an asynchronous iterator to threads, with timeouts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Items(Generic[T]):
-    """The items of an iterator that never ends. Each goes to one thread.
+    """The items of an endless iterator. Each item is delivered to one thread.
 
     Args:
         turns: Held while the iterator is used.
@@ -27,7 +27,7 @@ class Items(Generic[T]):
         self._turns = turns
         self._instead = instead
         self._late: deque[T] = deque()
-        """Items that arrived when their caller had given up. Only the background thread uses them."""
+        """Items that arrived after their caller timed out. Only the background thread uses them."""
 
     def next(self) -> T:
         """Wait for the next item."""

@@ -1,4 +1,4 @@
-"""`ReplicaLeadership`: lets a program without an event loop work only while its member leads.
+"""`ReplicaLeadership`: runs blocking work only while the program's member is the leader.
 
 ::
 
@@ -28,7 +28,7 @@ R = TypeVar("R")
 
 
 class ReplicaLeadership(Held):
-    """The leadership of this member, for one `with` block or for a job. `Replica.leadership` makes it.
+    """The leadership of this member, for one `with` block or a job. See `Replica.leadership`.
 
     Attributes:
         token: The fencing token: see `oarlock.ReplicaLeadership`.
@@ -49,7 +49,7 @@ class ReplicaLeadership(Held):
 
         This is `oarlock.ReplicaLeadership.run`, except that a function cannot be cancelled. The job has to
         call `check` on its argument before each step. If the leadership is lost before the job returns, its
-        result is ignored, and it is called again when this member leads again.
+        result is discarded, and the job is restarted when this member is elected again.
         """
         while True:
             try:
@@ -63,7 +63,7 @@ class ReplicaLeadership(Held):
     def check(self) -> None:
         """Raise `LeadershipLost` if this member has lost the leadership, or may have. This sends no message.
 
-        The leadership can still be lost a moment later. The fencing token protects from that.
+        The leadership can still be lost a moment later. The fencing token protects against that.
         """
         super().check()
 

@@ -48,7 +48,7 @@ class Lease(Held):
         Args:
             client: Returns the asynchronous client. It is called in the background thread.
             lease_id: An existing lease to renew; 0: a new one.
-            timeout: Seconds to wait at the beginning of the block; None: no limit.
+            timeout: Seconds to wait on entering the block; None: indefinitely.
         """
         super().__init__(timeout=timeout, on_lost=on_lost)
         self._client = client
@@ -85,7 +85,7 @@ class Lease(Held):
             yield
 
     async def _acquire(self) -> None:
-        """Acquire what depends on the lease."""
+        """Acquire the resource that is attached to the lease."""
 
 
 class Lock(Lease):
@@ -94,8 +94,8 @@ class Lock(Lease):
     Attributes:
         key: The key that the client has put for this lock. The client holds the lock as long as the key
             exists.
-        token: The fencing token, a number that grows with each new holder. Pass it to the resource that the
-            lock protects, so that the resource can refuse late requests of earlier holders.
+        token: The fencing token, which increases with each new holder. Pass it to the resource that the lock
+            protects, so that the resource can reject late requests from earlier holders.
     """
 
     key: bytes

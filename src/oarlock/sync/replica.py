@@ -1,7 +1,7 @@
 """`Replica`: replicates a state machine in a program without an event loop.
 
 Its methods are documented in `oarlock.Replica`. The member and the state machine's commands run in a
-background thread. So read the state with `query` or `peek`, and not directly from the state machine's
+background thread, so read the state with `query` or `peek`, never directly from the state machine's
 attributes.
 """
 
@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 from oarlock.errors import RequestError
 from oarlock.host.threads import Messenger, messenger
@@ -23,6 +23,7 @@ from oarlock.library.members import MemberInfo
 from oarlock.library.monitoring import check_health, make_collector
 from oarlock.library.replica import Replica as AsyncReplica
 from oarlock.library.requests import Requests as AsyncRequests
+from oarlock.library.requests import TakesBytes
 from oarlock.library.session import Session as AsyncSession
 from oarlock.library.session import SessionPart as AsyncSessionPart
 from oarlock.machine import Machine, StateMachine
@@ -58,25 +59,27 @@ class Requests(Generic[M]):
         return self._requests.machine
 
     def within(self, seconds: float) -> Requests[M]:
-        """Set another timeout: ``replica.within(0.5).submit(Counter.add, 5)``."""
+        """Override the timeout: ``replica.within(0.5).submit(Counter.add, 5)``."""
         return Requests(self._requests.within(seconds))
 
     def stale(self, max_staleness: float) -> Requests[M]:
-        """Allow queries to return slightly old results: ``replica.stale(0.5).query(Counter.read)``."""
+        """Allow reads with bounded staleness: ``replica.stale(0.5).query(Counter.read)``."""
         return Requests(self._requests.stale(max_staleness))
 
     def part(self, part: Part) -> Requests[Part]:
         """Address a part of the state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``."""
         return Requests(self._requests.part(part))
 
-    def submit(
-        self, command: Callable[Concatenate[M, P], R] | bytes, /, *args: P.args, **kwargs: P.kwargs
-    ) -> R:
+    @overload
+    def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def submit(self: TakesBytes, command: bytes, /) -> Any: ...
+    def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Replicate a command and return its result: ``replica.submit(Counter.add, 5)``."""
         return wait(lambda: self._requests.submit(command, *args, **kwargs), INSTEAD, self._timeout)
 
     def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Read the state linearizably: the result includes every command that was answered before."""
+        """Read the state linearizably: the result includes every command acknowledged before this call."""
         return wait(lambda: self._requests.query(query, *args, **kwargs), INSTEAD, self._timeout)
 
     def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -157,10 +160,10 @@ class Replica(Requests[M]):
     def __repr__(self) -> str:
         return repr(self._replica)
 
-    # ---- Start and end
+    # ---- Startup and shutdown
 
     def start(self) -> None:
-        """Recover the stored state and take part in the cluster. `with` calls this and `close`."""
+        """Recover the stored state and participate in the cluster. `with` calls this and `close`."""
         wait(partial(self._start, messenger()), INSTEAD)
 
     def close(self) -> None:
@@ -175,12 +178,12 @@ class Replica(Requests[M]):
         if os.getpid() == self._process:  # a forked child leaves the block, but the parent is still in it
             self.close()
 
-    async def _start(self, tell: Messenger) -> None:
+    async def _start(self, notify: Messenger) -> None:
         await self._replica.start()
         self._process = os.getpid()
         self._failed, self._removed = Future(), Future()
-        _copy(self._replica.failed, self._failed, tell)
-        _copy(self._replica.removed, self._removed, tell)
+        _copy(self._replica.failed, self._failed, notify)
+        _copy(self._replica.removed, self._removed, notify)
         self._open = hold(self._until_closed())
 
     async def _close(self) -> None:
@@ -189,33 +192,33 @@ class Replica(Requests[M]):
             self._open.cancel()
 
     async def _until_closed(self) -> None:
-        """Close the replica when the program ends, unless that was done before."""
+        """Close the replica at exit, unless it is already closed."""
         try:
             await asyncio.Event().wait()
         finally:
             await self._replica.close()
 
-    def _known(self) -> AsyncReplica[M]:
-        """Return the asynchronous replica. A shared one knows nothing before it has connected."""
+    def _connected(self) -> AsyncReplica[M]:
+        """Return the asynchronous replica. A shared replica has to connect first to know the cluster."""
         if self._shared:
             with suppress(RequestError):
                 wait(self._replica._access.configuration, INSTEAD, self._timeout)
         return self._replica
 
-    def _need_start(self) -> None:
+    def _check_started(self) -> None:
         """Raise `Stopped` before the start, and `UsageError` in a forked child."""
         _ = self._replica.members
 
     @property
     def failed(self) -> Future[BaseException]:
-        """A future that is done when this member has failed. The error is its result."""
-        self._need_start()
+        """A future that resolves to the error when this member fails."""
+        self._check_started()
         return self._failed
 
     @property
     def removed(self) -> Future[str]:
-        """A future that is done when this member was removed. The reason is its result."""
-        self._need_start()
+        """A future that resolves to the reason when this member is removed."""
+        self._check_started()
         return self._removed
 
     # ---- Sessions
@@ -242,21 +245,21 @@ class Replica(Requests[M]):
     @property
     def is_leader(self) -> bool:
         """Whether this member is the leader, as far as it knows."""
-        return self._known().is_leader
+        return self._connected().is_leader
 
     @property
     def leader(self) -> str | None:
         """The name of the leader, or None if this member knows no leader."""
-        return self._known().leader
+        return self._connected().leader
 
     @property
     def members(self) -> tuple[MemberInfo, ...]:
         """The members of the cluster, as far as this member knows."""
-        return self._known().members
+        return self._connected().members
 
     def status(self) -> Status:
         """Report the state of this member and its connections."""
-        return self._known().status()
+        return self._connected().status()
 
     def health(self) -> Health:
         """Return whether this member can serve requests, and why not: see `oarlock.Replica.health`."""
@@ -273,7 +276,7 @@ class Replica(Requests[M]):
 
         Args:
             timeout: Seconds to wait before `RequestTimeout` is raised; None: no limit.
-            on_lost: A function to call if the leadership is lost. It runs in a thread of its own.
+            on_lost: A function to call if the leadership is lost. It runs in a separate thread.
 
         Example::
 
@@ -283,8 +286,8 @@ class Replica(Requests[M]):
         return ReplicaLeadership(self._replica, timeout, on_lost)
 
     def changes(self, *, after: int | None = None) -> StateChanges:
-        """Report when commands have changed the state at this member: see `oarlock.Replica.changes`."""
-        replica = self._known()
+        """Iterate over the state changes on this member: see `oarlock.Replica.changes`."""
+        replica = self._connected()
 
         async def ask() -> AsyncStateChanges:
             return replica.changes(after=after)
@@ -315,11 +318,14 @@ class SessionPart(Generic[M]):
 
     def __init__(self, part: AsyncSession[M] | AsyncSessionPart[M], timeout: float | None = None) -> None:
         self._part = part
+        self.machine: M = part.machine
         self._timeout = timeout
 
-    def submit(
-        self, command: Callable[Concatenate[M, P], R] | bytes, /, *args: P.args, **kwargs: P.kwargs
-    ) -> R:
+    @overload
+    def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def submit(self: TakesBytes, command: bytes, /) -> Any: ...
+    def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
         """Run a command exactly once: ``session.submit(Counter.add, 5)``."""
         return wait(lambda: self._part.submit(command, *args, **kwargs), INSTEAD, self._timeout)
 
@@ -349,7 +355,7 @@ class Session(SessionPart[M]):
         return SessionPart(self._session.part(part), self._timeout)
 
     def close(self) -> None:
-        """End the session. Idempotent. Without a leader, the session expires later."""
+        """Close the session. Idempotent. Without a leader, the session expires later."""
         wait(self._session.close, INSTEAD)
 
     def leave(self) -> None:
@@ -363,7 +369,9 @@ class Session(SessionPart[M]):
         self.close()
 
 
-def _copy(source: asyncio.Future[R], target: Future[R], tell: Messenger) -> None:
-    """Make a future for threads follow one of the event loop, which never raises an exception."""
+def _copy(source: asyncio.Future[R], target: Future[R], notify: Messenger) -> None:
+    """Mirror an asyncio future, which must not raise, to a concurrent future."""
     target.set_running_or_notify_cancel()
-    source.add_done_callback(lambda done: done.cancelled() or tell(partial(target.set_result, done.result())))
+    source.add_done_callback(
+        lambda done: done.cancelled() or notify(partial(target.set_result, done.result()))
+    )

@@ -21,9 +21,9 @@ from oarlock.sync.lease import INSTEAD
 
 
 class Watch:
-    """A watch, made by `Client.watch`. Several threads can share one watch: each event goes to one of them.
+    """A watch, returned by `Client.watch`. Threads can share a watch: each event goes to one of them.
 
-    A plain `for` loop starts the watch, and ends it when the loop ends. In a `with` block, the watch runs
+    A plain `for` loop starts the watch, and cancels it when the loop ends. In a `with` block, the watch runs
     as long as the block, and each loop continues where the previous one stopped.
     """
 
@@ -43,7 +43,7 @@ class Watch:
         """Start the watch. It reports every change after this returns.
 
         Raises:
-            RequestTimeout: No endpoint answered within the client's timeout.
+            RequestTimeout: No endpoint responded within the client's timeout.
         """
         wait(self._watch.__aenter__, INSTEAD, self._timeout)
         self._open = True
@@ -52,7 +52,7 @@ class Watch:
     def __exit__(self, *_: object) -> None:
         self._open = False
         if not sys.is_finalizing():
-            # Without waiting: this may run anywhere, when a forgotten loop is deleted.
+            # Do not wait: this may run in any thread, when an abandoned generator is collected.
             post(self._watch.__aexit__)
 
     def __iter__(self) -> Iterator[Event]:

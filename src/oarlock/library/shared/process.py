@@ -1,4 +1,4 @@
-"""The process of a shared member: builds the state machine, runs the member, and answers the workers."""
+"""The process of a shared member: builds the state machine, runs the member, and serves the workers."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ from oarlock.machine import MachineAdapter
 _log = logging.getLogger("oarlock.library")
 
 _REFUSAL_SECONDS = 1.0
-"""How long workers can ask why the member did not start."""
+"""How long the process stays alive to report a startup failure to workers."""
 
 
 def main() -> None:
     """Run the member until no worker needs it.
 
     The process inherits two descriptors, whose numbers are arguments: the locked file SHARED, which stays
-    open until the end, and the socket at which the workers connect.
+    open until exit, and the listening socket.
     """
     lock, listener = map(int, sys.argv[2:4])
     fill_standard_streams()
@@ -52,7 +52,7 @@ def main() -> None:
         machine: MachineAdapter | UsageError = _build(start)
     except UsageError as error:
         machine = error
-    logging.basicConfig()  # unless the program has done it
+    logging.basicConfig()  # no effect if the program has configured logging
     with socket.socket(fileno=listener) as listening:
         try:
             asyncio.run(_run(machine, start, directory, listening))
@@ -61,7 +61,7 @@ def main() -> None:
 
 
 class _Output(io.FileIO):
-    """Output that never fails, even if the first worker and the reader of its output have ended.
+    """Output that never fails, even if the first worker and the reader of its output have exited.
 
     Otherwise, a command that prints something would fail in this member, but not in the others.
     """
@@ -108,7 +108,7 @@ async def _run(
 
 
 async def _refuse(error: OarlockError, listener: socket.socket) -> None:
-    """Tell the workers why the member did not start."""
+    """Report the startup failure to the workers."""
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         async for _ in receive(reader):

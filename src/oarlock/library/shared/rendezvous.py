@@ -2,12 +2,12 @@
 
 The data directory has two files for this::
 
-    SHARED    locked with flock by the member's process as long as it exists
-    SOCKET    the socket at which it listens, or, if this path is too long for a socket, a link to one
+    SHARED    locked with flock by the member's process as long as it exists SOCKET    its listening socket,
+    or a symlink to it if this path is too long for a socket
 
-A worker that can lock SHARED knows that no member's process exists. So it creates the socket and starts the
-process, which inherits the socket and the lock: no other worker can take the lock in between. If the process
-is killed, SOCKET remains, and the next start replaces it.
+A worker that can lock SHARED knows that no member's process exists. It creates the socket and starts the
+process, which inherits both the socket and the lock, so no other worker can take the lock in between. If the
+process is killed, SOCKET remains, and the next start replaces it.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ _PROGRAM = (
     "os.closerange(3, int(sys.argv[2])); os.closerange(int(sys.argv[3]) + 1, os.sysconf('SC_OPEN_MAX')); "
     "sys.path[:] = sys.argv[4:]; from oarlock.library.shared.process import main; main()"
 )
-"""Starts the member's process. It is not a child of the worker, which might wait for its children, or end.
-It has its own session, so Ctrl-C ends the workers, and the member when they have ended."""
+"""Starts the member's process, detached from the worker, which might wait for its children or exit.
+The process has its own session, so Ctrl-C reaches only the workers; the member exits after them."""
 
 
 async def connect(directory: Path, start: bytes) -> socket.socket:
@@ -55,7 +55,7 @@ async def connect(directory: Path, start: bytes) -> socket.socket:
     try:
         while (connection := _try_to_connect(directory)) is None:
             if not await asyncio.to_thread(_start_if_none_runs, directory, start):
-                await asyncio.sleep(_POLL_SECONDS)  # it is starting or ending
+                await asyncio.sleep(_POLL_SECONDS)  # the process is starting or exiting
     except OSError as error:
         raise DataDirError(
             f"{directory}: processes cannot share a member here: {error.strerror or error}"
@@ -64,19 +64,19 @@ async def connect(directory: Path, start: bytes) -> socket.socket:
 
 
 def remove_socket(directory: Path) -> None:
-    """Remove the socket of a process that has ended, or is about to end."""
+    """Remove the socket of a process that has exited, or is about to."""
     path = directory / "SOCKET"
     with suppress(FileNotFoundError):
         if path.is_symlink():
             target = Path(os.readlink(path))
-            with suppress(OSError):  # somebody has cleaned up the directory for temporary files
+            with suppress(OSError):  # the temporary directory has been cleaned up
                 target.unlink(missing_ok=True)  # since Python 3.13, asyncio removes it, too
                 target.parent.rmdir()
         path.unlink()
 
 
 def _try_to_connect(directory: Path) -> socket.socket | None:
-    """Return a connection, or None if nobody listens."""
+    """Return a connection, or None if no process is listening."""
     path = directory / "SOCKET"
     connection = socket.socket(socket.AF_UNIX)
     try:
@@ -85,7 +85,7 @@ def _try_to_connect(directory: Path) -> socket.socket | None:
             connection.connect(os.readlink(path) if path.is_symlink() else os.fspath(path))
             return connection
     except (FileNotFoundError, ConnectionRefusedError, BlockingIOError):
-        pass  # it was killed or is just ending, or very many workers connect at the same time
+        pass  # the process was killed or is exiting, or the backlog is full
     except BaseException:
         connection.close()
         raise
@@ -135,7 +135,7 @@ def _spawn(directory: Path, start: bytes, lock: int, listener: int) -> None:
         output.close()
         with suppress(ChildProcessError):  # the program reaps all children
             if code := os.waitstatus_to_exitcode(unpatched("os", "waitpid")(child, 0)[1]):
-                raise UsageError(f"{python} has ended with exit code {code}")
+                raise UsageError(f"{python} exited with code {code}")
         pipe.write(start)
 
 
@@ -150,7 +150,7 @@ def _listen(directory: Path) -> socket.socket:
     try:
         keep_from_children(listener.fileno())
         listener.bind(os.fspath(address))
-        address.chmod(0o600)  # before anybody can connect
+        address.chmod(0o600)  # before `listen`, so that no other user can connect
         listener.listen(_BACKLOG)
     except BaseException:
         listener.close()

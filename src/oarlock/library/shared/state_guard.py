@@ -1,4 +1,4 @@
-"""Refuses to read the state of a state machine in a worker: the state is in the member's process."""
+"""Blocks reads of a state machine's attributes in a process that does not hold the state."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from oarlock.machine.parts import parts_of
 
 
 def hide_state(machine: StateMachine) -> None:
-    """Refuse to read the attributes of a state machine and its parts. `Replica.part` still accepts a part."""
+    """Make reading the state of a machine or its parts raise. `Replica.part` still accepts a part."""
     for each in (*parts_of(machine).values(), machine):
         kind: Any = type(each)
         object.__setattr__(each, "__class__", _hidden(kind))

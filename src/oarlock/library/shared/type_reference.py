@@ -1,8 +1,8 @@
 """`TypeReference`: names a state machine's class, so that another process can import and instantiate it.
 
-Only names are passed on, never code or objects. If the class is in the program that was started,
-`__main__`, the other process imports this program under another name, as `multiprocessing` does. So the part
-below ``if __name__ == "__main__"`` does not run.
+Only names are transmitted, never code or objects. If the class is defined in `__main__`, the other process
+imports the program under another name, as `multiprocessing` does, so the code below
+``if __name__ == "__main__"`` does not run.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from oarlock.machine import StateMachine
 from oarlock.machine.round_trip import ATOMS
 
 _MAIN, _MAIN_ELSEWHERE = "__main__", "__mp_main__"
-"""The name of the started program, and the one that it has in processes that import it."""
+"""The name of the main module, and its name in processes that import it."""
 in_member = False
 """Whether this is the process of a shared member, which imports the program to build the state machine."""
 
 
 class TypeReference(msgspec.Struct, frozen=True):
-    """A type: its module, its name in this module, and the types in its brackets, as in `list[int]`."""
+    """A type: its module, its name in this module, and its type arguments, as in `list[int]`."""
 
     module: str
     name: str
@@ -50,7 +50,7 @@ class TypeReference(msgspec.Struct, frozen=True):
         name = type(machine).__qualname__
         try:
             blueprint: TypeReference = _describe(kind)
-            obstacle = "" if blueprint.find() == kind else "its name means another class"
+            obstacle = "" if blueprint.find() == kind else "its name refers to another class"
         except (AttributeError, ImportError, TypeError) as error:
             obstacle = str(error)
         if obstacle:
@@ -82,7 +82,7 @@ class TypeReference(msgspec.Struct, frozen=True):
 
     @property
     def needs_main(self) -> bool:
-        """Whether the class, or a type in its brackets, is from the program that was started."""
+        """Whether the class, or one of its type arguments, is defined in `__main__`."""
         inner = self.arguments or ()
         return self.module == _MAIN or any(
             isinstance(each, TypeReference) and each.needs_main for each in inner
@@ -131,7 +131,7 @@ class Program(msgspec.Struct, frozen=True):
 
 
 def _main() -> types.ModuleType:
-    """Return the started program. While a spawned worker imports it, `__main__` is still another module."""
+    """Return the main module. While a spawned worker imports it, `__main__` is still another module."""
     imported = sys.modules.get(_MAIN_ELSEWHERE)
     return imported if imported is not None and imported.__name__ == _MAIN_ELSEWHERE else sys.modules[_MAIN]
 
@@ -143,7 +143,7 @@ def module_of(kind: Any) -> str:
 
 
 def _describe(kind: Any) -> Any:
-    """Describe a type, or return a constant that is in brackets, as in `Literal["red"]`."""
+    """Describe a type, or return a constant type argument, as in `Literal["red"]`."""
     if kind is type(None) or type(kind) in ATOMS - {float, bytes}:
         return None if kind is type(None) else kind
     if kind is ...:
@@ -156,7 +156,7 @@ def _describe(kind: Any) -> Any:
 
 
 def _differs(one: Any, other: Any, seen: set[tuple[int, int]]) -> bool:
-    """Whether two objects certainly have different contents. Those that cannot be compared count as equal."""
+    """Whether two objects certainly have different contents. Incomparable objects count as equal."""
     if type(one) is not type(other):
         return True
     pair = (id(one), id(other))
