@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from oarlock.machine import unordered as module
 from oarlock.machine.fingerprints import REMEMBERED, Fingerprints, first_conflict
-from oarlock.machine.fingerprints import _encode as encode
+from oarlock.machine.models import encode_value as encode
 from oarlock.machine.unordered import unordered
 
 

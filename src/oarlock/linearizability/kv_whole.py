@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import msgspec
+
 from oarlock.linearizability.history import Operation
 from oarlock.linearizability.kv_answers import NOT_REPORTED, read, revision_order, target_of, wrote
 from oarlock.linearizability.model import UNKNOWN, Model
@@ -53,14 +55,7 @@ class WholeKeyValue(Model[State]):
 
     def read(self, operation: Operation) -> Operation:
         known = read(operation)
-        return Operation(
-            client=known.client,
-            called=known.called,
-            returned=known.returned,
-            op=known.op,
-            args=(known.key, *known.args),
-            result=known.result,
-        )
+        return msgspec.structs.replace(known, key=None, args=(known.key, *known.args))
 
     def is_read(self, operation: Operation) -> bool:
         return not wrote(operation)
@@ -82,7 +77,7 @@ def _put(state: State, key: str, value: Any, before: Kv | None) -> State:
     revision = state[0] + 1
     create, version = (before[1], before[3] + 1) if before else (revision, 1)
     others = [pair for pair in state[1] if pair[0] != key]
-    return (revision, tuple(sorted([*others, (key, (value, create, revision, version))], key=_key)))
+    return (revision, tuple(sorted([*others, (key, (value, create, revision, version))])))
 
 
 def _delete(state: State, key: str, result: Any, before: Kv | None) -> State | None:
@@ -92,10 +87,6 @@ def _delete(state: State, key: str, result: Any, before: Kv | None) -> State | N
         if bool(deleted) != there or not _is_consistent(result, state[0] + there, prev, before):
             return None
     return (state[0] + 1, tuple(pair for pair in state[1] if pair[0] != key)) if there else state
-
-
-def _key(pair: tuple[str, Kv]) -> str:
-    return pair[0]
 
 
 KV_WHOLE = WholeKeyValue()

@@ -22,7 +22,7 @@ from oarlock.errors import DECODE_ERRORS, UsageError
 from oarlock.machine.declare import kind_of, options_of
 from oarlock.machine.fingerprints import shape_bits
 from oarlock.machine.generics import Typed, hints_of
-from oarlock.machine.models import fields_of, from_fields
+from oarlock.machine.models import encode_value, from_fields
 from oarlock.machine.round_trip import ATOMS, comparison_for, may_lose_zones, with_zones
 from oarlock.machine.schema import Defaults, Schema
 from oarlock.machine.unordered import unordered
@@ -36,7 +36,6 @@ _ENCODE_ERRORS = (TypeError, ValueError, OverflowError, RecursionError, msgspec.
 """All exceptions that msgspec raises for values that MessagePack cannot represent."""
 _EXACT = frozenset({type(None), bool, int, str, bytes})
 """Types that need no round-trip check: MessagePack either rejects a value or preserves it exactly."""
-_encoder = msgspec.msgpack.Encoder(enc_hook=fields_of)
 
 
 def _atoms_in(annotation: Any) -> frozenset[object]:
@@ -69,13 +68,7 @@ class Spec:
         since, self.former_names = options_of(function)
         self._logged_name = (*self.former_names, self.name)[0]
         self.signature = inspect.signature(function)
-        try:
-            hints = hints_of(function, machine)
-        except NameError as error:
-            raise UsageError(
-                f"{function.__qualname__}: {error}: annotations are evaluated at run time, so import their "
-                "types outside `if TYPE_CHECKING`"
-            ) from None
+        hints = hints_of(function, machine)
         parameters = list(self.signature.parameters.values())[1:]
         for parameter in parameters:
             if parameter.kind not in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
@@ -128,7 +121,7 @@ class Spec:
         name = prefix + self._logged_name
         if not kwargs and len(args) == len(self._exact) and all(map(contains, self._exact, map(type, args))):
             try:
-                return _encoder.encode((name, args))
+                return encode_value((name, args))
             except _ENCODE_ERRORS:
                 pass  # `pack` raises a better error
         try:
@@ -140,7 +133,7 @@ class Spec:
         # A caller may pass a dict with extra keys in place of a dataclass. Every member ignores them.
         if self._has_fields and next(self.unknown_fields(raw), None) is None:
             return encode_decoded(Call(name, raw, defaults={}))
-        return _encoder.encode((name, raw))
+        return encode_value((name, raw))
 
     def unknown_fields(self, raw: Sequence[msgspec.Raw]) -> Iterator[tuple[str, Any]]:
         """Yield the name and value of each argument field that decoding would drop."""
@@ -159,7 +152,7 @@ class Spec:
                 if bound.kwargs:
                     bound.apply_defaults()  # arguments are stored by position, so there must be no gaps
                 args = bound.args[1:]
-            raw = [msgspec.Raw(_encoder.encode(value)) for value in args]
+            raw = [msgspec.Raw(encode_value(value)) for value in args]
         except _ENCODE_ERRORS as error:
             raise UsageError(f"{self._qualname}: {_reason(error)}") from None
         received = self.check(raw)
@@ -221,7 +214,7 @@ class Spec:
     def encode_result(self, result: Any) -> bytes:
         """Encode a result. Raises `UsageError` if MessagePack cannot represent it."""
         try:
-            return _encoder.encode(result)
+            return encode_value(result)
         except MemoryError:
             raise  # a local failure, not an invalid result
         except Exception as error:  # model code can raise anything
@@ -302,7 +295,7 @@ decode_call = msgspec.msgpack.Decoder(Call).decode
 def encode_decoded(call: Call) -> bytes:
     """Encode a `Call` for the log."""
     fields = msgspec.structs.astuple(call)
-    return _encoder.encode(fields[:-1] if call.defaults is None else fields)
+    return encode_value(fields[:-1] if call.defaults is None else fields)
 
 
 def encode_call(

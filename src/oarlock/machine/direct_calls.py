@@ -43,7 +43,7 @@ def refuse_direct_calls(runner: Runner) -> None:
 
 
 def allow_direct_calls(runner: Runner) -> None:
-    """Undo `refuse_direct_calls`."""
+    """Undo the effect of `refuse_direct_calls`."""
     _runners[:] = [each for each in _runners if each() is not runner]
 
 

@@ -14,7 +14,7 @@ from zlib import crc32
 
 import msgspec
 
-from oarlock.machine.models import fields_of
+from oarlock.machine.models import encode_value
 from oarlock.machine.unordered import unordered
 
 REMEMBERED = 1 << 16
@@ -22,7 +22,6 @@ REMEMBERED = 1 << 16
 SUM_BYTES = 4
 _VALUE_BITS = 24
 _VALUE = (1 << _VALUE_BITS) - 1
-_encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 _encode_sorted = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
@@ -93,7 +92,7 @@ class Fingerprints:
 def _unsortable(result: object) -> int:
     """Return the checksum of a result that contains models or non-string keys."""
     try:
-        return unordered(_encode(result))
+        return unordered(encode_value(result))
     except MemoryError:
         raise
     except Exception:

@@ -6,6 +6,7 @@ import typing
 from collections.abc import Callable
 from typing import Any
 
+from oarlock.errors import UsageError
 from oarlock.machine.direct_calls import original_function
 
 
@@ -24,9 +25,15 @@ def hints_of(function: Callable[..., Any], machine: object) -> dict[str, Any]:
         machine: The state machine whose type arguments replace type variables, if it is `Typed`.
 
     Raises:
-        NameError: An annotation cannot be evaluated.
+        UsageError: An annotation cannot be evaluated.
     """
-    hints = typing.get_type_hints(function, include_extras=True)
+    try:
+        hints = typing.get_type_hints(function, include_extras=True)
+    except NameError as error:
+        raise UsageError(
+            f"{function.__qualname__}: {error}: annotations are evaluated at run time, so import their "
+            "types outside `if TYPE_CHECKING`"
+        ) from None
     if not isinstance(machine, Typed):
         return hints
     plain = getattr(function, "__func__", function)

@@ -32,6 +32,10 @@ def fields_of(value: Any) -> Any:
         ) from error
 
 
+encode_value = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
+"""Encodes a value, which may contain models, as MessagePack."""
+
+
 def from_fields(kind: Any, value: Any) -> Any:
     """Build a model from its fields. If `kind` is not a model class, return the value unchanged."""
     if not is_model(kind):

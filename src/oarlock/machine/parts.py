@@ -42,22 +42,19 @@ class Parts(StateMachine):
         super().__setattr__(name, value)
 
     def snapshot(self) -> dict[str, Any]:
-        return {name: part.snapshot() for name, part in self._parts().items()}
+        return {name: part.snapshot() for name, part in parts_of(self).items()}
 
     def restore(self, state: dict[str, Any]) -> None:
-        for name, part in self._parts().items():
+        for name, part in parts_of(self).items():
             if name in state:  # otherwise, a version without this part wrote the snapshot
                 part.restore(state[name])
-
-    def _parts(self) -> dict[str, Any]:
-        return parts_of(self)
 
 
 def _has_snapshots(value: object) -> bool:
     return isinstance(value, StateMachine) and hasattr(value, "snapshot") and hasattr(value, "restore")
 
 
-def parts_of(machine: object) -> dict[str, StateMachine]:
+def parts_of(machine: object) -> dict[str, Any]:
     """Return the parts of a state machine by name.
 
     The parts are the attributes of a `Parts`, or the battery attributes of any other state machine.

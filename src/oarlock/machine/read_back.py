@@ -11,16 +11,13 @@ from copy import copy, deepcopy
 from itertools import islice
 from typing import Any
 
-import msgspec
-
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.models import fields_of
+from oarlock.machine.models import encode_value
 from oarlock.machine.round_trip import ATOMS
 from oarlock.machine.unordered import unordered
 
 _SAMPLE = 8
 """How many items per container have their types compared when the values are equal."""
-_encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
 def clone(machine: StateMachine) -> StateMachine | None:
@@ -54,7 +51,7 @@ def difference(given: Any, restored: Any) -> str:
     if changed := _changed_class(given, restored, equal=False):
         return changed
     # NaN is not equal to itself, and neither are objects without `__eq__`.
-    same = unordered(_encode(given)) == unordered(_encode(restored))
+    same = unordered(encode_value(given)) == unordered(encode_value(restored))
     return "" if same else "it has other values"
 
 

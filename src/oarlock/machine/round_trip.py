@@ -15,7 +15,7 @@ import msgspec
 from msgspec import inspect as types
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.models import fields_of, is_model
+from oarlock.machine.models import encode_value, fields_of, is_model
 
 Comparison = Callable[[Any, Any], str]
 """Compares a value with its decoded copy. Returns the difference and how to fix it, or ""."""
@@ -24,7 +24,6 @@ ATOMS = frozenset({int, str, bytes, float, bool, type(None)})
 """Immutable types that MessagePack can represent."""
 _TIMESTAMPS = (b"\xd6\xff", b"\xd7\xff", b"\xc7\x0c\xff")
 """The prefixes of encoded timezone-aware datetimes."""
-_encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
 def comparison_for(annotation: Any, *, objects: bool = False) -> Comparison | None:
@@ -70,10 +69,10 @@ def with_zones(value: Any, encoded: bytes, decode: Callable[[bytes], Any], compa
     """
     kept = (bytes, bytearray, memoryview)
     try:
-        exact = _encode(msgspec.to_builtins(value, builtin_types=kept, enc_hook=fields_of))
+        exact = encode_value(msgspec.to_builtins(value, builtin_types=kept, enc_hook=fields_of))
         decoded = decode(exact)
         # Comparing the encodings is much faster, but set order may differ.
-        return exact if _encode(decoded) == encoded or not compare(value, decoded) else b""
+        return exact if encode_value(decoded) == encoded or not compare(value, decoded) else b""
     except (TypeError, *DECODE_ERRORS):  # TypeError: objects used as dict keys
         return b""
 
@@ -89,7 +88,7 @@ def _compare_untyped(given: Any, decoded: Any) -> str:
 
 def _compare_objects(given: Any, decoded: Any) -> str:
     """Compare values annotated as `object`: their type may change, but not their encoding."""
-    same = _is_plain(given) or _encode(given) == _encode(decoded)
+    same = _is_plain(given) or encode_value(given) == encode_value(decoded)
     return "" if same else "a date would become text: annotate it as datetime, or pass all dates in UTC"
 
 

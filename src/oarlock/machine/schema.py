@@ -14,7 +14,7 @@ import msgspec
 from msgspec import inspect as types
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.models import fields_of, is_model
+from oarlock.machine.models import encode_value, is_model
 
 Defaults = dict[str, list[int]]
 """Maps field and part names to the `checksum` of each of their default values."""
@@ -22,12 +22,11 @@ Defaults = dict[str, list[int]]
 _RECORDS = (types.StructType, types.DataclassType, types.TypedDictType, types.NamedTupleType)
 _EMPTY = (list, dict, set, frozenset, tuple)
 """Default factories that are safe to call."""
-_encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
 def checksum(value: Any) -> int:
     """Return a checksum that is the same for a value and for its plain form."""
-    return crc32(_encode(value))
+    return crc32(encode_value(value))
 
 
 class _Record:

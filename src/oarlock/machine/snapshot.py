@@ -23,7 +23,7 @@ from oarlock.machine import read_back
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.generics import hints_of
 from oarlock.machine.incremental import Frozen, freeze, is_incremental, own_attributes
-from oarlock.machine.models import fields_of, from_fields
+from oarlock.machine.models import encode_value, fields_of, from_fields
 from oarlock.machine.parts import Parts, parts_of
 from oarlock.machine.ports import CaptureFailed
 from oarlock.machine.round_trip import (
@@ -48,8 +48,6 @@ _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
 
 StateSums = dict[str, int]
 """A checksum of each part of a state. The key is the part's name and shape: see `Schema.shape`."""
-
-_encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
 class Stored(msgspec.Struct, array_like=True, frozen=True):
@@ -203,12 +201,12 @@ class SnapshotMethods:
         tail: list[Any] = []
         if self._declared.version > 1:
             tail = [version, self._defaults() if version < self._declared.version else {}]
-        first = _array_header(len(head) + 1 + len(tail)) + b"".join(map(_encode, head))
+        first = _array_header(len(head) + 1 + len(tail)) + b"".join(map(encode_value, head))
         if whole:
             self._check_own_attributes()
         drop = self._dropping(version, {})
         pieces = self._pieces(lambda methods, encoded: methods._read_back(encoded, whole, drop))
-        return StateCapture(_joined([first, *pieces, *map(_encode, tail)]))
+        return StateCapture(_joined([first, *pieces, *map(encode_value, tail)]))
 
     def capture_state(self) -> StateCapture:
         """Capture only the state, without reading it back. Raises `CaptureFailed`."""
@@ -236,7 +234,7 @@ class SnapshotMethods:
         pieces: list[bytes | _Piece] = [_map_header(len(self._parts))]
         try:
             for name, part in self._parts.items():
-                pieces += [_encode(name), *part._pieces(check)]
+                pieces += [encode_value(name), *part._pieces(check)]
         except CaptureFailed:
             StateCapture(pieces).close()
             raise
@@ -257,15 +255,15 @@ class SnapshotMethods:
         """Yield the running checksum of a captured state, as `restore` would receive it."""
         try:
             if isinstance(state, bytes):
-                typed = _encode(self._decoder.decode(state)) if self._schema.has_decimals else state
+                typed = encode_value(self._decoder.decode(state)) if self._schema.has_decimals else state
                 yield unordered(typed, self._schema.optional)
                 return
             yield (total := checksum(state.head))
             for _, _, decoded in self._slices(state):
                 if self._schema.ordered:
-                    total = crc32(_encode(decoded)[len(_array_header(len(decoded))) :], total)
+                    total = crc32(encode_value(decoded)[len(_array_header(len(decoded))) :], total)
                 else:
-                    sums = in_order(_encode(decoded), self._schema.optional)
+                    sums = in_order(encode_value(decoded), self._schema.optional)
                     total = crc32(b"".join(each.to_bytes(4) for each in sums), total)
                 yield total
         except CaptureFailed:
@@ -358,7 +356,7 @@ class SnapshotMethods:
         """Encode the initial state, before any command has run."""
         if not self._parts:
             return self._with_zones(self._snapshot())
-        return _encode({name: msgspec.Raw(part._blank) for name, part in self._parts.items()})
+        return encode_value({name: msgspec.Raw(part._blank) for name, part in self._parts.items()})
 
     # ---- Decoding
 
@@ -421,7 +419,7 @@ class SnapshotMethods:
                     try:
                         drop(name, value)
                     except IncompatibleCode:
-                        if (name, unordered(_encode(value))) not in derived():
+                        if (name, unordered(encode_value(value))) not in derived():
                             raise
             return state
         stored = msgspec.msgpack.decode(encoded, type=dict[str, msgspec.Raw])
@@ -440,20 +438,20 @@ class SnapshotMethods:
             return set()
         try:
             twin.restore(self._decoder.decode(encoded))
-            again = _encode(twin.snapshot())
+            again = encode_value(twin.snapshot())
         except Exception:  # the caller reports the field
             return set()
-        return {(name, unordered(_encode(value))) for name, value in self._schema.unknown_fields(again)}
+        return {(name, unordered(encode_value(value))) for name, value in self._schema.unknown_fields(again)}
 
     def _is_complete(self, state: Any, encoded: bytes | msgspec.Raw) -> bool:
         """Whether decoding provably dropped nothing. Faster than searching for unknown fields."""
         if not self._incremental:
-            return memoryview(encoded) == _encode(state)
+            return memoryview(encoded) == encode_value(state)
         *head, items = msgspec.structs.astuple(state)
         total = crc32(_frozen_header(Frozen(tuple(head), 0, ()), len(items)))
         for start in range(0, len(items), _SLICE_ITEMS_MAX):  # in slices, to save memory
             some = items[start : start + _SLICE_ITEMS_MAX]
-            total = crc32(_encode(some)[len(_array_header(len(some))) :], total)
+            total = crc32(encode_value(some)[len(_array_header(len(some))) :], total)
         return total == crc32(encoded)
 
 
@@ -479,7 +477,7 @@ def _joined(pieces: Iterable[bytes | _Piece]) -> list[bytes | _Piece]:
 
 def _frozen_header(state: Frozen, size: int) -> bytes:
     """Encode the bytes that precede the items of a frozen state."""
-    return _array_header(len(state.head) + 1) + b"".join(map(_encode, state.head)) + _array_header(size)
+    return _array_header(len(state.head) + 1) + b"".join(map(encode_value, state.head)) + _array_header(size)
 
 
 def _array_header(size: int) -> bytes:
@@ -519,12 +517,6 @@ def _method(machine: StateMachine, name: str, parameters: int) -> Callable[..., 
 
 def _type_of_state(machine: StateMachine, snapshot: Callable[..., Any], restore: Callable[..., Any]) -> Any:
     """Return the annotation of `restore`'s parameter, or else `snapshot`'s return annotation."""
-    try:
-        given, taken = hints_of(snapshot, machine), hints_of(restore, machine)
-    except NameError as error:
-        raise UsageError(
-            f"{restore.__qualname__}: {error}: annotations are evaluated at run time, so import their types "
-            "outside `if TYPE_CHECKING`"
-        ) from None
+    given, taken = hints_of(snapshot, machine), hints_of(restore, machine)
     parameter = next(iter(inspect.signature(restore).parameters))
     return taken.get(parameter, given.get("return", Any))

@@ -1,7 +1,7 @@
-"""Accidents that mislead many members at once. One follows the verdict, on the cluster that is left.
+"""Accidents: correlated failures that hit many members at once, injected after a run's verdict.
 
-Most of them lose acknowledged writes or begin a second history, so `oarlock.sim.checks.accidents` checks
-them. Each ends with the demand that the members whose data is intact serve again, with their keys.
+Most accidents lose acknowledged writes or start a second history, so they have their own checks in
+`oarlock.sim.checks.accidents`. Afterwards, members with intact data must serve their keys again.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ Condition = Callable[[], bool]
 
 
 class Accidents:
-    """Carries out one accident. Each kind in `oarlock.sim.plan.ACCIDENTS` is a method.
+    """Injects one accident. Each kind in `oarlock.sim.plan.ACCIDENTS` is a method.
 
     Args:
-        run_until: runs the simulation until a condition holds, or for some seconds.
-        demand: runs it until a condition holds, and fails with a text if that takes too long.
+        run_until: runs the simulation until a condition holds or a timeout expires.
+        demand: runs the simulation until a condition holds, and fails with the given message on timeout.
     """
 
     def __init__(
@@ -54,9 +54,9 @@ class Accidents:
     ) -> None:
         self._cluster, self._world = cluster, cluster.world
         self._fail, self._run_until, self._demand = fail, run_until, demand
-        self._chance = cluster.world.stream("accident")
+        self._rng = cluster.world.stream("accident")
         self._timeout = cluster.parameters.election_timeout
-        self._members = cluster.taking_part()
+        self._members = cluster.participants()
         voters = (cluster.configuration() or Configuration()).voters
         self._voters = [member for member in self._members if member.id in voters]
         self._unmounted: list[MemoryFiles] = []
@@ -74,82 +74,82 @@ class Accidents:
         self._let_sweep()
         self._lineages.check_copies([*self._unmounted, *(member.disk.files for member in self._members)])
 
-    # ── the accidents ──────────────────────────────────────────────────────────────────────────────
+    # ---- Accidents
 
     def late_volumes(self) -> None:
-        """Members start without their data directory, or without `wal/`. Later, it is mounted."""
-        chance, part = self._chance, self._chance.choice(("", "", "", "wal"))
-        alone = not part and chance.random() < 0.3
-        late = self._some(self._members, 1 if alone else chance.choice((len(self._members), None)))
+        """Members start without their data directory or `wal/`, which is mounted later."""
+        rng, part = self._rng, self._rng.choice(("", "", "", "wal"))
+        alone = not part and rng.random() < 0.3
+        late = self._some(self._members, 1 if alone else rng.choice((len(self._members), None)))
         self._stop(late, f"start without {part or 'their volumes'}")
         real = {member: self._mount(member, MemoryFiles(), part) for member in late}
         if alone:
-            self._note(late, "has the flags with which the cluster was grown from it")
+            self._note(late, "still has its single-member bootstrap flags")
             late[0].founding = _configuration(late)
-            self._cut_off(late[0], chance.choice((0, 5, 5)) * self._timeout)
+            self._cut_off(late[0], rng.choice((0, 5, 5)) * self._timeout)
         self._start(late)
         intact = [member for member in self._members if member not in late]
-        if self._is_majority(intact) and (alone or chance.random() < 0.6):
+        if self._is_majority(intact) and (alone or rng.random() < 0.6):
             self._serve(self._members, ORIGINAL)
             self._let_sweep()
-        self._wait(chance.choice((1, 5)) * self._timeout)
+        self._wait(rng.choice((1, 5)) * self._timeout)
         for member in late:
             self._stop([member], "gets its volume")
             self._mount(member, real[member], part, ORIGINAL)
             member.start()
-            self._wait(chance.choice((0, 0, 2)) * self._timeout)
+            self._wait(rng.choice((0, 0, 2)) * self._timeout)
         self._serve(self._members, ORIGINAL)
 
     def rewind(self) -> None:
-        """All members are restored from disk snapshots of different moments."""
+        """All members are restored from disk snapshots taken at different times."""
         lineages, copies = self._lineages, {}
         common = set(lineages.keys[ORIGINAL])
         for member in self._some(self._members, len(self._members)):
             copies[member] = member.disk.files.copy()
-            self._write(self._chance.choice((0, 0, 2, 4)))
-        self._stop(self._members, "return to their disk snapshots")
+            self._write(self._rng.choice((0, 0, 2, 4)))
+        self._stop(self._members, "are restored from their disk snapshots")
         # A member cannot protect an entry that it does not know to be committed.
         histories = [examine(copy, member.directory).history for member, copy in copies.items()]
         known = max(history.index for history in histories if history is not None)
         lineages.acknowledged = {key: index for key, index in lineages.acknowledged.items() if index <= known}
         lineages.keys[ORIGINAL], lineages.may_fork = common, True
-        for member, copy in reversed(copies.items()) if self._chance.random() < 0.3 else copies.items():
+        for member, copy in reversed(copies.items()) if self._rng.random() < 0.3 else copies.items():
             member.replace_data(copy)
             member.start()
-            self._wait(self._chance.choice((0, 0, 3)) * self._timeout)
+            self._wait(self._rng.choice((0, 0, 3)) * self._timeout)
         self._wait(5 * self._timeout)
         self._serve(self._members, ORIGINAL, unless=lambda: lineages.forked)
         self._wait(3 * self._timeout)
 
     def restore(self) -> None:
         """A backup is restored on most machines, while the other members still run."""
-        chance, source = self._chance, self._chance.choice(self._members)
+        rng, source = self._rng, self._rng.choice(self._members)
         machine, keys = cast(Machine, source.machine), set(self._lineages.keys[ORIGINAL])
         self._serve([source], ORIGINAL)
         with closing(machine.capture()) as capture:
             backup, index = list(capture.chunks()), machine.applied_index
         self._write(2)
         count = len(self._members)
-        new = self._some(self._members, chance.randint(1, count - 1))
-        listed = self._members if 2 * len(new) > count and chance.random() < 0.7 else new
+        new = self._some(self._members, rng.randint(1, count - 1))
+        listed = self._members if 2 * len(new) > count and rng.random() < 0.7 else new
         snapshot = Snapshot(index, 1, _configuration(listed), index, int(1000 * self._world.now))
         self._stop(new, f"are restored from a backup, as a cluster of {len(listed)}")
         self._lineages.keys["the restored cluster"] = keys
         for member in new:
             self._mount(member, self._restored(member, snapshot, backup), "", "the restored cluster")
-            member.force_flag = chance.random() < 0.3
+            member.force_flag = rng.random() < 0.3
         self._start(new)
         self._serve(new, "the restored cluster")
         if self._is_majority(old := [member for member in self._members if member not in new]):
             self._serve(old, ORIGINAL)
-        self._wait(1.0)  # until all have dialled each other again
+        self._wait(1.0)  # until all members have reconnected
         self._serve(new, "the restored cluster")
 
     def force_flag(self) -> None:
         """`--force-new-cluster` is left in place, on one member or on all."""
-        chance = self._chance
-        flagged = self._some(self._voters, 1) if chance.random() < 0.6 else self._members
-        needed = len(flagged) == 1 and chance.random() < 0.5
+        rng = self._rng
+        flagged = self._some(self._voters, 1) if rng.random() < 0.6 else self._members
+        needed = len(flagged) == 1 and rng.random() < 0.5
         self._stop(self._members if needed else flagged, "stop")
         self._note(flagged, "get --force-new-cluster")
         for member in flagged:
@@ -177,7 +177,7 @@ class Accidents:
             lambda: not self._is_majority([each for each in self._voters if not each.halted]),
             lambda: "the members do not halt at an entry that always fails;",
         )
-        self._wait(self._chance.choice((0, 5)) * self._timeout)
+        self._wait(self._rng.choice((0, 5)) * self._timeout)
         self._stop(self._members, "get fixed software")
         self._lineages.buggy = False
         self._start(self._members)
@@ -186,9 +186,9 @@ class Accidents:
             self._fail("a member was replaced because of a bug, although its data was intact")
 
     def store_damage(self) -> None:
-        """Pages of the store are damaged: in a way that shows on any member, or silently on a minority."""
-        chance, how = self._chance, self._chance.choice(("header", "values", "values", "lost writes"))
-        count = None if how == "header" else chance.randint(1, max(1, (len(self._voters) - 1) // 2))
+        """Store pages are corrupted: detectably on any number of members, or silently on a minority."""
+        rng, how = self._rng, self._rng.choice(("header", "values", "values", "lost writes"))
+        count = None if how == "header" else rng.randint(1, max(1, (len(self._voters) - 1) // 2))
         self._lineages.damaged = damaged = self._some(self._members, count)
         self._serve(self._members, ORIGINAL)
         self._stop(damaged, f"have a damaged store: {how}")
@@ -196,7 +196,7 @@ class Accidents:
             path = member.directory / "kv" / STORE_FILE
             data = path.read_bytes()
             if how == "lost writes":
-                tear(path.parent, chance)
+                tear(path.parent, rng)
             elif how == "values":
                 path.write_bytes(data.replace(VALUE.encode(), VALUE.upper().encode()))
             else:
@@ -205,10 +205,10 @@ class Accidents:
         self._serve(self._members, ORIGINAL)
         self._demand(lambda: not unequal(self._members), lambda: f"{unequal(self._members)};")
 
-    # ── the operator and the clients ───────────────────────────────────────────────────────────────
+    # ---- Operator and clients
 
     def _some(self, members: Sequence[SimMember], count: int | None) -> list[SimMember]:
-        return self._chance.sample(members, count or self._chance.randint(1, len(members)))
+        return self._rng.sample(members, count or self._rng.randint(1, len(members)))
 
     def _is_majority(self, members: Sequence[SimMember]) -> bool:
         return 2 * sum(member in self._voters for member in members) > len(self._voters)
@@ -223,7 +223,7 @@ class Accidents:
 
     def _start(self, members: Sequence[SimMember]) -> None:
         for member in members:
-            self._world.after(self._chance.random() * self._timeout / 2, member.start)
+            self._world.after(self._rng.random() * self._timeout / 2, member.start)
         self._wait(self._timeout / 2)
 
     def _cut_off(self, member: SimMember, seconds: float) -> None:
@@ -240,8 +240,8 @@ class Accidents:
             self._wait(SWEEP_SECONDS)
 
     def _probe(self) -> None:
-        member = self._chance.choice(self._members)
-        self._lineages.probe(member, writes=self._chance.random() < 0.5)
+        member = self._rng.choice(self._members)
+        self._lineages.probe(member, writes=self._rng.random() < 0.5)
         self._world.after(self._timeout / len(self._members), self._probe)
 
     def _write(self, count: int) -> None:
@@ -250,7 +250,7 @@ class Accidents:
         self._demand(lambda: len(keys) >= enough, lambda: "no key can be written;")
 
     def _serve(self, members: Sequence[SimMember], lineage: str, unless: Condition = lambda: False) -> None:
-        """Demand that these members answer, with all keys of a lineage."""
+        """Require that these members serve requests, with all keys of a lineage."""
         lineages, since = self._lineages, self._world.now
 
         def silent() -> list[SimMember]:
@@ -267,7 +267,7 @@ class Accidents:
         self._demand(lambda: not silent() or unless(), problem)
 
     def _mount(self, member: SimMember, files: MemoryFiles, part: str, lineage: str = "") -> MemoryFiles:
-        """Exchange a member's data directory, or one directory in it. Return what was there before."""
+        """Swap a member's data directory, or one subdirectory, and return the previous contents."""
         before = member.disk.files
         if part:
             before = MemoryFiles()
@@ -288,7 +288,7 @@ class Accidents:
 
     def _restored(self, member: SimMember, snapshot: Snapshot, backup: list[bytes]) -> MemoryFiles:
         """Return a disk with the data directory of a restored member."""
-        files, ids, random = MemoryFiles(), (CLUSTER_ID + 1, member.number), self._chance
+        files, ids, random = MemoryFiles(), (CLUSTER_ID + 1, member.number), self._rng
         directory = DataDir.open(
             member.directory, cluster_id=ids[0], member_id=ids[1], boot_id="", files=files
         )
@@ -309,7 +309,7 @@ def _statuses(members: Sequence[SimMember]) -> list[Status]:
 
 
 def _configuration(members: Sequence[SimMember]) -> Configuration:
-    """Return the configuration that flags with these members lead to."""
+    """Return the initial configuration for a bootstrap with these members."""
     named = sorted((each.number, each.name) for each in members)
     entries = tuple(Member(number, name, (url_of(name),)) for number, name in named)
     return Configuration(voters=tuple(entry.id for entry in entries), members=entries)

@@ -1,8 +1,8 @@
-"""Plans of simulations. A plan has everything that determines a run, and can be stored and run again.
+"""Simulation plans. A plan fully determines a run, and can be saved and replayed.
 
-Parameters are drawn for each seed, and whole kinds of faults are switched on or off ("swarm testing"): a run
-with few kinds of faults explores them more deeply than a run with all kinds. A run depends only on its plan,
-so a failure is simplified by making its plan smaller (`oarlock.sim.campaigns.shrink`).
+Each seed draws its own parameters, and enables only some kinds of faults ("swarm testing"): a run with few
+kinds explores them more deeply than a run with all. Because a run depends only on its plan, a failure is
+minimized by shrinking the plan (`oarlock.sim.campaigns.shrink`).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from msgspec import Meta
 FORMAT = 1
 """Format of a stored plan."""
 
-# People exchange stored plans, so numbers have bounds: far beyond what any plan needs, but harmless.
+# Stored plans are untrusted input, so numbers have generous but safe bounds.
 Seconds = Annotated[float, Meta(ge=0.0, le=100_000.0)]
 Interval = Annotated[float, Meta(ge=1e-6, le=100_000.0)]
 Count = Annotated[int, Meta(ge=1, le=1_000)]
@@ -53,12 +53,12 @@ _ACCIDENT_WEIGHTS = {"kv": (5, 3, 3, 3, 4, 4), "etcd": (2, 3, 3, 3, 6, 6), "sess
 """The last two need a store. Each accident follows at least one seed in seven."""
 
 _DATA: tuple[FaultKind, ...] = ("lose_data", "old_copy", "small_disk")
-"""Kinds that are drawn apart from the others."""
+"""Kinds that are drawn from a separate random stream."""
 SAFETY_SECONDS = (4.0, 8.0, 15.0)
 LEADER = "leader"
 """Target that stands for the current leader."""
 _SHOWN_MAX = 40
-"""Number of faults that a description lists."""
+"""Maximum number of faults listed in a description."""
 
 
 class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -72,26 +72,26 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     seconds: Seconds = 0.0
     """Duration of the fault."""
     amount: Amount = 0.0
-    """Strength of the fault: see `oarlock.sim.engine.faults` for each kind."""
+    """Severity of the fault: see `oarlock.sim.engine.faults` for each kind."""
 
 
 class LinkQuality(msgspec.Struct, frozen=True):
     """The properties of every link of a simulated network, unless a fault changes them."""
 
     latency: Amount = 0.0005
-    """Minimum seconds that a packet takes."""
+    """Minimum packet latency, in seconds."""
     jitter: Amount = 0.0005
-    """Mean of the additional time, exponentially distributed."""
+    """Mean of the additional, exponentially distributed latency."""
     loss: Amount = 0.0
-    """Share of packets that are lost."""
+    """Fraction of packets that are lost."""
     duplication: Amount = 0.0
-    """Share of packets that arrive twice, if the sender allows it."""
+    """Fraction of packets that are duplicated, if the sender allows it."""
     in_order: bool = True
     """Whether packets of one link arrive in order, as on a TCP connection."""
     bytes_per_second: Amount = 0.0
     """Bandwidth of each direction of a link; 0: unlimited."""
     queue_bytes: int = 1 << 20
-    """Bytes that may wait to be sent, in each direction of a link, and then to be read. More are lost."""
+    """Size of the send and receive buffers in each direction of a link. Excess packets are dropped."""
 
 
 class DiskQuality(msgspec.Struct, frozen=True):
@@ -100,7 +100,7 @@ class DiskQuality(msgspec.Struct, frozen=True):
     seconds: Amount = 0.0005
     """Mean duration of an operation, exponentially distributed."""
     slow_share: Amount = 0.0
-    """Share of operations that take `slow_seconds` longer."""
+    """Fraction of operations that take `slow_seconds` longer."""
     slow_seconds: Amount = 0.0
 
 
@@ -108,7 +108,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters of a simulation: of its cluster, its environment and its clients."""
 
     members: Count = 3
-    """Founding members: n1, n2, …"""
+    """Number of initial members: n1, n2, …"""
     workload: str = "kv"
     """Name of the workload in `oarlock.sim.simulation.WORKLOADS`."""
     clients: Annotated[int, Meta(ge=0, le=1_000)] = 3
@@ -128,7 +128,7 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     """Number of entries after which a member writes a snapshot."""
     trailing_entries: int = 10
     priorities: tuple[int, ...] = ()
-    """Priorities of the founding members, in order; missing ones are 0."""
+    """Priorities of the initial members, in order; missing ones are 0."""
     unlogged_renewals: bool = False
     """Whether leaders renew the leases of the workload `etcd` without the log."""
 
@@ -148,102 +148,101 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 def draw(seed: int, *, workload: str | None = None) -> Plan:
     """Draw the plan of a seed."""
-    chance, links = random.Random(f"{seed}/plan"), random.Random(f"{seed}/plan/links")
-    election_timeout = chance.choice((0.15, 0.3, 0.5, 1.0))
-    snapshots = chance.random() < 0.6
+    rng, links = random.Random(f"{seed}/plan"), random.Random(f"{seed}/plan/links")
+    election_timeout = rng.choice((0.15, 0.3, 0.5, 1.0))
+    snapshots = rng.random() < 0.6
     parameters = Parameters(
-        members=chance.choice((3, 3, 3, 4, 5, 5, 6, 7)),
-        workload=workload or chance.choice(("kv", "etcd", "sessions")),
-        clients=chance.randint(2, 6),
-        keys=chance.randint(1, 6),
-        think_seconds=chance.choice((0.01, 0.03, 0.1)),
-        request_timeout=chance.choice((0.5, 2.0, 5.0)),
-        safety_seconds=chance.choice(SAFETY_SECONDS),
+        members=rng.choice((3, 3, 3, 4, 5, 5, 6, 7)),
+        workload=workload or rng.choice(("kv", "etcd", "sessions")),
+        clients=rng.randint(2, 6),
+        keys=rng.randint(1, 6),
+        think_seconds=rng.choice((0.01, 0.03, 0.1)),
+        request_timeout=rng.choice((0.5, 2.0, 5.0)),
+        safety_seconds=rng.choice(SAFETY_SECONDS),
         election_timeout=election_timeout,
-        heartbeat_interval=election_timeout / chance.choice((5, 10)),
-        lease_reads=chance.random() < 0.25,
+        heartbeat_interval=election_timeout / rng.choice((5, 10)),
+        lease_reads=rng.random() < 0.25,
         link=LinkQuality(
-            latency=chance.choice((0.0001, 0.001, 0.01)),
-            jitter=chance.choice((0.0001, 0.001, 0.01)),
-            loss=chance.choice((0.0, 0.0, 0.01, 0.05)),
-            duplication=chance.choice((0.0, 0.0, 0.02)),
-            in_order=chance.random() < 0.6,
+            latency=rng.choice((0.0001, 0.001, 0.01)),
+            jitter=rng.choice((0.0001, 0.001, 0.01)),
+            loss=rng.choice((0.0, 0.0, 0.01, 0.05)),
+            duplication=rng.choice((0.0, 0.0, 0.02)),
+            in_order=rng.random() < 0.6,
             bytes_per_second=links.choice((0.0, 0.0, 1e6, 2e5)),
             queue_bytes=links.choice((16 * 1024, 1 << 20)),
         ),
         disk=DiskQuality(
-            seconds=chance.choice((0.0001, 0.001, 0.005)),
-            slow_share=chance.choice((0.0, 0.01)),
-            slow_seconds=chance.choice((0.05, 0.3)),
+            seconds=rng.choice((0.0001, 0.001, 0.005)),
+            slow_share=rng.choice((0.0, 0.01)),
+            slow_seconds=rng.choice((0.05, 0.3)),
         ),
-        segment_bytes=chance.choice((8 * 1024, 64 * 1024)),
-        snapshot_entries=chance.choice((10, 40, 150)) if snapshots else 1_000_000,
-        trailing_entries=chance.choice((0, 5, 50)),
+        segment_bytes=rng.choice((8 * 1024, 64 * 1024)),
+        snapshot_entries=rng.choice((10, 40, 150)) if snapshots else 1_000_000,
+        trailing_entries=rng.choice((0, 5, 50)),
         unlogged_renewals=random.Random(f"{seed}/plan/leases").random() < 0.5,
     )
-    faults = _draw_faults(parameters, chance) + _draw_losses(parameters, random.Random(f"{seed}/plan/data"))
+    faults = _draw_faults(parameters, rng) + _draw_losses(parameters, random.Random(f"{seed}/plan/data"))
     faults = tuple(sorted(faults, key=lambda fault: fault.at))
     weights = _ACCIDENT_WEIGHTS.get(parameters.workload)
     accident = random.Random(f"{seed}/plan/accident").choices(ACCIDENTS, weights)[0] if weights else None
     return Plan(seed=seed, parameters=parameters, faults=faults, accident=accident)
 
 
-def _draw_faults(parameters: Parameters, chance: random.Random) -> tuple[Fault, ...]:
+def _draw_faults(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...]:
     """Draw a few kinds of faults, and the time and targets of each."""
     possible: list[FaultKind] = [kind for kind in KINDS if kind not in _DATA]
     if parameters.lease_reads:
-        # A follower keeps its promise to a leader by its own clock. The lease allows for drift within the
-        # bound, and a paused process only keeps the promise for longer; but a clock that jumps ahead breaks
-        # it.
+        # A follower honors a leader's lease by its own clock. The lease tolerates bounded drift, and a pause
+        # only extends it, but a forward clock jump breaks it.
         possible = [kind for kind in possible if kind != "jump"]
-    kinds = [kind for kind in possible if chance.random() < 0.35]
+    kinds = [kind for kind in possible if rng.random() < 0.35]
     if not kinds:
         return ()
-    rate = chance.choice((0.3, 1.0, 2.0))
+    rate = rng.choice((0.3, 1.0, 2.0))
     faults: list[Fault] = []
-    time = chance.expovariate(rate)
+    time = rng.expovariate(rate)
     while time < parameters.safety_seconds:
-        faults.append(_draw_fault(chance.choice(kinds), time, parameters, chance))
-        time += chance.expovariate(rate)
+        faults.append(_draw_fault(rng.choice(kinds), time, parameters, rng))
+        time += rng.expovariate(rate)
     return tuple(faults)
 
 
-def _draw_losses(parameters: Parameters, chance: random.Random) -> tuple[Fault, ...]:
+def _draw_losses(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...]:
     """Draw a few faults of the kinds after which a member needs a while to recover."""
-    kinds = [kind for kind in _DATA if chance.random() < 0.3]
+    kinds = [kind for kind in _DATA if rng.random() < 0.3]
     return tuple(
-        _draw_fault(kind, chance.uniform(0.0, parameters.safety_seconds), parameters, chance)
+        _draw_fault(kind, rng.uniform(0.0, parameters.safety_seconds), parameters, rng)
         for kind in kinds
-        for _ in range(chance.randint(1, 4))
+        for _ in range(rng.randint(1, 4))
     )
 
 
-def _draw_fault(kind: FaultKind, time: float, parameters: Parameters, chance: random.Random) -> Fault:
+def _draw_fault(kind: FaultKind, time: float, parameters: Parameters, rng: random.Random) -> Fault:
     names = [f"n{number}" for number in range(1, parameters.members + 1)]
     timeout = parameters.election_timeout
-    one = (LEADER,) if chance.random() < 0.4 else (chance.choice(names),)
-    some = tuple(name for name in names if chance.random() < 0.5) or one
-    seconds = chance.choice((0.2, 1.0, 3.0, 6.0)) * timeout
-    amount = chance.random()
+    one = (LEADER,) if rng.random() < 0.4 else (rng.choice(names),)
+    some = tuple(name for name in names if rng.random() < 0.5) or one
+    seconds = rng.choice((0.2, 1.0, 3.0, 6.0)) * timeout
+    amount = rng.random()
     if kind == "partition" and amount < 0.5:
-        # The leader is on the smaller side, where clients still reach it: answers that it gives then would be
-        # stale, and entries that it appends are lost.
+        # Put the leader in the minority, where clients still reach it: its responses would be stale, and its
+        # new entries are lost.
         return Fault(time, kind, (LEADER,), seconds, amount)
     if kind in ("power", "partition"):
-        # Now and then all members lose power together: their disks have everything that was promised.
+        # Sometimes all members lose power together, so everything acknowledged must be on disk.
         return Fault(time, kind, tuple(names) if kind == "power" and amount < 0.3 else some, seconds, amount)
     if kind in ("one_way", "slow_link"):
-        two = tuple(chance.sample(names, 2))
+        two = tuple(rng.sample(names, 2))
         return Fault(time, kind, two, seconds, amount)
     if kind == "old_copy":
-        # Not the leader: it acknowledges nothing, so the others rarely know how far its log reached.
-        return Fault(time, kind, (chance.choice(names),), seconds, amount)
+        # Not the leader: it sends no acknowledgements, so its peers rarely know how long its log was.
+        return Fault(time, kind, (rng.choice(names),), seconds, amount)
     if kind == "lossy":
         return Fault(time, kind, (), seconds, amount)
     return Fault(time, kind, one, seconds, amount)
 
 
-# ── descriptions ───────────────────────────────────────────────────────────────────────────────────────
+# ---- Descriptions
 
 
 def describe(plan: Plan) -> Iterator[str]:

@@ -1,7 +1,7 @@
 """Pytest plugin with the fixture `storm`, to test your own state machines.
 
-Wherever Oarlock is installed, pytest loads this plugin in every test run, even if no test uses it. So the
-plugin imports nothing until a test uses the fixture.
+Pytest loads this plugin in every test run wherever Oarlock is installed, so it imports nothing until a test
+uses the fixture.
 """
 
 from __future__ import annotations

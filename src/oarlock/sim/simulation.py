@@ -1,14 +1,14 @@
-"""Runs one simulation: first with faults, then without, and finally checks the clients' answers.
+"""Runs one simulation: first with faults, then without, and finally checks the clients' history.
 
-**Safety phase.** Clients send requests, and faults happen according to the plan. No progress is required, but
-no guarantee may be violated: the checkers observe every event.
+**Safety phase.** Clients send requests while the plan's faults are injected. No progress is required, but no
+safety property may be violated: the checkers observe every event.
 
-**Liveness phase.** Everything is repaired, and all members that can start are started. Then, within a time
-limit, a leader must be elected, every member must apply what was committed, and requests must be answered.
+**Liveness phase.** All faults end, and all members that can start are started. Within a time limit, a leader
+must be elected, every member must apply all committed entries, and requests must succeed.
 
-**Verdict.** The requests and answers of all clients are checked together: they must be linearizable.
+**Verdict.** The combined history of all clients must be linearizable.
 
-**Accident.** Finally, one of `oarlock.sim.accidents` may happen to the cluster.
+**Accident.** Finally, one of `oarlock.sim.accidents` may be injected.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ from oarlock.sim.workloads.sessions import SessionsWorkload
 from oarlock.sim.workloads.workload import CLIENTS, Client, Workload, serving
 
 LIVENESS_TIMEOUTS = 40
-"""Minimum number of election timeouts that a healed cluster has to recover."""
+"""Minimum number of election timeouts that a cluster is given to recover after the faults end."""
 LIVENESS_SECONDS = 20.0
 PROGRESS_REQUESTS = 3
-"""Number of requests per client that must then be answered, by a leader and a majority."""
+"""Number of requests per client that must then succeed through a leader and a quorum."""
 
 
 def _kv() -> Workload:
@@ -53,7 +53,7 @@ def _etcd() -> Workload:
 
 
 WORKLOADS: dict[str, Callable[[], Workload]] = {"kv": _kv, "etcd": _etcd, "sessions": SessionsWorkload}
-"""The first two need LMDB, and are imported on first use, because `storm` also works without it."""
+"""The first two need LMDB and are imported lazily, because `storm` works without it."""
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -75,9 +75,9 @@ class Report(msgspec.Struct, frozen=True):
     answered: int
     unknown: int
     undecided: bool = False
-    """Whether the history was too hard to judge within the budget: not a failure, but not a pass either."""
+    """Whether the linearizability check ran out of budget: neither a failure nor a pass."""
     page: str | None = None
-    """HTML page that shows where a bad history breaks."""
+    """HTML page that visualizes a linearizability violation."""
 
     @property
     def passed(self) -> bool:
@@ -89,13 +89,13 @@ class _Failed(Exception):
 
 
 class Simulation:
-    """Runs one simulation as its plan says. Create a new instance for each run.
+    """Runs one simulation according to its plan. Create a new instance for each run.
 
     Args:
-        log: the event log to which the simulation adds lines. None: a new one.
-        workload: the state machine with its clients. None: the one that the plan names.
-        observe: called with the checkers, returns an observer. This observer receives all events of the
-            members, and must pass them on to the checkers. None: the checkers receive the events directly.
+        log: the event log to append to; by default a new one.
+        workload: the state machine and its clients; by default the workload that the plan names.
+        observe: wraps the checkers in an observer, which receives all member events and must forward them to
+            the checkers.
     """
 
     def __init__(
@@ -149,7 +149,7 @@ class Simulation:
             world.note(NOBODY, "check", self._failure)
         return self._report()
 
-    # ── phases ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Phases
 
     def _safety(self, cluster: Cluster) -> None:
         parameters = self.plan.parameters
@@ -196,9 +196,9 @@ class Simulation:
     def _has_recovered(self) -> bool:
         """Whether the cluster has recovered.
 
-        There must be a leader, and no configuration change in progress. All members must run and have all
-        entries, including learners: so those that lost their data have returned. Removed members may still be
-        running if no member could tell them.
+        There must be a leader and no configuration change in progress. All members, including learners and
+        those that lost their data, must be running and caught up. Removed members may still be running if no
+        peer could notify them.
         """
         cluster = self.cluster
         leader = cluster.leader()
@@ -237,7 +237,7 @@ class Simulation:
 
     def _verdict(self, cluster: Cluster) -> None:
         self._begin("verdict")
-        for problem in self.world.unheard():
+        for problem in self.world.unretrieved():
             self._fail(problem)
             raise _Failed
         self._judgement = judgement = self._workload.judge(self.recorder, cluster)
@@ -246,17 +246,17 @@ class Simulation:
             raise _Failed
 
     def _accident(self, cluster: Cluster, kind: str) -> None:
-        from oarlock.sim.accidents import Accidents  # here, because `storm` also works without LMDB
+        from oarlock.sim.accidents import Accidents  # imported lazily: `storm` does not need LMDB
 
         for member in cluster.members.values():
-            if member.damaged:  # bit rot only shows at a start, and must not add to the accident
+            if member.damaged:  # bit rot is detected only at startup, and must not compound the accident
                 member.kill()
                 member.start()
         self._demand(self._has_recovered, lambda: f"the cluster has not recovered: {self._state()};")
         self._begin("accident")
         Accidents(cluster, self._fail, self._run_until, self._demand).run(kind)
 
-    # ── inside ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Helpers
 
     def _begin(self, phase: str) -> None:
         self._phase = phase

@@ -59,7 +59,7 @@ async def test_a_hanging_run_is_a_failure_with_a_stack_trace() -> None:
         assert (await pool.run(QUIET)).passed, "the process has started, however long that took"
         pool._seconds_max = 1.0
         outcome = await pool.run(ENDLESS)
-        assert outcome.failure == "the run hangs: no end after 1 s of real time"
+        assert outcome.failure == "the run hangs: still running after 1 s of real time"
         assert any("most recent call first" in line for line in outcome.lines)
         assert any("oarlock/sim/" in line for line in outcome.lines)
 

@@ -53,7 +53,9 @@ def test_a_reported_term_must_survive_a_restart(heard: Heard) -> None:
     raft = core(1, *LOG, term=7)
     heard.sent(raft, AppendEntriesReply(7, 1, 2, False, 0))
     assert heard.back(core(1, *LOG, term=7)) is None
-    assert heard.back(core(1, *LOG, term=6)) == ("durability: n1 is back in term 6, but had reported term 7")
+    assert heard.back(core(1, *LOG, term=6)) == (
+        "durability: n1 restarted in term 6, but had reported term 7"
+    )
 
 
 def test_a_founder_whose_demotion_was_lost_is_no_new_voter(heard: Heard) -> None:
@@ -82,7 +84,7 @@ def test_a_granted_vote_must_survive_a_restart(heard: Heard, message: Message) -
     assert heard.back(core(1, *LOG, term=5)) is None
     lost = heard.back(core(1, *LOG, term=4))
     assert lost is not None
-    assert "has voted for nobody in term 4" in lost
+    assert "with a vote for nobody in term 4" in lost
     assert heard.back(voted(core(1, *LOG, term=4), 3)) is not None
 
 
@@ -104,7 +106,7 @@ def test_an_acknowledged_log_must_survive_a_restart(heard: Heard) -> None:
     assert heard.back(core_behind(1, 3, 1)) is None
     assert heard.back(core_behind(1, 4, 1)) is None
     assert heard.back(core(1, *LOG[:2])) == (
-        "durability: n1 is back with a log that ends at 2, but it had acknowledged it up to 3"
+        "durability: n1 restarted with a log that ends at 2, but had acknowledged entries up to 3"
     )
     other = heard.back(core(1, *LOG[:2], entry(3, 2)))
     assert other is not None

@@ -89,13 +89,13 @@ def test_a_process_may_be_killed_at_every_operation_of_its_start(kind: str) -> N
 
 @pytest.mark.parametrize(
     ("kind", "sign"),
-    [("rot", "rots at offset"), ("lose_data", "loses everything"), ("old_copy", "returns to its content")],
+    [("rot", "rots at offset"), ("lose_data", "loses everything"), ("old_copy", "is rolled back")],
 )
 def test_members_without_sound_data_return_as_new_ones(kind: FaultKind, sign: str) -> None:
     faults = [Fault(0.8 + 0.3 * number, kind, (f"n{number % 3 + 1}",), 0.1, 0.5) for number in range(7)]
     report, lines = run(*faults)
     assert report.passed
-    lost, kept = saying(lines, "disk", sign), saying(lines, "they are put back")
+    lost, kept = saying(lines, "disk", sign), saying(lines, "restoring the latest data")
     returned = saying(lines, "start", "returns as")
     assert len(lost) == len(returned) + len(kept)
     assert returned
@@ -104,7 +104,7 @@ def test_members_without_sound_data_return_as_new_ones(kind: FaultKind, sign: st
 def test_an_old_copy_that_nobody_can_notice_is_taken_back() -> None:
     """The other two forget what they have heard from n1, because they restart."""
     _, lines = run(Fault(1.0, "old_copy", ("n1",), 0.5, 0.5), Fault(1.49, "kill", ("n2", "n3"), 0.01, 0.5))
-    assert saying(lines, " n1 ", "no member that answers remembers newer data")
+    assert saying(lines, " n1 ", "no reachable peer can detect the stale data")
     assert not saying(lines, "returns as")
 
 

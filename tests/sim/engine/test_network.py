@@ -89,10 +89,10 @@ def test_a_cut_link_carries_nothing_in_that_direction_and_loses_packets_in_fligh
     net.network.cut("a", "b")
     net.network.cut("a", "b")
     net.send("in vain")
-    net.network.mend("a", "b")
+    net.network.repair("a", "b")
     net.run()
     assert net.got == []
-    net.network.mend("a", "b")
+    net.network.repair("a", "b")
     net.send("through")
     net.run()
     assert net.got == ["through"]

@@ -165,7 +165,7 @@ def test_machines_without_power_or_connection_report_nothing() -> None:
     peers.kill(3)
     peers.run(10)
     assert peers.lost[1] == []
-    peers.network.mend("n3", "n1")
+    peers.network.repair("n3", "n1")
     peers.run(1.5)
     assert peers.lost[1] == [3], "the next greeting reveals it"
 
@@ -208,7 +208,7 @@ def test_a_removed_member_that_was_cut_off_is_told_even_if_it_sends_nothing() ->
     peers.process(1).enter(remove)
     peers.run(10)
     assert peers.removed[2] == []
-    peers.network.mend("n1", "n2")
+    peers.network.repair("n1", "n2")
     peers.run(1.5)
     assert set(peers.removed[2]) == {1}
 
@@ -251,7 +251,7 @@ def test_a_broken_transfer_resumes_where_it_stopped(how: str) -> None:
     peers.run(5.0)
     assert isinstance(first.exception(), OSError)
     if how == "cut":
-        peers.network.mend("n1", "n2")
+        peers.network.repair("n1", "n2")
     else:
         peers.boot(1)
     peers.run(1.0)

@@ -1,5 +1,5 @@
-"""Campaigns: many simulations with different seeds, and what happens when one of them fails.
+"""Campaigns: running many seeds, and handling the ones that fail.
 
-`pool` runs many plans, each in a `worker` process. If one fails, `failure` stores it, and `shrink` looks for
-a smaller plan that fails in the same way.
+`pool` runs plans in `worker` processes. `failure` saves a failing plan, and `shrink` looks for a smaller plan
+that fails in the same way.
 """

@@ -1,10 +1,10 @@
-"""Stores a failed simulation as a file: the plan that causes it, the error, and the versions involved.
+"""Saves a failed simulation to a file: its plan, the error, and the software versions.
 
-`seed-17.json`, for example, describes the failure of seed 17. It has the whole plan, because a later version
-of the simulator may draw another plan from the same seed. Next to it, `seed-17.log` has the last lines of the
-event log. If the clients' history is not linearizable, `seed-17.html` shows where.
+For example, `seed-17.json` describes the failure of seed 17. It contains the whole plan, because a later
+simulator version may derive a different plan from the same seed. `seed-17.log` holds the tail of the event
+log, and `seed-17.html` visualizes a linearizability violation, if there is one.
 
-People exchange these files, so everything in them is validated before use, by the types of `Plan`.
+Failure files are untrusted input, so they are validated against the types of `Plan` before use.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ _FAILURE_CHARACTERS_MAX = 4_000
 
 
 class FailureFileError(UsageError):
-    """A file does not describe a failed simulation, or the failure cannot be run with this version."""
+    """A file is not a valid failure file, or this version cannot replay it."""
 
 
 class Failure(msgspec.Struct, frozen=True, kw_only=True):
-    """A failed simulation, as a file stores it."""
+    """A failed simulation, as stored in a file."""
 
     oarlock_failure: int = FORMAT
-    """Format of the file."""
+    """The file format version."""
     plan: Plan
     failure: str
     """The error, in one line."""
     phase: str = ""
-    """Phase of the run: safety, liveness or verdict; "" if the run did not end normally."""
+    """The phase that failed, as in `Report.phase`, or "" if the run did not end normally."""
     seconds: float = 0.0
     """Simulated seconds until the failure."""
     digest: str = ""
@@ -53,20 +53,11 @@ class Failure(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def failure_of(outcome: Outcome) -> Failure:
-    """Convert the outcome of a failed run into a failure to be stored."""
-    report = outcome.report
+    """Convert the outcome of a failed run to a `Failure`."""
     failure = (outcome.failure or "")[:_FAILURE_CHARACTERS_MAX]
-    if report is None:
-        return Failure(plan=outcome.plan, failure=failure, versions=versions())
-    return Failure(
-        plan=outcome.plan,
-        failure=failure,
-        phase=report.phase,
-        seconds=report.seconds,
-        digest=report.digest,
-        events=report.events,
-        versions=versions(),
-    )
+    names = ("phase", "seconds", "digest", "events") if outcome.report else ()
+    details = {name: getattr(outcome.report, name) for name in names}
+    return Failure(plan=outcome.plan, failure=failure, versions=versions(), **details)
 
 
 def versions() -> dict[str, str]:
@@ -84,7 +75,7 @@ def versions() -> dict[str, str]:
 
 
 def save(outcome: Outcome, path: Path) -> None:
-    """Store a failure in a file, with its log and page next to it.
+    """Save a failure to a file, with its event log and HTML page alongside.
 
     Raises:
         UsageError: a file cannot be written.
@@ -103,7 +94,7 @@ def save(outcome: Outcome, path: Path) -> None:
 
 
 def _write(path: Path, data: bytes) -> None:
-    """Write a file completely, or not at all."""
+    """Write a file atomically."""
     aside = path.with_name(f"{path.name}.tmp")
     aside.write_bytes(data)
     os.replace(aside, path)
@@ -113,7 +104,8 @@ def load(path: Path) -> Failure:
     """Load a failure from a file.
 
     Raises:
-        FailureFileError: the file cannot be read, is not a failure, or cannot be run here.
+        FailureFileError: the file cannot be read, is not a failure file, or cannot be replayed by this
+            version.
     """
     try:
         with path.open("rb") as file:
@@ -159,7 +151,7 @@ _PREFIX = re.compile(rf"(?:(?:n#|a client|the simulator itself|{_EXCEPTION}): )*
 
 
 def kind(failure: str) -> str:
-    """Return the kind of a failure: its text without numbers, names and details.
+    """Return the kind of a failure: its message without numbers, names and details.
 
     Details are everything after the first colon.
     """

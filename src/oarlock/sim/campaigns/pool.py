@@ -1,8 +1,7 @@
-"""Runs many simulations (a campaign), a few at a time, each in a worker process.
+"""Runs a campaign of simulations on a pool of worker processes.
 
-If a worker dies or does not finish in time, the simulation that it ran counts as failed, and the worker is
-replaced. The workers write only into a temporary directory, which is removed when the campaign ends. So a
-worker that is killed leaves no files behind.
+If a worker dies or times out, its simulation counts as failed and the worker is replaced. Workers write only
+to a temporary directory that is removed when the campaign ends, so a killed worker leaves no files behind.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -26,10 +26,10 @@ from oarlock.sim.engine.scratch import ScratchDirectory
 from oarlock.sim.plan import SAFETY_SECONDS, Plan, draw
 
 SECONDS_MAX = 180.0
-"""Seconds of real time for one plan. A run takes about a second."""
+"""Wall-clock timeout for one plan. A run typically takes a second or two."""
 _OUTCOME_BYTES_MAX = 64 << 20
 _PLANS_PER_WORKER = 500
-_LAST_WORDS_BYTES = 16 << 10
+_STDERR_TAIL_BYTES = 16 << 10
 _ABORT_SECONDS = 5.0
 
 
@@ -38,7 +38,7 @@ class Pool:
 
     Args:
         jobs: number of processes, each of which runs one simulation at a time.
-        seconds_max: seconds of real time after which a simulation counts as hanging, and fails.
+        seconds_max: wall-clock seconds after which a simulation is considered hung, and fails.
     """
 
     def __init__(self, jobs: int, *, seconds_max: float = SECONDS_MAX) -> None:
@@ -83,9 +83,9 @@ class _Worker:
     def __init__(self, directory: Path) -> None:
         self.process: asyncio.subprocess.Process | None = None
         self.closed = False
-        """Whether the pool is closed, so that the process is not replaced."""
+        """Whether the pool is closed, in which case the process is not replaced."""
         self._directory = directory
-        self._said = directory / "stderr"
+        self._stderr = directory / "stderr"
         self._plans = 0
 
     async def run(self, plan: Plan, seconds_max: float) -> Outcome:
@@ -107,7 +107,7 @@ class _Worker:
         return Outcome(plan=plan, failure=answer, real_seconds=seconds, lines=lines)
 
     async def _ask(self, process: asyncio.subprocess.Process, question: bytes, seconds: float) -> bytes | str:
-        """Send a question to the process; returns the answer, or the reason why there is none."""
+        """Send a request to the process. Return its response, or the reason why there is none."""
         stdin, stdout = process.stdin, process.stdout
         if stdin is None or stdout is None:
             raise InvariantViolated("a worker is started with pipes")
@@ -122,28 +122,28 @@ class _Worker:
                 await asyncio.wait_for(process.wait(), _ABORT_SECONDS)
             except TimeoutError:
                 process.kill()
-            return f"the run hangs: no end after {seconds:g} s of real time"
+            return f"the run hangs: still running after {seconds:g} s of real time"
         except (ConnectionError, ValueError):
-            answer = b""  # it died before it read everything, or its output has no end
+            answer = b""  # the worker died before reading its input, or its output exceeded the limit
         if answer.endswith(b"\n"):
             return answer
         try:
             code = await asyncio.wait_for(process.wait(), _ABORT_SECONDS)
         except TimeoutError:
-            return "the worker process sent an invalid answer"
+            return "the worker process sent an invalid response"
         how = f"of {signal.Signals(-code).name}" if code < 0 else f"with exit code {code}"
         return f"the process died {how}"
 
     async def _start(self) -> asyncio.subprocess.Process:
         if self.closed:
-            raise InvariantViolated("a plan needs an open pool")
+            raise InvariantViolated("the pool is closed")
         self._directory.mkdir(exist_ok=True)
-        with self._said.open("wb") as said:
+        with self._stderr.open("wb") as stderr_file:
             self.process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-m", "oarlock.sim.campaigns.worker"),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
-                stderr=said,
+                stderr=stderr_file,
                 limit=_OUTCOME_BYTES_MAX,
                 env={**os.environ, "TMPDIR": str(self._directory)},
             )
@@ -151,20 +151,18 @@ class _Worker:
         return self.process
 
     def _final_output(self) -> Iterator[str]:
-        with self._said.open("rb") as said:
-            size = said.seek(0, os.SEEK_END)
-            said.seek(max(0, size - _LAST_WORDS_BYTES))
-            yield from said.read().decode("utf-8", "replace").splitlines()
+        with self._stderr.open("rb") as stderr_file:
+            size = stderr_file.seek(0, os.SEEK_END)
+            stderr_file.seek(max(0, size - _STDERR_TAIL_BYTES))
+            yield from stderr_file.read().decode("utf-8", "replace").splitlines()
 
     async def stop(self) -> None:
         process, self.process = self.process, None
         if process is None:
             return
         if process.returncode is None:
-            try:
+            with suppress(ProcessLookupError):
                 process.kill()
-            except ProcessLookupError:
-                pass
         await process.wait()
         if process.stdin is not None:
             process.stdin.close()
@@ -173,7 +171,7 @@ class _Worker:
 class CampaignStats(msgspec.Struct):
     """Counts how many simulations passed, failed or were undecided.
 
-    A simulation is undecided if it was too hard to check whether its clients' history is linearizable.
+    A simulation is undecided if the linearizability check ran out of budget.
     """
 
     passed: int = 0
@@ -184,14 +182,13 @@ class CampaignStats(msgspec.Struct):
     """Number of client requests."""
     faults: int = 0
     accidents: dict[str, int] = {}
-    """Number of simulations in which each kind has happened."""
+    """Number of simulations per kind of accident."""
 
     @property
     def done(self) -> int:
         return self.passed + self.failed + self.undecided
 
     def add(self, outcome: Outcome) -> None:
-        """Count one more outcome."""
         if outcome.passed:
             self.passed += 1
         elif outcome.undecided:
@@ -216,7 +213,7 @@ async def run_all(
 
     Args:
         run: runs one plan: `Pool.run`.
-        on_outcome: receives each outcome; if it returns False, no more plans start, but those in flight are
+        on_outcome: receives each outcome. Once it returns False, no more plans start, but those in flight are
             still reported.
     """
     waiting = iter(plans)
@@ -236,12 +233,12 @@ async def run_all(
 def plans_of(
     seeds: Iterable[int], *, workload: str | None = None, members: Iterable[int] = (), short: bool = False
 ) -> Iterator[Plan]:
-    """Yield the plans of these seeds, but only those with this workload and one of these numbers of members.
+    """Yield the plans of these seeds, filtered by workload and cluster size.
 
-    Seeds are skipped instead of changing their plans, so a seed's number alone is enough to replay it.
+    Non-matching seeds are skipped rather than adjusted, so a seed alone is enough to replay a run.
 
     Args:
-        short: whether to skip all but those with the shortest safety phase.
+        short: keep only the plans with the shortest safety phase.
     """
     sizes = tuple(members)
     for seed in seeds:
@@ -255,5 +252,5 @@ def plans_of(
 
 
 def fresh_seed() -> int:
-    """Return a random first seed for a campaign, which has hardly ever been run before."""
+    """Return a random first seed for a campaign, unlikely to have been run before."""
     return random.SystemRandom().randrange(1, 10**9) * 1000

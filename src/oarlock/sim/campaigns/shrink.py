@@ -4,17 +4,17 @@ The method is delta debugging (Zeller and Hildebrandt, 2002): remove or simplify
 the smaller plan if it still fails in the same way. `oarlock.sim.campaigns.failure.kind` decides which
 failures count as the same. The shrinker tries, in this order,
 
-- to end the phase with faults at the time of the failure;
+- to end the safety phase at the time of the failure;
 - to remove faults, large groups first;
-- to have fewer members, clients and keys;
-- to shorten the phase with faults;
-- to give parameters their default values;
+- to reduce the number of members, clients and keys;
+- to shorten the safety phase;
+- to reset parameters to their defaults;
 - to simplify each fault: fewer targets, and round numbers.
 
-This is repeated until the plan gets no smaller.
+These passes repeat until the plan stops shrinking.
 
-A smaller plan results in a different run, because packets get other delays. So a failure that depends on
-timing may not appear again. When no smaller plan fails with the original seed, a few other seeds are tried.
+A smaller plan changes packet delays, so a timing-dependent failure may not recur. When no smaller plan fails
+with the original seed, a few other seeds are tried.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from oarlock.sim.campaigns.worker import Outcome
 from oarlock.sim.plan import LEADER, Fault, Parameters, Plan
 
 OTHER_SEEDS = 3
-"""Number of additional seeds with which each candidate is finally tried."""
+"""Number of additional seeds tried for each candidate in the final rounds."""
 _KEPT = frozenset({"workload", "members", "clients", "keys", "safety_seconds"})
 """Parameters that have their own passes, or that must not change."""
 _replace = msgspec.structs.replace
@@ -46,7 +46,7 @@ class Shrinker:
         run: runs the simulation of a plan, as `Pool.run` does.
         jobs: how many plans to try at a time.
         on_better: called whenever a smaller plan fails, with its outcome and the number of plans tried.
-        stop: called between simulations; if it returns True, the search ends with the smallest plan so far.
+        stop: polled between simulations; if it returns True, the search ends with the smallest plan so far.
 
     Attributes:
         best: the outcome of the smallest plan so far that fails in the same way.
@@ -76,7 +76,7 @@ class Shrinker:
         self._tried: set[bytes] = {msgspec.json.encode(outcome.plan)}
 
     async def shrink(self) -> Outcome:
-        """Repeat all passes until nothing can be removed any more."""
+        """Repeat all passes until the plan stops shrinking."""
         while await self._round() and not self._stop():
             pass
         self._seeds = tuple(range(OTHER_SEEDS + 1))
@@ -97,7 +97,7 @@ class Shrinker:
         await self._simpler_faults()
         return self.best is not before
 
-    # ── trying ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Running candidates
 
     async def _first(self, candidates: Iterable[Plan]) -> bool:
         """Keep the first of these plans that fails in the same way; returns whether one did."""
@@ -124,7 +124,7 @@ class Shrinker:
                     self._tried.add(encoded)
                     yield plan
 
-    # ── passes ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Passes
 
     def _ended_at_failure(self) -> Iterator[Plan]:
         report = self.best.report
@@ -132,7 +132,7 @@ class Shrinker:
             yield _with_parameter(self.best.plan, "safety_seconds", round(report.seconds + 0.01, 2))
 
     async def _fewer_faults(self) -> None:
-        """Yield plans without all faults, without each half, each quarter, …, each single fault."""
+        """Try removing all faults, then each half, each quarter, and so on down to single faults."""
         size = len(self.best.plan.faults)
         while size >= 1:
             start = 0
@@ -197,7 +197,7 @@ def _with_parameter(plan: Plan, name: str, value: Any) -> Plan:
 
 
 def _parameter_names(values: msgspec.Struct) -> Iterator[tuple[str, ...]]:
-    """Yield every parameter that has a default, by its name or the path of names that leads to it."""
+    """Yield the attribute path of every parameter that may be reset to its default."""
     for name in values.__struct_fields__:
         value = getattr(values, name)
         if isinstance(value, msgspec.Struct):

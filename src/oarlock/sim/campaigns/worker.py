@@ -1,8 +1,8 @@
 """The worker process of a campaign: runs the simulations that it reads from standard input.
 
-Start it with `python -m oarlock.sim.campaigns.worker`. Each line of input is a plan in JSON, and each line of
-output is an `Outcome`. The worker ends when its input does. Separate processes can use all cores. And if a
-bug kills or hangs one of them, only its current simulation fails.
+Start it with `python -m oarlock.sim.campaigns.worker`. Each input line is a JSON plan, and each output line
+is an `Outcome`. The worker exits at EOF. Separate processes use all cores, and a crash or hang fails only the
+current simulation.
 """
 
 from __future__ import annotations
@@ -35,14 +35,14 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     failure: str | None = None
     """Description of a failure in one line, or None."""
     report: Report | None = None
-    """None: the run did not finish, because the process died or was stopped."""
+    """None if the run did not finish because the process died or was stopped."""
     real_seconds: float = 0.0
     lines: tuple[str, ...] = ()
-    """The last lines of the event log, or the output of the process when it died. Empty after a pass."""
+    """The tail of the event log, or the output of a process that died. Empty if the run passed."""
 
     @property
     def undecided(self) -> bool:
-        """Whether no failure is known, but the check of the history was given up."""
+        """Whether no failure was found, but the linearizability check ran out of budget."""
         return self.failure is None and self.report is not None and self.report.undecided
 
     @property
@@ -81,7 +81,7 @@ def run_plan(
 
 
 def serve(plans: IO[bytes], outcomes: IO[bytes]) -> None:
-    """Answer each plan with an outcome."""
+    """Run each plan and write its outcome."""
     for line in plans:
         outcome = run_plan(msgspec.json.decode(line, type=Plan))
         outcomes.write(msgspec.json.encode(outcome) + b"\n")
@@ -89,9 +89,8 @@ def serve(plans: IO[bytes], outcomes: IO[bytes]) -> None:
 
 
 def main() -> None:
-    """Entry point of the process."""
     faulthandler.enable()
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is meant for the campaign, which ends the workers
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the campaign handles Ctrl-C
     logging.disable(logging.CRITICAL)  # the event log has the same information
     # Output of the simulated code must not mix with the outcomes.
     outcomes = os.fdopen(os.dup(sys.stdout.fileno()), "wb")

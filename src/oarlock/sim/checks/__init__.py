@@ -1,5 +1,5 @@
-"""Checks of what must hold in every simulation, such as Raft's guarantees and linearizability.
+"""The invariants of every simulation, such as Raft's safety properties and linearizability.
 
-`checkers` passes each event to `clock`, `logs`, `machines`, `durability` and `reads`. `history` records what
-clients saw, and decides whether it is linearizable.
+`checkers` dispatches each event to `clock`, `logs`, `machines`, `durability` and `reads`. `history` records
+what clients observed, and checks it for linearizability.
 """

@@ -1,11 +1,11 @@
-"""Checks a cluster during an accident, which may give it several histories.
+"""Checks a cluster during an accident, which may split it into several histories.
 
-The simulator knows where each member's data came from: its *lineage*. That does not depend on the history
-IDs, which are under test. Probes write unique keys through all members, and show that
+The simulator tracks where each member's data came from, its *lineage*, independently of the history IDs under
+test. Probes write unique keys through all members and verify that
 
 - members of different lineages exchange no messages;
-- a member that answers has every key that its lineage has acknowledged, so no lineage has two clusters;
-- each acknowledged key is still on some disk, be it in quarantine.
+- a member that responds has every key that its lineage acknowledged, so no lineage has two clusters;
+- each acknowledged key is still on some disk, if only in quarantine.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _KEY = re.compile(rb"probe-\d+-")
 
 
 class Poison(Exception):
-    """A bug in the software, which makes an entry fail on every member."""
+    """A software bug that makes an entry fail on every member."""
 
 
 class _Undecodable(bytes):
@@ -55,17 +55,17 @@ class _Buggy(WatchedMachine):
 
 
 class AccidentChecker(Checkers):
-    """Takes the place of the checkers of Raft's guarantees, which only hold within one history.
+    """Replaces the Raft safety checkers, whose properties hold only within one history.
 
     Attributes:
-        of: each member's lineage, by name; "" until a new member hears from its leader.
+        of: each member's lineage, by name; "" until a new member receives a message from its leader.
         keys: by lineage, the keys that each of its members must have.
         acknowledged: the keys that must be on some disk, each with an index at or after that of its entry.
-        answered: when each member was asked the latest probe that it has answered.
-        damaged: the members with a damaged store, which may give wrong answers until they have noticed that.
-        buggy: whether the software that members start with fails on probes.
-        may_fork: whether the accident explains that a member reports a fork.
-        forked: whether one has.
+        answered: by member, the start time of the latest probe that it answered.
+        damaged: the members with a corrupt store, which may return wrong results until they detect it.
+        buggy: whether members started from now on fail on probes.
+        may_fork: whether the accident can legitimately cause a fork.
+        forked: whether a member has reported a fork.
     """
 
     def take_over(self, members: Iterable[SimMember]) -> None:
@@ -94,7 +94,7 @@ class AccidentChecker(Checkers):
             self.of[member.name] = f"a second bootstrap of {len(voters)} members"
 
     def stepped(self, member: SimMember) -> None:
-        """Leave a member's state to the probes."""
+        """Do nothing: only the probes check a member's state."""
 
     def watch(self, member: SimMember, machine: Machine) -> Machine:
         watched = _Buggy if self.buggy else WatchedMachine
@@ -117,7 +117,7 @@ class AccidentChecker(Checkers):
             self._senders[_kind(message)][self.of[member.name]] = None
 
     def probe(self, member: SimMember, *, writes: bool) -> None:
-        """Have a member write a new key or serve a linearizable read, and check its state if it does."""
+        """Send a member a write or a linearizable read, and check its state on success."""
         runtime, process, lineage = member.runtime, member.host.process, self.of[member.name]
         if runtime is None or process is None or not lineage:
             return
@@ -175,7 +175,7 @@ def _command(member: SimMember, key: bytes) -> bytes:
         return encode_call(Vault.write, (key.decode(), 1), {})
     data = command_of(Put(key.decode(), VALUE))
     for alarm, about in store.alarms:
-        if alarm == rpc_pb2.NOSPACE:  # the workload has left it
+        if alarm == rpc_pb2.NOSPACE:  # left over from the workload
             action = rpc_pb2.AlarmRequest.DEACTIVATE
             end = rpc_pb2.AlarmRequest(action=action, memberID=about, alarm=rpc_pb2.NOSPACE)
             data = ALARM + end.SerializeToString()

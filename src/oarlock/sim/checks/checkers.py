@@ -1,15 +1,12 @@
-"""Checks Raft's guarantees during a simulation: passes every event of every member to the checkers.
+"""Checks Raft's safety properties by dispatching every member event to the checkers.
 
-==================  ==========================================================================================
-`LogChecker`        election safety, leader append-only, log matching, leader completeness, state machine
-                    safety of the logs, one configuration change at a time
-`DurabilityChecker`    after a restart, a member still has its votes, and the entries that it acknowledged
-`MachineChecker`    the members' state machines return equal results and are in equal states
-`ReadChecker`       reads see what was committed before they were requested; during a read lease, no other
-                    member leads
-`ClockChecker`      the clock by which leases and sessions expire stands still without a leader
-`raft.invariants`   conditions on the state of a single member, and on the change from one state to the next
-==================  ==========================================================================================
+- `LogChecker`: election safety, leader append-only, log matching, leader completeness, state machine
+  safety, and one configuration change at a time.
+- `DurabilityChecker`: a member's votes and acknowledged entries survive a restart.
+- `MachineChecker`: all state machines return equal results and reach equal states.
+- `ReadChecker`: reads are not stale, and there is no second leader during a read lease.
+- `ClockChecker`: the cluster clock stops while there is no leader.
+- `raft.invariants`: conditions on a single member's state and its transitions.
 
 A violation ends the run at the event that reveals it.
 """
@@ -58,7 +55,7 @@ class Checkers:
         self.clock = ClockChecker(on_violation)
         self._views: dict[str, View] = {}
         self._changes: dict[str, int] = {}
-        """Number of configurations that took effect since a member was last checked."""
+        """By member: number of configuration changes since its last check."""
         self._members: dict[str, SimMember] = {}
         """All members that have ever run."""
         self._handlers: dict[type, Callable[[SimMember, Any], None]] = {
@@ -81,7 +78,7 @@ class Checkers:
         """The highest commit index of any member."""
         return self.logs.commit_index
 
-    # ── Observer ───────────────────────────────────────────────────────────────────────────────────
+    # ---- Observer
 
     def traced(self, member: SimMember, event: trace.Event) -> None:
         handler = self._handlers.get(event.__class__)
@@ -132,14 +129,14 @@ class Checkers:
         return WatchedMachine(machine, member.label, self.machines, applied)
 
     def reading(self, member: SimMember, max_staleness: float = 0.0) -> Callable[[], None]:
-        """Register a read requested now; call the returned function when the member serves it."""
+        """Register a read that starts now. Call the returned function when the member serves it."""
         least = self.reads.least(member.world.now, max_staleness)
         return lambda: self.reads.served(member, least)
 
     def applied_commands(self) -> Iterable[tuple[Command, Any]]:
         return self.machines.commands()
 
-    # ── events ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Events
 
     def _role(self, member: SimMember, event: trace.RoleChanged) -> None:
         member.log("role", f"{event.role} of term {event.term}, leader n{event.leader_id}: {event.reason}")

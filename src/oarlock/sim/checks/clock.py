@@ -1,8 +1,8 @@
-"""Checks that the cluster's clock, by which leases and sessions expire, stands still without a leader.
+"""Checks that the cluster clock, which expires leases and sessions, stops while there is no leader.
 
-A leader stamps each entry with the time on the cluster's clock. A new leader continues from the last stamp
-that it knows. It must not add the time since it last heard from the previous leader: without a leader,
-clients cannot renew their leases.
+A leader timestamps each entry with the cluster clock. A new leader resumes from the last timestamp it knows,
+and must not add the time since its last contact with the previous leader: clients cannot renew their leases
+without a leader.
 """
 
 from __future__ import annotations
@@ -12,25 +12,25 @@ from collections.abc import Callable
 from oarlock.raft import Entry, EntryKind, Raft, Role
 
 ROUNDING = 2
-"""Milliseconds; stamps are whole milliseconds."""
+"""Tolerance in milliseconds, because timestamps are rounded."""
 
 
 class _Known:
-    """The last stamp of the cluster's clock that a member knows, and when that member last had a leader."""
+    """A member's latest cluster clock timestamp, and when the member last had a leader."""
 
     __slots__ = ("at", "led", "stamp")
 
     def __init__(self, raft: Raft) -> None:
         self.stamp = raft.clock.time
-        """Milliseconds on the cluster's clock."""
+        """Milliseconds on the cluster clock."""
         self.at = raft.now
-        """When the member received the stamp, in seconds on the member's own clock."""
+        """When the member received the timestamp, in seconds on its local clock."""
         self.led = raft.now
-        """When the member last led, or heard from a leader, on the same clock as `at`."""
+        """When the member last was the leader or had contact with one, on its local clock."""
 
 
 class ClockChecker:
-    """Checks that the cluster's clock does not advance while there is no leader.
+    """Checks that the cluster clock does not advance while there is no leader.
 
     Args:
         on_violation: called with a description of the violation.
@@ -41,28 +41,29 @@ class ClockChecker:
         self._known: dict[str, _Known] = {}
 
     def started(self, name: str, raft: Raft) -> None:
-        """Record that a process starts, which knows nothing of the time before."""
+        """Record the start of a new process, which remembers nothing of the previous one."""
         self._known[name] = _Known(raft)
 
     def stepped(self, name: str, raft: Raft) -> None:
-        """Record that a member has handled messages, or received a new stamp."""
+        """Record that a member has handled messages or received a new timestamp."""
         known = self._known[name]
         if known.stamp != raft.clock.time:
             known.stamp, known.at = raft.clock.time, raft.now
         known.led = raft.now if raft.role is Role.LEADER else max(known.led, raft.timer.heard_leader_at)
 
     def appended(self, name: str, raft: Raft, entry: Entry) -> None:
-        """Check an entry that a member has appended; others may follow it."""
+        """Check the first entry of a batch that a member has appended."""
         known = self._known.get(name)
         if known is None:
             return  # the member is starting
         if raft.role is Role.LEADER and entry.kind is EntryKind.NOOP:
-            # Measured on the new leader's own clock: a fast clock or late messages cause no false alarm.
+            # Use the new leader's local clock, so that drift and late messages cause no false positives.
             counted = entry.time - known.stamp
             led = max(known.led - known.at, 0.0)
             if counted > 1000 * led + ROUNDING:
                 self._on_violation(
                     f"the cluster's clock advances without a leader: {name}, elected in term {raft.term}, "
-                    f"counts {counted} ms since its last stamp, but knew of a leader for {1000 * led:.0f}"
+                    f"added {counted} ms to its last timestamp, but had a leader for only {1000 * led:.0f} "
+                    "ms"
                 )
         self.stepped(name, raft)

@@ -2,18 +2,18 @@
 
 A member makes these promises:
 
-- With every message except PreVote, it promises never to return to an earlier term.
-- With a vote, it promises not to vote for another candidate in that term.
-- With an acknowledgement, it promises that its log is on disk up to an index. A leader acknowledges its own
-  entries when its disk has stored them.
+- Every message except PreVote promises never to return to an earlier term.
+- A vote promises not to vote for another candidate in that term.
+- An acknowledgement promises that the log is durable up to an index. A leader acknowledges its own entries
+  once they are on its disk.
 
-A leader commits an entry when a quorum has promised to keep it. So when a member restarts, everything that it
-promised must still be there (dissertation 3.8), except entries that a later leader has replaced. A lost
-promise does harm only if an unlucky election follows, so other checks rarely notice it. This check finds the
-loss as soon as the member restarts.
+A leader commits an entry once a quorum has promised to keep it, so everything a member promised must survive
+a restart (dissertation 3.8), except entries that a later leader replaced. A broken promise does harm only if
+an unlucky election follows, so other checks rarely notice it. This check detects it as soon as the member
+restarts.
 
-Of the acknowledged entries, only the last one's index and term are checked here: `LogChecker` compares the
-entries themselves.
+Only the index and term of the last acknowledged entry are checked here; `LogChecker` compares the entries
+themselves.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class DurabilityChecker:
             promise = self._promises[name] = DurableState()
         return promise
 
-    # ── promises are made ──────────────────────────────────────────────────────────────────────────
+    # ---- Recording promises
 
     def sent(self, name: str, raft: Raft, message: Message) -> None:
         """Record a message that a member has sent."""
@@ -81,8 +81,7 @@ class DurabilityChecker:
                 return
             promise.term = message.term
         if isinstance(message, AppendEntriesReply | InstallSnapshotReply):
-            # A message of a term that has since passed was waiting for the disk: it was true when it was
-            # written.
+            # A message from an earlier term was waiting for an fsync, and was valid when it was created.
             if message.term == raft.term and getattr(message, "success", True):
                 self._stored(name, promise, raft, message.match_index)
         elif isinstance(message, RequestVoteReply):
@@ -149,7 +148,7 @@ class DurabilityChecker:
     def configured(self, name: str, configuration: Configuration, index: Index) -> None:
         """Check that a leader lets new members vote only after they have caught up (4.2.1).
 
-        They have at least the entry that added them, and so everything that was committed before it.
+        A caught-up member has the entry that added it, and so everything committed before that entry.
         """
         for node_id in configuration.ids:
             self._added.setdefault(node_id, index)
@@ -162,22 +161,22 @@ class DurabilityChecker:
                 )
         self._voters |= {*configuration.voters}
 
-    # ── promises are kept ──────────────────────────────────────────────────────────────────────────
+    # ---- Checking promises
 
     def started(self, name: str, raft: Raft) -> None:
         """Check that a member has recovered everything that it promised."""
-        if raft.configuration_index == 1:  # founders vote without having caught up
+        if raft.configuration_index == 1:  # initial members vote without catching up
             self._voters |= {*raft.configuration.voters}
         promise = self.of(name)
         if raft.term < promise.term:
             self._on_violation(
-                f"durability: {name} is back in term {raft.term}, but had reported term {promise.term}"
+                f"durability: {name} restarted in term {raft.term}, but had reported term {promise.term}"
             )
         elif raft.term == promise.vote_term and raft.voted_for != promise.vote:
             vote = "nobody" if raft.voted_for == NOBODY else f"n{raft.voted_for}"
             self._on_violation(
-                f"durability: {name} is back and has voted for {vote} in term {raft.term}, in which it gave "
-                f"its vote to n{promise.vote}"
+                f"durability: {name} restarted with a vote for {vote} in term {raft.term}, but had voted for"
+                f" n{promise.vote}"
             )
         log = raft.log
         if promise.index <= log.base_index:
@@ -185,11 +184,11 @@ class DurabilityChecker:
         found = log.term_at(promise.index)
         if found is None:
             self._on_violation(
-                f"durability: {name} is back with a log that ends at {log.last_index}, but it had "
-                f"acknowledged it up to {promise.index}"
+                f"durability: {name} restarted with a log that ends at {log.last_index}, but had "
+                f"acknowledged entries up to {promise.index}"
             )
         elif promise.index_term not in (0, found):
             self._on_violation(
-                f"durability: {name} is back with an entry of term {found} at {promise.index}, where it had "
-                f"acknowledged one of term {promise.index_term}"
+                f"durability: {name} restarted with an entry of term {found} at {promise.index}, where it "
+                f"had acknowledged one of term {promise.index_term}"
             )

@@ -1,11 +1,11 @@
-"""Records the requests of simulated clients with their answers, and checks whether they are linearizable.
+"""Records the simulated clients' requests and responses, and checks them for linearizability.
 
 There are two ways to check this (Herlihy and Wing 1990):
 
-- `judge_history` searches for an order of the requests that explains every answer.
-- If the order in which the requests took effect is known from the log, no search is needed. A model of the
-  state machine then checks the answers in this order. `find_reversed` checks that the order fits real time:
-  a request that was answered before another one was sent must come first.
+- `judge_history` searches for an order of the requests that explains every response.
+- If the log gives the order in which the requests took effect, no search is needed. A reference model checks
+  the responses in log order, and `find_reversed` checks that order against real time: a request that
+  completed before another was sent must come first.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from oarlock.linearizability import HistoryError, Model, Operation, Verdict, che
 from oarlock.linearizability.page import render_page
 
 STEPS_MAX = 400_000
-"""One or two seconds. The history of a run usually takes a hundredth of that."""
+"""A budget of one or two seconds. A typical history needs a hundredth of that."""
 
 
 class Call(msgspec.Struct):
-    """A request of a simulated client, with its answer."""
+    """A simulated client's request and its response."""
 
     client: str
-    """Name of the client. After a request with an unknown outcome, a client continues under another name,
-    because that request may still be in flight, concurrently with its next one.
+    """The client's name, which changes after a request with an unknown outcome.
+    That request may still be in flight, concurrently with the client's next one.
     """
     key: str | None
     name: str
@@ -36,18 +36,18 @@ class Call(msgspec.Struct):
     returned: float | None = None
     result: Any = None
     failed: bool = False
-    """Whether the request was certainly not executed."""
+    """Whether the request was definitely not executed."""
 
 
 class Recorder:
-    """Records the clients' requests and answers during a simulation, in the order of the requests."""
+    """Records the clients' requests and responses during a simulation, in request order."""
 
     def __init__(self) -> None:
         self.calls: list[Call] = []
         self.answered = 0
         """Number of calls that were answered."""
         self.agreed = 0
-        """Number of answers that needed a leader and a majority, which an isolated member cannot give."""
+        """Number of responses that required a leader and a quorum."""
         self._names: dict[str, int] = {}
 
     def call(
@@ -56,8 +56,7 @@ class Recorder:
         """Record a client's request.
 
         Args:
-            client: the client's number, or, if it has several requests in flight at once, a name for each of
-                them.
+            client: the client's number or, if it has several requests in flight, a distinct name for each.
         """
         generation = self._names.get(str(client), 0)
         call = Call(f"c{client}" if generation == 0 else f"c{client}.{generation}", key, name, arguments, now)
@@ -65,14 +64,14 @@ class Recorder:
         return call
 
     def returned(self, call: Call, result: Any, now: float, *, alone: bool = False) -> None:
-        """Record an answer. `alone`: the member gave it without asking other members."""
+        """Record a response. `alone` means that the member served it without contacting its peers."""
         call.result = result
         call.returned = now
         self.answered += 1
         self.agreed += not alone
 
     def failed(self, client: int | str, call: Call, *, unknown: bool) -> None:
-        """Record a missing answer; if the outcome is unknown, the client continues under another name."""
+        """Record a failed call. If its outcome is unknown, the client continues under a new name."""
         if unknown:
             self._names[str(client)] = self._names.get(str(client), 0) + 1
         else:
@@ -80,18 +79,18 @@ class Recorder:
 
 
 class HistoryVerdict(msgspec.Struct, frozen=True):
-    """The verdict on the clients' requests and answers: whether they are linearizable."""
+    """The result of checking the clients' history for linearizability."""
 
     problem: str | None = None
     """Description of a problem in one line, or None."""
     undecided: bool = False
-    """Whether the search was given up before it had a result: not a pass."""
+    """Whether the search ran out of budget, which is not a pass."""
     page: str | None = None
-    """With a problem: an HTML page that shows it."""
+    """An HTML page that visualizes the problem, if there is one."""
 
 
 def judge_history(calls: Iterable[Call], model: Model[Any]) -> HistoryVerdict:
-    """Check whether calls are linearizable. Those that certainly failed do not count."""
+    """Check calls for linearizability, ignoring those that definitely failed."""
     operations = [
         Operation(
             client=call.client,
@@ -108,8 +107,7 @@ def judge_history(calls: Iterable[Call], model: Model[Any]) -> HistoryVerdict:
     try:
         result = check(operations, model, steps_max=STEPS_MAX)
     except HistoryError as error:
-        # The simulated clients send only valid requests, so the fault is an answer that no correct member
-        # gives.
+        # Simulated clients send only valid requests, so a member must have returned an invalid response.
         return HistoryVerdict(f"linearizability: an impossible answer: {error}")
     if result.verdict is Verdict.LINEARIZABLE:
         return HistoryVerdict()
@@ -119,13 +117,13 @@ def judge_history(calls: Iterable[Call], model: Model[Any]) -> HistoryVerdict:
 
 
 class LoggedOperation(msgspec.Struct, frozen=True):
-    """A client's operation and its place in the log, to check that the log's order fits real time."""
+    """A client operation and its log position, for checking log order against real time."""
 
     called: float
     returned: float | None
-    """None: the operation was not answered."""
+    """None if the operation got no response."""
     index: int
-    """Place of its command, or of the last command that a read had seen."""
+    """The position of its command or, for a read, of the last command that the read observed."""
     writes: bool
     what: str
     """Description for messages."""
@@ -135,7 +133,7 @@ def find_reversed(operations: Sequence[LoggedOperation]) -> tuple[LoggedOperatio
     """Find two operations whose order in the log contradicts real time; None if there are none.
 
     Returns:
-        The operation that was called later, and the one that had been answered by then.
+        The operation that was called later, and the one that had already completed.
     """
     events = [(each.called, 0, number) for number, each in enumerate(operations)]
     events += [

@@ -36,14 +36,14 @@ class LogChecker:
         self._on_violation = on_violation
         self._leaders: dict[Term, NodeId] = {}
         self._entries: dict[tuple[Index, Term], tuple[Entry, Term, str]] = {}
-        """The first entry seen of each index and term, its predecessor's term, and whose log it was in."""
+        """By index and term: the first entry seen, its predecessor's term, and the member that had it."""
         self.committed: list[Entry] = [Entry(0, 0)]
         self._terms: list[Term] = [0]
         """By index: the term in which the entry was committed, which may be later than its own."""
         self._times: list[float] = [0.0]
-        """By index: when the first member knew that the entry is committed."""
-        self._looked: dict[str, Index] = {}
-        """By member: up to which index its committed entries have been checked."""
+        """By index: when any member first knew the entry to be committed."""
+        self._checked: dict[str, Index] = {}
+        """By member: the index up to which its committed entries have been checked."""
 
     @property
     def commit_index(self) -> Index:
@@ -54,16 +54,16 @@ class LogChecker:
         """Return the highest commit index that any member had at a time."""
         return bisect_right(self._times, time) - 1
 
-    # ── what happens ───────────────────────────────────────────────────────────────────────────────
+    # ---- Events
 
     def started(self, name: str, raft: Raft, now: float) -> None:
         """Check the log that a member has recovered."""
         log = raft.log
         if not self.commit_index and log.base_index == FOUNDING_INDEX:
-            # While it waited for the other founding members, it has dropped the entry from memory.
+            # The member evicted the first entry from memory while waiting for the other initial members.
             self._commit(bootstrap(raft.configuration)[1][0], raft, now)
         self.appended(name, raft, log.first_index, log.last_index)
-        self._looked[name] = log.base_index
+        self._checked[name] = log.base_index
         self.advanced(name, raft, log.commit_index, now)
 
     def elected(self, name: str, raft: Raft, term: Term) -> None:
@@ -112,16 +112,16 @@ class LogChecker:
             self._on_violation(
                 f"leader append-only: {name} leads term {raft.term} and drops its log from {index} on"
             )
-        if index <= self._looked.get(name, 0):
+        if index <= self._checked.get(name, 0):
             self._on_violation(
                 f"state machine safety: {name} drops its log from {index} on, although it knew that entries "
-                f"up to {self._looked[name]} are committed"
+                f"up to {self._checked[name]} are committed"
             )
 
     def advanced(self, name: str, raft: Raft, commit_index: Index, now: float) -> None:
         """Check the entries up to `commit_index`, which a member now knows to be committed."""
         log, committed = raft.log, self.committed
-        for index in range(max(log.base_index, self._looked.get(name, 0)) + 1, commit_index + 1):
+        for index in range(max(log.base_index, self._checked.get(name, 0)) + 1, commit_index + 1):
             entry = log.entry(index)
             if index == len(committed):
                 self._commit(entry, raft, now)
@@ -136,7 +136,7 @@ class LogChecker:
                     f"where one of term {committed[index].term} was committed before"
                 )
                 return
-        self._looked[name] = max(commit_index, self._looked.get(name, 0))
+        self._checked[name] = max(commit_index, self._checked.get(name, 0))
 
     def _commit(self, entry: Entry, raft: Raft, now: float) -> None:
         self.committed.append(entry)
@@ -152,7 +152,7 @@ class LogChecker:
                 f"state machine safety: {name} installs a snapshot up to {index} of term {term}, which was "
                 "not committed"
             )
-        self._looked[name] = index
+        self._checked[name] = index
 
     def _one_change(self, name: str, raft: Raft) -> None:
         log = raft.log

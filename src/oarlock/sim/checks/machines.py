@@ -1,10 +1,10 @@
-"""Checks that equal commands lead to equal state machines (dissertation, figure 3.2: state machine safety).
+"""Checks that state machines that apply the same commands reach the same state (dissertation, figure 3.2).
 
-`WatchedMachine` stands between a member's runtime and its state machine. It compares the result of every
-command with that of the first member that executed the command. It also compares whole states: a
-`StateMachine` after every command, the key-value store after every `STORE_EVERY` entries.
+`WatchedMachine` sits between a member's runtime and its state machine. It compares each command's result with
+that of the first member to execute it. It also compares whole states: a `StateMachine` after every command,
+the key-value store every `STORE_EVERY` entries.
 
-If two members differ, the report names the first command after which they do.
+If two members diverge, the report names the first command after which they differ.
 """
 
 from __future__ import annotations
@@ -25,9 +25,7 @@ if TYPE_CHECKING:
     from oarlock.sim.engine.member import SimMember
 
 STORE_EVERY = 64
-"""Number of entries between comparisons of the key-value store's hash, which takes time proportional to the
-store.
-"""
+"""Number of entries between hash comparisons of the key-value store, which take linear time."""
 
 _TEXT_MAX = 300
 _sorted = msgspec.msgpack.Encoder(order="deterministic", enc_hook=repr)
@@ -35,10 +33,7 @@ _sorted = msgspec.msgpack.Encoder(order="deterministic", enc_hook=repr)
 
 
 class _Known:
-    """The result or state of the first member that reached an index of the log.
-
-    All other members must have the same result or state at this index.
-    """
+    """The result or state of the first member to reach a log index, which all others must match."""
 
     __slots__ = ("command", "member", "value")
 
@@ -107,7 +102,7 @@ class MachineChecker:
 
 
 class WatchedMachine:
-    """A member's state machine whose results and states are compared with those of the other members.
+    """Wraps a member's state machine to compare its results and states with those of other members.
 
     Implements `oarlock.machine.Machine`.
 
@@ -128,7 +123,7 @@ class WatchedMachine:
         self._is_adapter = isinstance(machine, MachineAdapter)
         self._every = 1 if self._is_adapter else STORE_EVERY
         self._half_way = False
-        """Whether only part of a batch is applied; a real machine applies a batch at once."""
+        """Whether a batch is partly applied, which never happens in a real machine."""
         if machine.applied_index:
             checker.state(name, machine.applied_index, None, machine)
 
@@ -155,7 +150,7 @@ class WatchedMachine:
         return self._apply(parts, [])
 
     def _apply(self, parts: deque[tuple[Sequence[Command], int]], results: list[Any]) -> list[Any]:
-        """Apply the parts one by one, after those that returned `results`."""
+        """Apply the remaining parts one at a time, appending to `results`."""
         while parts:
             some, index = parts[0]
             try:
@@ -203,7 +198,7 @@ class WatchedMachine:
 
     def capture(self) -> Capture:
         if self._half_way:
-            raise CaptureFailed("it is at an index that the member does not know of yet")
+            raise CaptureFailed("the state is ahead of the member's applied index")
         # The member that installs the snapshot compares the state.
         self._checker.state(self._name, self.applied_index, None, self.machine)
         return self.machine.capture()
@@ -223,7 +218,7 @@ def digest_of(machine: Machine) -> bytes | None:
     """Return a digest of the whole state, client sessions included; None if the state cannot be encoded."""
     if isinstance(machine, WatchedMachine):
         return digest_of(machine.machine)
-    if hasattr(machine, "compact_revision"):  # only the store, which `storm` does not import: it needs LMDB
+    if hasattr(machine, "compact_revision"):  # duck typing, because importing `Store` needs LMDB
         store = cast("Store", machine)
         # As in etcd, the hash covers the key-value pairs only.
         accounts = store.accounts
@@ -240,7 +235,7 @@ def digest_of(machine: Machine) -> bytes | None:
 
 
 def unequal(members: Iterable[SimMember]) -> str | None:
-    """Name members that have applied the same log but are in different states; None: there are none."""
+    """Describe two members that applied the same log but have different states, or return None."""
     first: dict[int, tuple[str, bytes | None]] = {}
     for member in members:
         if member.machine is not None:
@@ -263,7 +258,7 @@ def describe(data: bytes) -> str:
         return _short(f"{call.name}({arguments}){session}")
     except (msgspec.DecodeError, ValueError):
         pass
-    from google.protobuf.message import Message  # here, because `storm` also works without it
+    from google.protobuf.message import Message  # imported lazily: `storm` does not need protobuf
 
     from oarlock.rpc.etcd_pb.rpc_pb2 import PutRequest
     from oarlock.server.kv.commands import decode
@@ -275,7 +270,7 @@ def describe(data: bytes) -> str:
     except KvError:
         return f"{len(data)} bytes"
     if isinstance(request, Put):
-        request = PutRequest(**msgspec.structs.asdict(request))  # which leaves out what is not set
+        request = PutRequest(**msgspec.structs.asdict(request))  # protobuf omits unset fields
     if isinstance(request, Message):
         fields = ", ".join(f"{field.name}={value!r}" for field, value in request.ListFields())
         return _short(f"{type(request).__name__}({' '.join(fields.split())})")

@@ -1,10 +1,10 @@
 """Checks that a read sees everything that was committed before it was requested (dissertation 6.4).
 
-When a member serves a read, its state must include all entries that any member knew as committed when the
-read was requested. This finds a stale read even if the value that the client received happens to be right.
+When a member serves a read, its state must include every entry that any member knew to be committed when the
+read was requested. This detects a stale read even if the returned value happens to be right.
 
-The module also checks **read leases** (dissertation 6.4.1). A leader with such a lease serves reads without
-asking other members. So until the lease ends, no other member may lead.
+The module also checks **read leases** (dissertation 6.4.1). A leader with a lease serves reads without
+contacting its peers, so no other member may be leader until the lease expires.
 """
 
 from __future__ import annotations
@@ -19,13 +19,12 @@ if TYPE_CHECKING:
     from oarlock.sim.engine.member import SimMember
 
 CLOCK_FACTOR = 2.0
-"""A second of a member's clock is shorter than this many real seconds, because its clock may run slow: see
-`oarlock.sim.engine.faults.DRIFT_MAX`.
+"""An upper bound on real seconds per second of a member's clock: see `oarlock.sim.engine.faults.DRIFT_MAX`.
 """
 
 
 class ReadChecker:
-    """Checks that reads are not stale, and that no other member leads during a read lease.
+    """Checks that reads are not stale, and that no other member is leader during a read lease.
 
     Args:
         logs: records what was committed, and when.
@@ -64,7 +63,7 @@ class ReadChecker:
             self.stepped(member)
 
     def stepped(self, member: SimMember) -> None:
-        """Check a member's lease again, because delayed answers may extend it after the election."""
+        """Recheck a member's lease, because delayed responses may extend it after the election."""
         if member.runtime is None or member.host.process is None:
             return
         raft = member.runtime.raft

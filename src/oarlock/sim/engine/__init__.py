@@ -1,9 +1,9 @@
-"""The simulated world: virtual time, machines, disks, a network, and production members on them.
+"""The simulated world: virtual time, machines, disks and a network, running production members.
 
-- `world` and `loop` keep the time, and run everything in order.
+- `world` and `loop` keep virtual time and schedule all callbacks.
 - `network` and `transport` carry messages.
-- `disk` stores data. `bit_rot` says which bits may flip, and `torn_store` what a power cut does to a store.
+- `disk` stores data. `bit_rot` selects bits to flip, and `torn_store` models a power cut's effect on a store.
 - `member` and `cluster` run the members.
-- `faults` carries out a plan's faults, and `operator` its membership changes and leadership transfers.
+- `faults` injects a plan's faults, and `operator` requests its membership changes and leadership transfers.
 - `event_log` records what happens, and `scratch` creates directories for real files.
 """

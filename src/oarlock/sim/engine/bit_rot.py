@@ -1,22 +1,22 @@
 """Bit rot: which bits on a disk may be flipped.
 
-The simulator flips only bits whose damage a member is sure to notice when it reads the file at its next
-start. The member then refuses to start, with an error that names the file. If it does not need the file any
-more, the damage does no harm. The simulator may flip bits in
+The simulator flips only bits whose corruption a member is guaranteed to detect at its next start, with an
+error that names the file. Corruption in a file that the member no longer needs is harmless. Bits may be
+flipped in
 
-- the headers of the log's files (segments), and the first record of each, which summarises the log before it;
+- each log segment's header and first record, which summarizes the preceding log;
 - every record that is followed by another durable record, in its segment or in a later one;
 - the newest snapshot.
 
-It flips no bits in
+Bits are never flipped in
 
 - the last durable record of a log that was not closed, because bit rot there looks like a torn write;
-- the part of the log's last file after that record, because no acknowledged data is there;
+- the rest of the last segment after that record, which holds no acknowledged data;
 - data that is not durable yet;
-- the state machine's store, which has no checksums: the member would not notice the damage.
+- the state machine's store, which has no checksums.
 
-A member with damaged data is replaced by a new one, which gets the data from the other members. So the caller
-must ensure that only a minority of the members has damaged data at any time.
+A member with corrupt data is replaced by a new member that fetches the data from its peers, so the caller
+must ensure that only a minority is corrupt at any time.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from oarlock.storage.segment import SEGMENT_HEADER_BYTES, decode_segment_header,
 
 
 class ChecksummedRange(NamedTuple):
-    """A range of a file's bytes. If one of them is damaged, the member is sure to notice when it starts."""
+    """A byte range of a file in which a member is guaranteed to detect corruption at startup."""
 
     path: Path
     begin: int
@@ -40,9 +40,9 @@ class ChecksummedRange(NamedTuple):
 
 
 def sealed(files: MemoryFiles) -> list[ChecksummedRange]:
-    """Return all ranges on a disk in which damage is sure to be noticed, ordered by path."""
+    """Return all ranges on a disk in which corruption is detectable, ordered by path."""
     there = frozenset(files.paths())
-    # If the removal of a file is not durable yet, the file would only come back to be removed again.
+    # Skip files whose removal is not durable yet: they would reappear only to be removed again.
     durable = {
         path: data for path, data in files.durable().items() if path in there and QUARANTINE not in path.parts
     }
@@ -51,7 +51,7 @@ def sealed(files: MemoryFiles) -> list[ChecksummedRange]:
     snapshots = [path for path in durable if path.suffix == ".snap"]
     if snapshots:
         found.append(ChecksummedRange(snapshots[-1], 0, len(durable[snapshots[-1]])))
-    # The name may belong to another file by now, or the file may have changed, and neither is durable yet.
+    # Skip ranges with unsynced changes, such as a rename or an overwrite.
     now = {path: files.contents(path) for path in durable}
     return [
         part

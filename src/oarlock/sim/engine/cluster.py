@@ -1,7 +1,7 @@
 """The members of one simulation, and the clients' access to them.
 
-Each member has a machine: `n1`, `n2`, …. Its ID is the machine's number. A member that has lost its data
-returns on the same machine with another ID: `n3` has ID 3, and later 10003 or 20003, for example.
+Each member runs on a machine (`n1`, `n2`, …), and its first ID is the machine's number. A member that loses
+its data rejoins from the same machine with a new ID: `n3` has ID 3, and later 10003 or 20003, for example.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ class Cluster:
         """All members that have ever existed, by name."""
         self._setting = setting
         numbers = range(1, self.parameters.members + 1)
-        founders = tuple(Member(number, f"n{number}", (url_of(f"n{number}"),)) for number in numbers)
-        founding = Configuration(voters=tuple(numbers), members=founders)
-        for member in founders:
+        initial = tuple(Member(number, f"n{number}", (url_of(f"n{number}"),)) for number in numbers)
+        founding = Configuration(voters=tuple(numbers), members=initial)
+        for member in initial:
             self._add(member.id, founding)
 
     def add(self) -> Member:
-        """Create a machine for a member that is to join; start it once the cluster has added it.
+        """Create a machine for a joining member. Start it once the cluster has added the member.
 
-        The member has no name yet: it publishes its name when it has started.
+        The member has no name until it starts and publishes one.
         """
         number = len(self.members) + 1
         self._add(number, None)
@@ -45,12 +45,12 @@ class Cluster:
         self.members[name] = SimMember(self._setting, disk, number, founding, self._addresses)
 
     def _addresses(self) -> list[str]:
-        """Return the addresses of all machines, as an operator keeps them up to date in the settings."""
+        """Return the addresses of all machines, as an operator would list them in the settings."""
         return [url_of(name) for name in self.members]
 
     @property
-    def founded(self) -> bool:
-        """Whether all founding members take part. Before that, the loss of one would stop the others."""
+    def bootstrapped(self) -> bool:
+        """Whether bootstrap is complete. Until then, losing one initial member would block the others."""
         return all(member.took_part for member in list(self.members.values())[: self.parameters.members])
 
     def configuration(self) -> Configuration | None:
@@ -61,7 +61,7 @@ class Cluster:
         return max(running, key=lambda runtime: runtime.commit_index).committed_configuration
 
     def leader(self) -> SimMember | None:
-        """Return the running member that leads in the highest term."""
+        """Return the running leader with the highest term."""
         running = [(member.runtime, member) for member in self.members.values() if member.runtime is not None]
         leading = [(runtime.term, member) for runtime, member in running if runtime.role is Role.LEADER]
         return max(leading, key=lambda item: item[0], default=(0, None))[1]
@@ -70,7 +70,7 @@ class Cluster:
         """Return the members whose process has recovered."""
         return [member for member in self.members.values() if member.runtime is not None]
 
-    def taking_part(self) -> list[SimMember]:
+    def participants(self) -> list[SimMember]:
         """Return the running members that belong to the latest committed configuration."""
         configuration = self.configuration()
         ids = () if configuration is None else configuration.ids

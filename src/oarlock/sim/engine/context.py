@@ -1,4 +1,4 @@
-"""Holds what the members of a simulation share, and the observer that checks them."""
+"""The context that the members of a simulation share, and the observer that checks them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Observer(Protocol):
     """Receives all events of the simulated members. The checkers implement it."""
 
     def traced(self, member: SimMember, event: Event) -> None:
-        """Handle an event that a member's core has reported."""
+        """Handle a trace event from a member's Raft core."""
 
     def stepped(self, member: SimMember) -> None:
         """Check a member's state after it has handled messages."""
@@ -36,7 +36,7 @@ class Observer(Protocol):
         """Return the state machine that the member uses: the given one, or a wrapper around it."""
 
     def reading(self, member: SimMember, max_staleness: float = 0.0) -> Callable[[], None]:
-        """Register a read requested now; call the returned function when the member serves it."""
+        """Register a read that starts now. Call the returned function when the member serves it."""
 
     def applied_commands(self) -> Iterable[tuple[Command, Any]]:
         """Return every committed command with its result, in order."""
@@ -53,10 +53,10 @@ class SimContext(NamedTuple):
     make_machine: Callable[[Path], Machine]
     """Creates or opens a state machine in a directory; called for each process."""
     serve: Callable[[SimMember], None]
-    """Called in a member's process when it is ready, to answer clients."""
+    """Called in a member's process once it is ready, to start serving clients."""
     observer: Observer
     on_bug: Callable[[str], None]
-    """Called with failures that no fault explains."""
+    """Called for each failure that no injected fault explains."""
 
     @property
     def has_store(self) -> bool:

@@ -1,15 +1,15 @@
 """A simulated disk, on which the production code stores logs and snapshots.
 
-`MemoryFiles` has the files. This module adds everything that depends on time:
+`MemoryFiles` holds the files. This module adds everything that depends on time:
 
-- **Duration.** A write takes virtual time, and changes the files when that time is over (`DiskWorker`). While
-  the disk stalls, no write ends.
-- **Killed processes.** Each process uses the disk through its own `Mount`. When the process is killed,
-  `Mount.cut_short` executes a random part of the write in progress. Whatever the process's code writes after
-  that, for example in a finaliser, has no effect.
+- **Latency.** A write takes virtual time, and changes the files only when it completes (`DiskWorker`). No
+  write completes while the disk is stalled.
+- **Killed processes.** Each process accesses the disk through its own `Mount`. When the process is killed,
+  `Mount.cut_short` executes a random prefix of the write in flight. Later writes by that process, for example
+  from a finalizer, have no effect.
 - **Power cuts.** `Disk.lose_power` loses data that was not synced.
-- **Bit rot.** `Disk.flip` damages durable data, and records where. The simulation checks that the member
-  notices the damage when it starts.
+- **Bit rot.** `Disk.flip` corrupts durable data and records where. The simulation checks that the member
+  detects the corruption at startup.
 """
 
 from __future__ import annotations
@@ -32,20 +32,20 @@ T = TypeVar("T")
 
 _WRITES = frozenset({"pwrite", "preallocate", "create", "make_dir", "lock"})
 _OPERATIONS = 12
-"""Typical number of operations in a job; the point at which a process dies is drawn from this range."""
+"""Typical number of file operations in a job; a process's crash point is drawn from this range."""
 _WRITTEN = 1
-"""Number of operations after which a batch of the log is written but not synced."""
+"""Number of file operations after which a log batch is written but not yet synced."""
 
 _LONGER = (0, 3, 10)
 
 
 class Flip(NamedTuple):
-    """A byte on a simulated disk that was damaged by bit rot."""
+    """A byte on a simulated disk that bit rot has corrupted."""
 
     path: Path
     position: int
     value: int
-    """The byte after the damage."""
+    """The corrupted value."""
 
 
 class Disk:
@@ -58,14 +58,13 @@ class Disk:
 
     Attributes:
         files: all files on the disk. Only the simulator uses them directly; processes use `mount`.
-        full: whether writes fail with "no space left".
-        failing: whether the next sync fails and loses the data that it should have saved. Later syncs
-            succeed.
+        full: whether writes fail with ENOSPC.
+        failing: whether the next fsync fails and drops the dirty data. Later fsyncs succeed.
         slow_by: additional seconds for every operation.
-        stalled_until: virtual time before which no operation ends.
-        small: whether other programs fill the disk, except for a few segments of the log.
+        stalled_until: virtual time before which no operation completes.
+        small: whether other programs have filled the disk, leaving space for only a few log segments.
         errors: number of operations that failed because of `full` or `failing`.
-        flips: the bytes that `flip` has damaged.
+        flips: the bytes that `flip` has corrupted.
     """
 
     def __init__(self, quality: DiskQuality, random: random.Random, clock: Callable[[], float]) -> None:
@@ -85,8 +84,7 @@ class Disk:
         """Mount the disk for a new process.
 
         Args:
-            fuse: the process dies after this many file operations, with a call of `on_blown`; None: it does
-                not.
+            fuse: number of file operations after which the process dies and `on_blown` is called, or None.
         """
         return Mount(self, self._random, fuse, on_blown)
 
@@ -98,15 +96,15 @@ class Disk:
         return seconds + self.slow_by + max(0.0, self.stalled_until - self._clock())
 
     def work_seconds(self) -> float:
-        """Draw the duration of a job that is not a single batch of the log, such as writing a snapshot."""
+        """Draw the duration of a job other than a log write, such as writing a snapshot."""
         return self.seconds() + self.quality.seconds * self._random.choice(_LONGER)
 
     def heal(self) -> None:
-        """End all faults: the disk has its normal speed, has room, and syncs. Bit rot remains.
+        """End all disk faults: restore normal speed, free space and working fsync. Bit rot remains.
 
-        Stalls end too: Raft promises progress only where disks and links are fast compared to the election
-        timeout (the timing requirement, dissertation 3.9). With stalls of twice that timeout, leaders come
-        and go.
+        Random stalls end too. Raft guarantees progress only if disks and links are fast compared to the
+        election timeout (the timing requirement, dissertation 3.9); stalls of twice that timeout cause
+        constant re-elections.
         """
         self.full = self.failing = False
         self.leave_room(None)
@@ -114,18 +112,18 @@ class Disk:
         self.slow_by = self.stalled_until = 0.0
 
     def leave_room(self, room: int | None) -> None:
-        """Let other programs fill the disk, except for `room` bytes; None: they delete their files again."""
+        """Fill the disk except for `room` bytes, as other programs might. None frees the space again."""
         self.small = room is not None
         self.errors += self.small
         self.files.leave_room(room)
 
     def replace(self, files: MemoryFiles) -> None:
-        """Exchange all files. The disk's process must have ended."""
+        """Replace all files. The process that used the disk must have exited."""
         self.files = files
         self.flips.clear()
 
     def lose_power(self) -> None:
-        """Lose all or some of the data that was not synced. The disk's process must have ended."""
+        """Lose some or all unsynced data. The process that used the disk must have exited."""
         self.files.crash(self._random)
 
     def flip(self, path: Path, position: int) -> Flip:
@@ -136,7 +134,7 @@ class Disk:
         return flip
 
     def rotten(self) -> list[Flip]:
-        """Return the damaged bytes that were neither deleted nor overwritten."""
+        """Return the corrupted bytes that have not been deleted or overwritten since."""
         files = self.files
         there = set(files.paths())
         self.flips = [
@@ -182,7 +180,7 @@ class Mount:
         if self._dead:
             return
         self._on_blown = lambda: None
-        # A batch of the log is a write followed by a sync. A power cut tears it between the two.
+        # A log batch is a write followed by an fsync. Favor a crash between the two, which tears the write.
         fuses = (None, _WRITTEN, _WRITTEN, self._random.randint(0, _OPERATIONS))
         self._fuse = self._random.choice(fuses)
         try:
@@ -193,7 +191,7 @@ class Mount:
             self._fuse = None
 
     def end(self) -> None:
-        """End all access, because the process is gone."""
+        """Revoke all access after the process has died."""
         self._dead = True
         self.files.end_process()
 
@@ -212,7 +210,7 @@ class Mount:
 class DiskWorker(Generic[T]):
     """Runs a simulated process's writes to its disk, which take virtual time.
 
-    While one write is in progress, new ones wait. They are then executed together. Real members use
+    Writes submitted while one is in flight are queued, and then executed as a batch. Real members use
     `oarlock.storage.worker.ThreadWorker` instead.
     """
 

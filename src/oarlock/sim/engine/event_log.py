@@ -1,12 +1,12 @@
-"""The event log of a simulation: one line per event, with identical bytes for every run of the same plan.
+"""The event log of a simulation: one line per event, byte-identical for every run of the same plan.
 
 A line has the time in seconds, the member or client, the kind of event (see `LEGEND`), and the details::
 
        1.204512 n2   role     leader of term 3: elected
 
-`EventLog` keeps all lines, or only the last ones. It also computes a digest, by which two runs can be
-compared. Some kinds of lines, such as those about single messages, are only included on request. The digest
-leaves them out, so a replay that includes them has the same digest as the original run.
+`EventLog` keeps all lines or only the tail, and computes a digest for comparing runs. Verbose kinds, such as
+individual messages, are logged only on request. They are excluded from the digest, so a verbose replay has
+the same digest as the original run.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 LEGEND: dict[str, str] = {
-    "plan": "what the seed determined",
+    "plan": "the plan derived from the seed",
     "phase": "the run's phases: safety (with faults), liveness (healed), verdict, accident",
-    "start": "a process starts, or starts again",
-    "ready": "a member has recovered its stored data, and takes part",
-    "stop": "a process ends: it was killed, lost power, or stopped on its own",
+    "start": "a process starts or restarts",
+    "ready": "a member has recovered its stored data and participates",
+    "stop": "a process ends: it was killed, lost power, or exited",
     "fault": "a fault begins or ends",
-    "admin": "what the operator asks of a member, and the outcome",
-    "disk": "what a disk has lost, or what was found damaged on it",
-    "role": "a member's role, term or leader changed; n0: it knows no leader",
+    "admin": "an operator's request to a member, and its outcome",
+    "disk": "data was lost or corrupted on a disk",
+    "role": "a member's role, term or leader changed; n0 means no known leader",
     "vote": "a vote was granted or refused",
     "append": "entries were appended to a log",
-    "truncate": "entries were dropped from a log, because the leader has others",
+    "truncate": "entries that conflict with the leader's were dropped from a log",
     "commit": "a member learned that entries are committed",
     "apply": "a member's state machine has applied entries",
     "config": "a configuration took effect, or was committed",
@@ -36,9 +36,9 @@ LEGEND: dict[str, str] = {
     "send": "a message leaves a member",
     "recv": "a message reaches a member",
     "drop": "a message is lost",
-    "call": "a client's request begins",
-    "reply": "a client received an answer",
-    "fail": "a client received no answer, and may not know whether its request was executed",
+    "call": "a client sends a request",
+    "reply": "a client received a response",
+    "fail": "a client's request failed, and its outcome may be unknown",
     "check": "a violation that a checker found",
 }
 """Every kind of line with its meaning. Kinds in `CHATTY` are left out by default."""
@@ -46,7 +46,7 @@ LEGEND: dict[str, str] = {
 CHATTY = frozenset({"send", "recv", "drop", "append", "commit", "apply"})
 
 NOBODY = "-"
-"""Takes the place of a member in lines that concern the whole run."""
+"""The placeholder for the member in lines that concern the whole run."""
 _KEPT = 2_000
 
 
@@ -55,13 +55,13 @@ class EventLog:
 
     Args:
         keep_all: keep all lines instead of only the last ones.
-        chatty: also collect the frequent kinds of lines, such as those about single messages (`CHATTY` lists
-            them). This makes the simulation slower.
+        chatty: also collect the verbose kinds in `CHATTY`, such as individual messages. This slows the
+            simulation.
         sink: called with every line as soon as it is added.
 
     Attributes:
-        hidden: the path of the simulation's temporary directory. It is removed from every line, because it is
-            different in every run.
+        hidden: the simulation's temporary directory, which is stripped from every line because it differs
+            between runs.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
-"""The faults of a simulation: what each kind does to the cluster, and how it ends.
+"""Fault injection: what each kind of fault does to the cluster, and how it ends.
 
-Each `Fault` of the plan has a kind, targets, a duration (`seconds`), and an `amount` from 0 to 1, which
-determines how strong the fault is, or which variant of it happens. Most faults end after `seconds`.
+Each `Fault` in the plan has a kind, targets, a duration (`seconds`), and an `amount` from 0 to 1 that selects
+its severity or variant. Most faults end after `seconds`.
 
 =============  ==================================================================================
 kill           the targets' processes are killed at a random point of their work, and restart after `seconds`;
@@ -9,7 +9,7 @@ kill           the targets' processes are killed at a random point of their work
                0.6, they are killed again while they start
 power          the targets lose power together, and data that their disks had not synced may be lost; they
                restart after `seconds`; with an amount above 0.6, they are killed while they start
-pause          the targets' processes stand still (SIGSTOP), while time goes on
+pause          the targets' processes are paused (SIGSTOP)
 isolate        the targets can reach each other, but no other host
 one_way        packets from the first target to the second are lost, but not in the other direction
 partition      the targets and the other members cannot reach each other, but clients can reach all of them
@@ -17,22 +17,21 @@ slow_link      packets from the first target to the second take up to an electio
 lossy          all links lose and duplicate packets
 slow_disk      the targets' disks take up to 1.4 election timeouts longer for each operation; with an amount
                above 0.7, no operation ends before the fault does
-full_disk      the targets' disks have no space for writes
-sync_error     the next sync of the targets' disks fails, and the data that it should have saved is lost
+full_disk      the targets' disks fail writes with ENOSPC
+sync_error     the next fsync on the targets' disks fails and drops the dirty data
 small_disk     other programs fill the targets' disks, except for up to four segments of the log
 rot            one bit on the first target's disk flips; with an amount up to 0.6, the member is killed, and
-               finds the damage when it restarts after `seconds`
+               detects the corruption when it restarts after `seconds`
 lose_data      the first target is killed, loses its data directory, and restarts after `seconds`
-old_copy       after `seconds`, the first target is killed, and restarts with the data from before
+old_copy       after `seconds`, the first target is killed, and restarts with its stale data directory
 drift          the targets' clocks run faster or slower, by at most a third
 jump           the targets' clocks jump ahead by up to two election timeouts
 transfer       the leader is asked to transfer its leadership to the first target
 change         a member joins, leaves, or is replaced
 =============  ==================================================================================
 
-Members whose data are lost, old or damaged return with a new ID (`oarlock.raft.succession`). Until then, the
-cluster has to do without them. So `rot`, `lose_data` and `old_copy` only happen while a majority of the
-voters is undamaged.
+A member whose data is lost, stale or corrupt rejoins with a new ID, and is unavailable until then. `rot`,
+`lose_data` and `old_copy` are therefore injected only if a majority of the voters remains intact.
 """
 
 from __future__ import annotations
@@ -57,25 +56,23 @@ if TYPE_CHECKING:
 DRIFT_MAX = 0.33
 """Largest clock drift without lease reads, where safety does not depend on clocks."""
 LEASE_DRIFT_MAX = Config(id=1).clock_drift_bound / 2
-"""Largest clock drift with lease reads. Two clocks may differ in speed by the bound, so each may be off by
-half.
-"""
-_ASKED = 0.2
-_CUT = 0.6
-_STALL = 0.7
-_UNNOTICED = 0.6
-_ROOM_SEGMENTS = 4
+"""Largest clock drift with lease reads: half the bound, since two clocks may drift in opposite directions."""
+_SIGTERM_BELOW = 0.2
+_CRASH_AT_START_ABOVE = 0.6
+_STALL_ABOVE = 0.7
+_NO_RESTART_ABOVE = 0.6
+_FREE_SEGMENTS = 4
 _START_OPERATIONS = 45
-"""Typical number of file operations during a start."""
+"""Typical number of file operations during startup."""
 
 _End = Callable[[], None] | None
 
 
 class Faults:
-    """Carries out the faults of one simulation, such as crashes, partitions and full disks.
+    """Injects the faults of one simulation, such as crashes, partitions and full disks.
 
     Attributes:
-        over: whether the simulation's phase with faults is over. After that, no fault begins.
+        over: whether the safety phase is over, after which no fault starts.
     """
 
     def __init__(self, cluster: Cluster, faults: tuple[Fault, ...]) -> None:
@@ -118,7 +115,7 @@ class Faults:
         for target in fault.targets:
             member = cluster.leader() if target == LEADER else cluster.members.get(target)
             if member is not None and member.removed and there:
-                # A plan names only founding members; another member takes the place of a removed one.
+                # Plans name only initial members, so substitute another member for a removed one.
                 member = there[member.id % len(there)]
             if member is not None and member not in found:
                 found.append(member)
@@ -131,12 +128,12 @@ class Faults:
         parts = sealed(member.disk.files)
         if not parts:
             return None
-        chance = cluster.world.stream(f"rot/{fault.at}/{fault.amount}")
-        path = chance.choice(sorted({part.path for part in parts}))
-        part = chance.choice([part for part in parts if part.path == path])
-        flip = member.disk.flip(part.path, chance.randrange(part.begin, part.end))
+        rng = cluster.world.stream(f"rot/{fault.at}/{fault.amount}")
+        path = rng.choice(sorted({part.path for part in parts}))
+        part = rng.choice([part for part in parts if part.path == path])
+        flip = member.disk.flip(part.path, rng.randrange(part.begin, part.end))
         member.log("disk", f"{flip.path.name} rots at offset {flip.position}")
-        if fault.amount > _UNNOTICED:
+        if fault.amount > _NO_RESTART_ABOVE:
             return None
         member.kill()
         return member.start
@@ -159,19 +156,19 @@ class Faults:
         def end() -> None:
             if member.id == node_id and self._can_lose(member):
                 member.kill()
-                member.log("disk", f"returns to its content of {fault.at:.3f} s")
+                member.log("disk", f"is rolled back to its contents at {fault.at:.3f} s")
                 member.return_to(copy)
                 member.start()
 
         return end
 
     def _can_lose(self, member: SimMember) -> bool:
-        """Whether the cluster can continue without this member's data, and they are undamaged."""
+        """Whether this member's data is intact, and the cluster can survive losing it."""
         return not member.damaged and can_lose(self._cluster, self.operator.shrinking, member)
 
 
 def _later(act: Callable[..., object], things: Iterable[Any]) -> Callable[[], None]:
-    """Return the end of a fault: it calls `act` with each of the things that the fault has changed."""
+    """Return a callback that ends a fault by calling `act` on each affected object."""
 
     def end() -> None:
         for thing in things:
@@ -182,11 +179,15 @@ def _later(act: Callable[..., object], things: Iterable[Any]) -> Callable[[], No
 
 def _crash(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
     for member in members:
-        if fault.kind == "kill" and fault.amount < _ASKED:
+        if fault.kind == "kill" and fault.amount < _SIGTERM_BELOW:
             member.stop()
         else:
             member.kill(power=fault.kind == "power")
-    fuse = int((fault.amount - _CUT) / (1 - _CUT) * _START_OPERATIONS) if fault.amount > _CUT else None
+    fuse = (
+        int((fault.amount - _CRASH_AT_START_ABOVE) / (1 - _CRASH_AT_START_ABOVE) * _START_OPERATIONS)
+        if fault.amount > _CRASH_AT_START_ABOVE
+        else None
+    )
     return _later(lambda member: member.start(fuse=fuse), members)
 
 
@@ -209,7 +210,7 @@ def _cut(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
         links += [(target, source) for source, target in links]
     for link in links:
         cluster.network.cut(*link)
-    return _later(lambda link: cluster.network.mend(*link), links)
+    return _later(lambda link: cluster.network.repair(*link), links)
 
 
 def _slow_link(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
@@ -226,7 +227,7 @@ def _lossy(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
     network.quality = worse
 
     def end() -> None:
-        # Otherwise another fault of this kind has begun since, and its end is the end of both.
+        # If another `lossy` fault has started since, its end restores the links.
         if network.quality is worse:
             network.quality = usual
 
@@ -235,7 +236,7 @@ def _lossy(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
 
 def _slow_disk(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
     for disk in (member.disk for member in members):
-        if fault.amount > _STALL:
+        if fault.amount > _STALL_ABOVE:
             disk.stalled_until = max(disk.stalled_until, cluster.world.now + fault.seconds)
         else:
             disk.slow_by = 2 * fault.amount * cluster.parameters.election_timeout
@@ -249,7 +250,7 @@ def _full_disk(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End
 
 
 def _small_disk(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
-    room = int(fault.amount * _ROOM_SEGMENTS * cluster.parameters.segment_bytes)
+    room = int(fault.amount * _FREE_SEGMENTS * cluster.parameters.segment_bytes)
     for member in members:
         member.disk.leave_room(room)
     return _later(lambda member: member.disk.leave_room(None), members)

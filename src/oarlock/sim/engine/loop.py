@@ -1,20 +1,19 @@
 """The asyncio event loop of one simulated process, on the simulation's virtual time.
 
-Every simulated process has its own loop, and `World` runs the callbacks of all loops from one queue. That
-makes it possible to kill a process: a dead loop runs nothing any more, so the next steps of its coroutines
-never happen, as after `kill -9`. A process can also be paused (SIGSTOP), and its clock can run fast or slow,
-or jump.
+Every simulated process has its own loop, and `World` runs the callbacks of all loops from one queue. Killing
+a process just stops its loop, so its coroutines never resume, as after `kill -9`. A process can also be
+paused (SIGSTOP), and its clock can drift or jump.
 
-**Blocking work**, such as a function that `asyncio.to_thread` runs, takes virtual time. The function is
-called when that time is over. If the process is killed earlier, the function is called at that moment, and
-the simulated disk may stop it at any of its file operations.
+**Blocking work**, such as a function passed to `asyncio.to_thread`, takes virtual time, and the function is
+called when that time has elapsed. If the process is killed earlier, the function is called at that moment,
+and the simulated disk may abort it at any file operation.
 
-**Death.** When Python destroys a coroutine, its `finally` blocks run. After a real `kill -9`, they would not
-run. So a dead loop keeps its coroutines unchanged until the simulation is over (`World.end`).
+**Killed processes.** Python runs a coroutine's `finally` blocks when it destroys the coroutine, which a real
+`kill -9` would not. A dead loop therefore keeps its coroutines suspended until the simulation is over
+(`World.end`).
 
-**Order.** Asyncio puts tasks and futures into sets, and the order of a set depends on the hashes of its
-elements. Normally, these hashes are made from memory addresses, which differ in every run. Here, the hash of
-a task or future is its serial number.
+**Ordering.** Asyncio keeps tasks and futures in sets, whose iteration order depends on hashes. Default hashes
+derive from memory addresses and differ between runs, so here a task or future hashes to its serial number.
 """
 
 from __future__ import annotations
@@ -37,14 +36,14 @@ _CLOSINGS_MAX = 20
 
 
 class Killed(BaseException):
-    """The exception that interrupts the code of a simulated process when the process is killed.
+    """Interrupts the code of a simulated process when the process is killed.
 
-    An `except Exception` in that code does not catch it.
+    `except Exception` does not catch it.
     """
 
 
 class _Task(asyncio.Task[T]):
-    """A task whose hash is its serial number. So the order of tasks in a set is the same in every run."""
+    """A task that hashes to its serial number, for deterministic set order."""
 
     def __init__(self, coro: Any, *, loop: ProcessLoop, number: int, **options: Any) -> None:
         self.number = number
@@ -55,7 +54,7 @@ class _Task(asyncio.Task[T]):
 
 
 class _Future(asyncio.Future[T]):
-    """A future whose hash is its serial number. So the order of futures in a set is the same in every run."""
+    """A future that hashes to its serial number, for deterministic set order."""
 
     def __init__(self, *, loop: ProcessLoop, number: int) -> None:
         self.number = number
@@ -82,7 +81,7 @@ class _Handle(asyncio.Handle):
 class _Timer(asyncio.TimerHandle):
     """A callback that a simulated process has scheduled for a certain time.
 
-    Timers have serial numbers. If two are due at the same time, the one with the lower number runs first.
+    Timers that are due at the same time run in the order of their serial numbers.
     """
 
     __slots__ = ("due", "number")
@@ -100,7 +99,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
     Args:
         world: keeps the virtual time, and runs the loop's callbacks when they are due.
         name: the name of the process, for the event log.
-        job_seconds: called for each piece of blocking work, and returns the virtual seconds that it takes.
+        job_seconds: returns the virtual duration of each blocking job.
         on_error: called for each problem that asyncio reports, with a description and the exception, if any.
     """
 
@@ -121,12 +120,12 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         """Whether the current code is blocking work, which a real process would run in another thread."""
         self._paused = False
         self._backlog: deque[Callable[[], object]] = deque()
-        """Callbacks that arrived during a pause. New ones queue after them until all have run."""
+        """Callbacks that arrived during a pause. New callbacks queue behind them until all have run."""
         self._catching_up = False
         self._number = 0
         self._jobs: dict[int, Callable[[], None]] = {}
         self._tasks: list[_Task[Any]] = []
-        """All tasks that are not done, and some that are."""
+        """All pending tasks, and some finished ones."""
         self._tasks_max = 64
         self._failed: list[weakref.ref[_Task[Any]]] = []
         """Tasks that ended with an exception that no code has retrieved yet."""
@@ -137,12 +136,12 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         self._base_world = world.now
         self._base_local = world.now
         self._floor = 0.0
-        """Lower bound of the local time: while a timer runs, its own time."""
+        """Lower bound of the local time: the deadline of the latest timer that fired."""
 
-    # ── the process, as the world sees it ──────────────────────────────────────────────────────────
+    # ---- Process control
 
     def set_clock(self, rate: float, jump: float = 0.0) -> None:
-        """Let local time pass `rate` times as fast from now on, and jump ahead by `jump` seconds."""
+        """Run the local clock at `rate` from now on, and advance it by `jump` seconds."""
         invariant(rate > 0 and jump >= 0, "a monotonic clock cannot go back")
         self._base_local = self.time() + jump
         self._base_world = self.world.now
@@ -153,11 +152,11 @@ class ProcessLoop(asyncio.AbstractEventLoop):
             self._schedule(timer)
 
     def pause(self) -> None:
-        """Pause the process until `resume`; time goes on."""
+        """Pause the process until `resume`, while time keeps passing."""
         self._paused = True
 
     def resume(self) -> None:
-        """Continue the process, beginning with the callbacks that arrived in the meantime, in their order."""
+        """Resume the process, first running the callbacks that queued up during the pause."""
         self._paused = False
         if self._backlog and not self._catching_up:
             self._catching_up = True
@@ -176,7 +175,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         return self._paused
 
     def end(self, finish_job: Callable[[Callable[[], None]], None] | None = None) -> None:
-        """End the process. `finish_job` receives the blocking work in progress, to execute a part of it."""
+        """Kill the process. `finish_job` receives each blocking job in flight, to execute it partially."""
         if self.dead:
             return
         self.dead = True
@@ -191,32 +190,32 @@ class ProcessLoop(asyncio.AbstractEventLoop):
                 finish_job(work)
 
     def dispose(self) -> None:
-        """Release the dead coroutines after the end of the simulation, when their code can affect nothing."""
+        """Close the dead coroutines once the simulation is over and they can no longer affect it."""
         invariant(self.dead, "only a dead process can be disposed of")
         for task in self._tasks:  # the list may grow
             if not task.done():
                 self._execute(partial(_close, task.get_coro()))
         self._tasks.clear()
 
-    def unheard(self) -> Iterator[BaseException]:
-        """Return exceptions of a living process's tasks that no code has retrieved.
+    def unretrieved(self) -> Iterator[BaseException]:
+        """Yield the unretrieved task exceptions of a live process.
 
-        Asyncio itself reports them only when a task is collected, which never happens to a task that its
-        owner keeps.
+        Asyncio reports them only when a task is garbage-collected, which never happens while its owner keeps
+        a reference.
         """
         for task in [*self._tasks, *(reference() for reference in self._failed)]:
-            if not self.dead and task is not None and _is_unheard(task):
+            if not self.dead and task is not None and _is_unretrieved(task):
                 error = task.exception()
                 if error is not None:
                     yield error
 
     def abandoned(self, generator: AsyncGenerator[Any, Any]) -> None:
-        """Close a generator that was not finished. In a dead process it must not run, so it is left alone."""
+        """Close an unfinished async generator, unless the process is dead."""
         if not self.dead:
             self.call_soon(self.create_task, generator.aclose())
 
     def enter(self, run: Callable[..., object], *arguments: Any) -> None:
-        """Run a callback of this process now if it is alive and not paused; otherwise later, or never."""
+        """Run a callback in this process: now, after a pause, or never if the process is dead."""
         if self.dead:
             return
         if self._paused or self._backlog:
@@ -234,7 +233,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         finally:
             events._set_running_loop(before)
 
-    # ── asyncio's side ─────────────────────────────────────────────────────────────────────────────
+    # ---- The asyncio interface
 
     def time(self) -> float:
         local = self._base_local + (self.world.now - self._base_world) * self._rate
@@ -274,7 +273,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
 
     def _run_timer(self, timer: _Timer) -> None:
         self._timers.pop(timer.number, None)
-        # Rounding must not make a timer early: it would be set again for the same moment, endlessly.
+        # A timer that fired early because of rounding would be rescheduled for the same instant forever.
         self._floor = max(self._floor, timer.when())
         self.enter(timer.go)
 
@@ -293,7 +292,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         task: _Task[T] = _Task(coro, loop=self, number=self._number, **options)
         self._tasks.append(task)
         if len(self._tasks) > self._tasks_max and not self.dead:
-            self._failed += [weakref.ref(each) for each in self._tasks if _is_unheard(each)]
+            self._failed += [weakref.ref(each) for each in self._tasks if _is_unretrieved(each)]
             self._tasks = [each for each in self._tasks if not each.done()]
             self._tasks_max = 64 + 2 * len(self._tasks)
         return task
@@ -317,13 +316,13 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         return future
 
     def submit_job(self, work: Callable[[], None], seconds: float | None = None) -> None:
-        """Schedule blocking work, which takes effect at once after some time."""
+        """Schedule a blocking job, which takes effect atomically after a delay."""
         if self.dead:
             return
         self._number += 1
         self._jobs[self._number] = work
         delay = self._job_seconds() if seconds is None else seconds
-        # A thread of a paused process stands still, too, so the work goes through `enter`.
+        # Pausing a process also pauses its threads, so the job goes through `enter`.
         self.world.after(delay, self.enter, self._do_job, self._number)
 
     def _do_job(self, number: int) -> None:
@@ -359,13 +358,13 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         raise OSError("a simulated process has no real network")
 
 
-def _is_unheard(task: _Task[Any]) -> bool:
+def _is_unretrieved(task: _Task[Any]) -> bool:
     """Whether the task ended with an exception that no code has retrieved, by asyncio's own criterion."""
     return task.done() and bool(task._log_traceback)
 
 
 def _close(coroutine: Any) -> None:
-    """Close a coroutine, even if it refuses by awaiting something."""
+    """Close a coroutine, even if it awaits during cleanup."""
     for _ in range(_CLOSINGS_MAX):
         try:
             coroutine.close()

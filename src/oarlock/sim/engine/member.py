@@ -1,16 +1,16 @@
 """One member of the simulated cluster: production code on a simulated disk and network.
 
-A member has a host and a disk that outlive its processes. `start` begins a new process, which reads the
-stored data from the disk, as a real member does. A process ends in one of these ways:
+A member's host and disk outlive its processes. `start` launches a new process, which recovers from the disk
+like a real member. A process ends in one of these ways:
 
-- `kill` ends it at once, in the middle of its work. `kill(power=True)` simulates a power cut: data that was
-  not synced may be lost, and the state machine's store is damaged (`oarlock.sim.engine.torn_store`).
+- `kill` ends it immediately. `kill(power=True)` simulates a power cut: unsynced data may be lost, and the
+  state machine's store is torn (`oarlock.sim.engine.torn_store`).
 - `stop` shuts it down cleanly, as on SIGTERM.
-- It ends on its own when its disk fails. A simulated supervisor then restarts it.
-- It ends for good when the member was removed from the cluster.
+- It exits when its disk fails, and a simulated supervisor restarts it.
+- It exits permanently when the member is removed from the cluster.
 
-Each process runs a `Node`, as a server does. So a member whose data is lost, stale or damaged returns on the
-same machine with a new ID. Nobody tells it that its data is lost: the other members do.
+Each process runs a `Node`, as a server does, so a member whose data is lost, stale or corrupt rejoins from
+the same machine with a new ID. The member learns of the loss from its peers, not from the simulator.
 """
 
 from __future__ import annotations
@@ -42,12 +42,10 @@ if TYPE_CHECKING:
     from oarlock.server.kv import Store
 
 _RESTART_SECONDS = 0.05
-"""Delay before a process that ended on its own is restarted, as by a supervisor. It doubles each time that
-the process does not get ready.
-"""
+"""The supervisor's restart delay, which doubles each time the process fails to become ready."""
 _RESTARTS_DOUBLED = 4
 _NEXT_ID = 10_000
-"""Difference between a member's ID and the one with which it returns after a loss of data."""
+"""The increment between a member's ID and the ID with which it rejoins after losing its data."""
 
 
 class SimMember(Application):
@@ -55,16 +53,14 @@ class SimMember(Application):
 
     Args:
         number: the number of the machine, which is the member's first ID.
-        founding: the cluster's first configuration, with which the member's log begins. None: the member
-            joins an existing cluster, and gets the log from there.
+        founding: the cluster's initial configuration, or None if the member joins an existing cluster.
         addresses: returns the peer URLs of all machines.
 
     Attributes:
         name: the name of the machine, and of the member.
-        runtime: runs the member in its current process. None: there is no process, or it is still reading its
-            stored data.
-        took_part: whether the member has ever taken part in its cluster.
-        lost: whether the member's data are lost or old, until it returns with a new ID.
+        runtime: the runtime of the current process, or None if there is no process or it is still recovering.
+        took_part: whether the member has ever participated in its cluster.
+        lost: whether the member's data is lost or stale. Cleared when it rejoins with a new ID.
         force_flag: whether its processes get `--force-new-cluster`.
         expected: the errors that an accident explains.
     """
@@ -97,9 +93,9 @@ class SimMember(Application):
         self.removed = False
         self.starts = 0
         self.openings = 0
-        """How often the member was opened: a process does that again to rebuild or replace its data."""
+        """How often the member was opened. A process reopens it to rebuild or replace its data."""
         self.wanted = True
-        """Whether a supervisor restarts the process if it ends on its own."""
+        """Whether the supervisor restarts the process when it exits."""
         self._setting = setting
         self.directory = setting.directory / self.name
         self.founding = founding
@@ -107,11 +103,11 @@ class SimMember(Application):
         self._next_id = number + _NEXT_ID
         self._stored_id: NodeId = number
         self.node: Node | None = None
-        self._keeper: StoreManager | None = None
-        """Looks after the process's store, if the state machine is one."""
+        self._store_manager: StoreManager | None = None
+        """Manages the key-value store, if that is the state machine."""
         self._store: Store | None = None
         self._newest: MemoryFiles | None = None
-        """The newest data, while there is an old copy on the disk that nobody has noticed yet."""
+        """The latest data, saved while the disk holds a stale copy that has not been detected yet."""
         self._on_bug = setting.on_bug
         self._mount = disk.mount()
         self._stopping: asyncio.Future[None] | None = None
@@ -123,7 +119,7 @@ class SimMember(Application):
         """Whether the last process closed the store cleanly, or there is no store."""
         self._errors_before = 0
         self._rotten_before: list[Flip] = []
-        self._clock = (1.0, 0.0)
+        self._clock_rate = 1.0
 
     @property
     def alive(self) -> bool:
@@ -136,7 +132,7 @@ class SimMember(Application):
 
     @property
     def damaged(self) -> bool:
-        """Whether the member's data are lost, old or damaged. Then it has to return with a new ID."""
+        """Whether the member's data is lost, stale or corrupt, so that it must rejoin with a new ID."""
         return self.lost or bool(self.disk.flips and self.disk.rotten())
 
     @property
@@ -145,7 +141,7 @@ class SimMember(Application):
 
     @property
     def fork(self) -> str:
-        """Why the member has left its cluster, whose leader lacks committed entries; otherwise ""."""
+        """Why the member left its cluster after finding that the leader lacks committed entries, or ""."""
         opening = self.node and self.runtime and self.node.instance
         return opening.admission.fork if opening else ""
 
@@ -159,10 +155,10 @@ class SimMember(Application):
     def log(self, kind: str, text: str) -> None:
         self.world.note(self.name, kind, text)
 
-    # ── life and death ─────────────────────────────────────────────────────────────────────────────
+    # ---- Starting and stopping
 
     def start(self, *, fuse: int | None = None) -> None:
-        """Begin a process, unless one is running or the member was removed.
+        """Start a process, unless one is running or the member was removed.
 
         Args:
             fuse: the process is killed after this many file operations, and restarted.
@@ -174,7 +170,7 @@ class SimMember(Application):
         self.starts += 1
         self.log("start", f"process {self.starts}")
         loop = ProcessLoop(self.world, self.name, job_seconds=self.disk.work_seconds, on_error=self._on_error)  # type: ignore[abstract]
-        loop.set_clock(self._clock[0])
+        loop.set_clock(self._clock_rate)
         self.host.process = loop
         self._mount = self.disk.mount(fuse, lambda: self._fuse_blown(loop))
         self._errors_before = self.disk.errors - self.disk.small
@@ -182,7 +178,7 @@ class SimMember(Application):
         loop.enter(lambda: loop.create_task(self._run(loop)))
 
     def kill(self, *, power: bool = False) -> None:
-        """End the process at once; with `power`, data that was not synced is lost, too."""
+        """Kill the process immediately. With `power`, unsynced data is lost too."""
         process = self.host.process
         if process is not None and not process.dead:
             self.log("stop", "power lost" if power else "killed")
@@ -195,20 +191,20 @@ class SimMember(Application):
             if not self._store_synced:
                 self.log("disk", f"the store lost {self._tear_store()} changes")
         elif process is not None:
-            self._tell_peers()
+            self._notify_peers()
 
     def lose_data(self) -> None:
-        """Lose the whole data directory. The process must have ended."""
+        """Lose the whole data directory. The process must have exited."""
         self._newest = None
         self.replace_data(MemoryFiles())
 
     def return_to(self, copy: MemoryFiles) -> None:
-        """Replace the data by an earlier copy. The process must have ended."""
+        """Roll the data back to an earlier copy. The process must have exited."""
         self._newest = self.disk.files
         self.replace_data(copy)
 
     def replace_data(self, files: MemoryFiles) -> None:
-        """Put other files on the disk, without the store, which the member can always rebuild."""
+        """Replace the files on the disk, and delete the store, which the member can always rebuild."""
         self.lost = True
         self.disk.replace(files)
         self._boots += 1
@@ -216,38 +212,34 @@ class SimMember(Application):
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def _tear_store(self) -> int:
-        """Damage the store, if the state machine has one. Return the number of lost changes."""
+        """Tear the store, if the state machine has one. Return the number of lost changes."""
         directory = self.directory / "kv"
         if not (directory / STORE_FILE).exists():
             return 0
-        from oarlock.sim.engine.torn_store import tear  # here, because `storm` also works without LMDB
+        from oarlock.sim.engine.torn_store import tear  # imported lazily: `storm` does not need LMDB
 
         return tear(directory, self.world.stream(f"{self.name}/{self._boots}/store"))
 
     def stop(self) -> None:
-        """Shut the process down cleanly: transfer leadership, write what is left, and close everything."""
+        """Shut the process down cleanly: transfer leadership, flush pending writes, and close everything."""
         self.wanted = False
         process, stopping = self.host.process, self._stopping
         if process is not None and stopping is not None:
             self.log("stop", "SIGTERM")
             process.enter(lambda: None if stopping.done() else stopping.set_result(None))
 
-    def pause(self) -> None:
-        if self.host.process is not None:
-            self.host.process.pause()
-
     def resume(self) -> None:
         if self.host.process is not None:
             self.host.process.resume()
 
     def set_clock(self, rate: float, jump: float = 0.0) -> None:
-        """Let this and later processes see time pass `rate` times as fast, and jump ahead now."""
-        self._clock = (rate, 0.0)
+        """Set the clock rate of this and later processes, and advance the current clock by `jump`."""
+        self._clock_rate = rate
         if self.host.process is not None and not self.host.process.dead:
             self.host.process.set_clock(rate, jump)
 
     def _end(self, process: ProcessLoop) -> None:
-        """End the process, whatever it was doing."""
+        """Kill the process and release its resources."""
         process.end(self._mount.cut_short)
         self._mount.end()
         self._clean_up()
@@ -255,7 +247,7 @@ class SimMember(Application):
     def _clean_up(self) -> None:
         self.host.process = None
         self.host.ports.clear()
-        self.runtime = self.node = self._keeper = None
+        self.runtime = self.node = self._store_manager = None
         self.transport = None
         self.storage = None
         self._stopping = None
@@ -264,11 +256,11 @@ class SimMember(Application):
             self.machine = None
 
     def _fuse_blown(self, process: ProcessLoop) -> None:
-        """Kill the process in the middle of an operation, because the fuse of its start has blown."""
+        """Kill the process in the middle of a file operation, at the crash point given to `start`."""
         self.log("stop", f"killed at file operation {self._mount.operations}")
         process.end(self._mount.cut_short)
         self._mount.end()
-        # Wait until the operation has been left, because it may hold the state machine.
+        # Defer the cleanup until the operation has unwound, because it may be using the state machine.
         self.world.soon(lambda: self._gone(process))
 
     def _gone(self, process: ProcessLoop) -> None:
@@ -278,21 +270,21 @@ class SimMember(Application):
 
     def _start_again(self) -> None:
         """Restart the process after a delay, as a supervisor does."""
-        self._tell_peers()
+        self._notify_peers()
         if self.wanted:
             seconds = _RESTART_SECONDS * 2 ** min(self._failed_starts, _RESTARTS_DOUBLED)
             self._failed_starts += 1
             self.world.after(seconds, lambda: self.start() if self.wanted else None)
 
-    def _tell_peers(self) -> None:
-        """Let the machine, which is still running, tell its peers that the process is gone."""
+    def _notify_peers(self) -> None:
+        """Notify the peers that the process is gone, as its machine does by closing the connections."""
         self.network.ended(self.name)
 
-    # ── the process ────────────────────────────────────────────────────────────────────────────────
+    # ---- Process
 
-    def run_beside(self, chore: Coroutine[Any, Any, None]) -> None:
-        """Run a background task until the process ends; to be called in the process, once it is ready."""
-        self._parts.callback(asyncio.get_running_loop().create_task(chore).cancel)
+    def run_beside(self, task: Coroutine[Any, Any, None]) -> None:
+        """Run a background task until the process exits. Call this from the process once it is ready."""
+        self._parts.callback(asyncio.get_running_loop().create_task(task).cancel)
 
     async def _run(self, loop: ProcessLoop) -> None:
         """Run the process from start to end, as `oarlock.server.serve` does."""
@@ -314,7 +306,7 @@ class SimMember(Application):
                     break
                 reason = _described(runtime.failed.result())
                 runtime = await node.recover(runtime.failed.result())
-        except Exception as error:  # closing the coroutine of a killed process can raise, too: that is no bug
+        except Exception as error:  # closing a killed process's coroutine can also raise, which is not a bug
             reason = "disposed of" if loop.dead else self._explained(error)
         self.log("stop", reason)
         loop.call_soon(self._ended, loop)
@@ -371,14 +363,14 @@ class SimMember(Application):
         self.runtime = None
         if state is State.SERVING and self.node is not None and self.node.instance is not None:
             self.storage = cast(DiskStorage, self.node.instance.storage)
-            self._take_part(self.node.instance.runtime)
+            self._participate(self.node.instance.runtime)
         elif state is State.SUSPECT:
             self.lost = True
 
-    def _take_part(self, runtime: Runtime) -> None:
-        """Let the checkers and clients see the member, which takes part from now on."""
-        self._check_age(runtime)
-        self._check_soundness()
+    def _participate(self, runtime: Runtime) -> None:
+        """Expose the member to the checkers and clients once it participates."""
+        self._check_staleness(runtime)
+        self._check_corruption()
         self.runtime = runtime
         self.took_part = True
         self.observer.started(self)
@@ -396,7 +388,7 @@ class SimMember(Application):
         """Describe an error, and report it as a bug if no fault explains it."""
         reason = _described(error)
         if isinstance(error, UsageError | Stopped) and self.runtime is None:
-            pass  # the members that it asked do not know it, or it was stopped while it waited for them
+            pass  # its peers rejected the join, or it was stopped while waiting for them
         elif isinstance(error, self.expected):
             pass
         elif not isinstance(error, StorageError):
@@ -408,17 +400,17 @@ class SimMember(Application):
             self._on_bug(f"{self.name}: {damaged} is damaged, but {reason}")
         return reason
 
-    def _check_age(self, runtime: Runtime) -> None:
-        """Put the newest data back if the member starts with an old copy, and nobody could tell it that.
+    def _check_staleness(self, runtime: Runtime) -> None:
+        """Restore the latest data if the member starts with a stale directory that no peer detected.
 
-        Such a member can do any harm, and no system can prevent it: only the others remember its promises.
+        Such a member can violate safety in any system, because only its peers remember what it acknowledged.
         """
         process = self.host.process
         if self._newest is None or self.transport is None or process is None:
             return
         if self.transport.remembered > (runtime.term, runtime.raft.log.last_index):
-            return  # it was told: the checkers report what it has forgotten
-        self.log("disk", "no member that answers remembers newer data: they are put back")
+            return  # a peer reported the loss: let the checkers flag what the member has forgotten
+        self.log("disk", "no reachable peer can detect the stale data: restoring the latest data")
         process.end()
         self._mount.end()
         self.world.soon(self._put_back)
@@ -431,16 +423,16 @@ class SimMember(Application):
             self.lost, self._newest = False, None
         self._start_again()
 
-    def _check_soundness(self) -> None:
-        """Check that the process has not accepted damaged data, now that it has read everything it stored."""
+    def _check_corruption(self) -> None:
+        """Check that the process has not accepted corrupt data during recovery."""
         there = self.disk.files.paths()
         for flip in self._rotten_before:
             if flip.path in there:
                 self._on_bug(
-                    f"{self.name}: starts although {flip.path.name} has rotted at offset {flip.position}"
+                    f"{self.name}: started despite bit rot in {flip.path.name} at offset {flip.position}"
                 )
 
-    # ── the application ────────────────────────────────────────────────────────────────────────────
+    # ---- Application
 
     def open(self, directory: DataDir | None, parts: AsyncExitStack) -> Machine:
         directory = cast(DataDir, directory)
@@ -453,9 +445,9 @@ class SimMember(Application):
                 StoreManager,
             )  # `storm` also works without LMDB
 
-            self._keeper = self._keeper or StoreManager()
+            self._store_manager = self._store_manager or StoreManager()
             open_store = cast("Callable[[Any], Store]", self._setting.make_machine)
-            machine: Machine = self._keeper.open(directory, open_store)
+            machine: Machine = self._store_manager.open(directory, open_store)
             self._store = cast("Store", machine)
         else:
             machine = self._setting.make_machine(directory.kv_dir)
@@ -470,8 +462,8 @@ class SimMember(Application):
             self._store_synced = True
 
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
-        if self._keeper is not None and self._store is not None:
-            check = self._keeper.watch(self._store, runtime, self.parameters.request_timeout)
+        if self._store_manager is not None and self._store is not None:
+            check = self._store_manager.watch(self._store, runtime, self.parameters.request_timeout)
             parts.callback(runtime.run_beside(check.run()).cancel)
 
     def has_started(self, learner: Member) -> bool:
@@ -482,10 +474,10 @@ class SimMember(Application):
             return error
         self.log("fail", self._explained(error))
         self.runtime = None
-        return error if self._keeper is None else await self._keeper.diagnose(error)
+        return error if self._store_manager is None else await self._store_manager.diagnose(error)
 
     def _returned(self, member_id: NodeId) -> None:
-        """Take note of a new ID, now that it is stored. Nothing is left of the old data."""
+        """Record the member's new ID once it is durable and the old data is gone."""
         self.log("start", f"returns as n{member_id}")
         self._stored_id = member_id
         self.lost, self._newest = False, None

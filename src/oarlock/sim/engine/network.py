@@ -1,18 +1,18 @@
 """A simulated network between hosts: delay, loss, duplication, reordering, partitions, slow links.
 
-It carries immutable values from a port of one host to a port of another. While a link is cut, it loses every
-packet that is sent over it or is due to arrive.
+The network carries immutable values between ports on hosts. A cut link drops every packet that is sent or due
+to arrive.
 
-`Network.send` sends one packet. `Network.call` sends a request on its own connection and waits for the
-answer. If none arrives, the caller learns as much as from a real socket:
+`Network.send` sends one packet. `Network.call` sends a request on its own connection and awaits the response.
+If none arrives, the caller learns as much as from a real socket:
 
-- The connection was refused: no process listens there, so the request was certainly not executed.
-- The connection broke, or there was no answer in time: the outcome is unknown.
+- The connection was refused: no process is listening, so the request was definitely not executed.
+- The connection was reset or timed out: the outcome is unknown.
 
-**Ended processes.** When a process ends, a real machine closes its connections, so the other side notices.
-A simulated machine reports the end to all hosts that listen on `ENDED_PORT`, and to the clients that wait for
-an answer from the process. It then refuses packets until a new process listens. A machine without power, or
-behind a link that is cut, reports nothing.
+**Process exit.** When a process exits, a real machine closes its connections, which its peers notice. A
+simulated machine reports the exit to all hosts that listen on `ENDED_PORT`, and to clients with requests in
+flight. It then refuses packets until a new process listens. A machine without power, or behind a cut link,
+reports nothing.
 """
 
 from __future__ import annotations
@@ -31,18 +31,14 @@ from oarlock.sim.plan import LinkQuality
 
 Reply = Callable[[Any], None]
 Handler = Callable[[str, Any, Reply], None]
-"""Receives the sender's host, the value, and a function to answer with, which does nothing if no answer is
-wanted.
-"""
+"""Receives the sender's host, the value, and a reply callback (a no-op if no reply is expected)."""
 
 ENDED_PORT = "ended"
-"""On this port a process learns that another one has ended, by the number of the last process that listened
-there.
-"""
+"""The port for process exit notifications, which carry the number of the process that exited."""
 _REFUSED = "refused"
 _BROKEN = "broken"
 _RETRANSMISSION_SECONDS = 0.2
-"""Seconds until TCP retransmits a lost packet: the minimum of Linux."""
+"""The TCP retransmission delay: Linux's minimum RTO."""
 
 
 class Refused(ConnectionError):
@@ -50,7 +46,7 @@ class Refused(ConnectionError):
 
 
 class Broken(TimeoutError):
-    """A connection on the simulated network ended without an answer, so the outcome is unknown."""
+    """A simulated connection was closed without a response, so the outcome is unknown."""
 
 
 class Host:
@@ -58,10 +54,9 @@ class Host:
 
     Attributes:
         listened: number of processes that have listened on this host so far.
-        unread: for each sending host, the number of bytes that this host's process has not read yet, because
-            it was paused.
-        calls: the requests that have arrived but are not answered yet, by number. For each, there is the
-            process that received it, and a function that breaks the connection.
+        unread: by sending host, the bytes buffered while this host's process is paused.
+        calls: the requests in flight by number, each with the receiving process and a callback that resets
+            the connection.
     """
 
     def __init__(self, name: str) -> None:
@@ -74,7 +69,7 @@ class Host:
         self.calls: dict[int, tuple[ProcessLoop, Callable[[], None]]] = {}
 
     def listen(self, ports: dict[str, Handler]) -> int:
-        """Let a process listen on this host; returns its number."""
+        """Bind a new process to these ports, and return the process's number."""
         self.ports.update(ports)
         self.unread.clear()
         self.listened += 1
@@ -99,14 +94,13 @@ class Network:
         self.hosts: dict[str, Host] = {}
         self._random = random
         self._cut: dict[tuple[str, str], int] = {}
-        """Directed links that carry nothing, with the number of faults that cut them."""
+        """The directed links that are cut, with the number of faults cutting each."""
         self._slow: dict[tuple[str, str], float] = {}
-        """Directed links that are slower, with the additional seconds."""
+        """The extra latency of slow directed links, in seconds."""
         self._last: dict[tuple[str, str], float] = {}
-        """Arrival time of the latest packet of each link, where order is kept."""
+        """Arrival time of each link's latest packet, for in-order delivery."""
         self._free: dict[tuple[str, str, str], float] = {}
-        """When each link has sent everything that waits, by port, so that a large transfer does not block
-        other ports.
+        """When each link's send queue drains; per port, so that a bulk transfer does not block other ports.
         """
         self._number = 0
         self.on_link: Callable[[str, str, str], None] = lambda source, target, state: None
@@ -118,27 +112,27 @@ class Network:
             self.hosts[name] = Host(name)
         return self.hosts[name]
 
-    # ── faults ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Faults
 
     def cut(self, source: str, target: str) -> None:
-        """Lose all packets of one direction, until `mend` was called as often."""
+        """Drop all packets in one direction, until a matching number of `repair` calls."""
         self._cut[source, target] = self._cut.get((source, target), 0) + 1
-        self._tell_link(source, target)
+        self._notify_link(source, target)
 
-    def mend(self, source: str, target: str) -> None:
+    def repair(self, source: str, target: str) -> None:
         left = self._cut.get((source, target), 0) - 1
         if left > 0:
             self._cut[source, target] = left
         else:
             self._cut.pop((source, target), None)
-        self._tell_link(source, target)
+        self._notify_link(source, target)
 
     def slow(self, source: str, target: str, seconds: float) -> None:
-        """Delay the packets of one direction by additional seconds; 0: no longer."""
+        """Set the extra latency of one direction, in seconds."""
         self._slow[source, target] = seconds
-        self._tell_link(source, target)
+        self._notify_link(source, target)
 
-    def _tell_link(self, source: str, target: str) -> None:
+    def _notify_link(self, source: str, target: str) -> None:
         link = source, target
         self.on_link(*link, "cut" if link in self._cut else "slow" if self._slow.get(link) else "fine")
 
@@ -148,25 +142,22 @@ class Network:
         self._cut.clear()
         self._slow.clear()
         for link in changed:
-            self._tell_link(*link)
+            self._notify_link(*link)
         self.quality = msgspec.structs.replace(self.quality, loss=0.0, duplication=0.0, bytes_per_second=0.0)
 
     def ended(self, name: str) -> None:
-        """Let the machine of an ended process tell the hosts that were connected with it."""
+        """Notify the connected hosts that a host's process has exited."""
         host = self.hosts[name]
         for other in self.hosts.values():
             if other is not host and ENDED_PORT in other.ports:
-                arrive = partial(self._arrive, name, other.name, ENDED_PORT, host.listened, 0, _ignore)
+                arrive = partial(self._arrive, name, other.name, ENDED_PORT, host.listened, 0, lambda _: None)
                 self._carry(name, other.name, ENDED_PORT, arrive)
         for number, (process, broken) in list(host.calls.items()):
             if process.dead:
                 del host.calls[number]
                 broken()
 
-    def connected(self, source: str, target: str) -> bool:
-        return (source, target) not in self._cut
-
-    # ── traffic ────────────────────────────────────────────────────────────────────────────────────
+    # ---- Traffic
 
     def send(
         self,
@@ -180,11 +171,11 @@ class Network:
         resent: bool = False,
         refused: Callable[[int], None] | None = None,
     ) -> None:
-        """Send one packet of `size` bytes without an answer.
+        """Send one packet of `size` bytes, without expecting a reply.
 
-        `resent` says that the packet is retransmitted if it is lost, as by TCP, except on a link that is cut.
-        If no process listens there, `refused` is called in the sender's process, with the number of the last
-        process that did.
+        With `resent`, a lost packet is retransmitted as in TCP, unless the link is cut. If no process is
+        listening, `refused` is called in the sender's process with the number of the last process that
+        listened.
         """
         process = self.hosts[source].process
 
@@ -201,16 +192,16 @@ class Network:
     async def call(
         self, source: str, target: str, port: str, value: Any, timeout: float, *, resent: bool = False
     ) -> Any:
-        """Send a request and return its answer. Runs in the process of `source`.
+        """Send a request and return its response. Runs in the process of `source`.
 
         Args:
             timeout: seconds.
-            resent: lost packets are retransmitted, as by TCP, except on a link that is cut.
+            resent: whether lost packets are retransmitted as in TCP, unless the link is cut.
 
         Raises:
-            Refused: no process listens there; the request was certainly not executed.
-            TimeoutError: no answer arrived in time; the outcome is unknown.
-            Broken: no answer will arrive, because the process is gone; the outcome is unknown.
+            Refused: no process is listening; the request was definitely not executed.
+            TimeoutError: no response arrived in time; the outcome is unknown.
+            Broken: the process exited before responding; the outcome is unknown.
         """
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         process, host = self.hosts[source].process, self.hosts[target]
@@ -307,7 +298,3 @@ class Network:
     def _dropped(self, source: str, target: str, why: str) -> None:
         if self.world.log.chatty:
             self.world.note(source, "drop", f"a packet to {target}: {why}")
-
-
-def _ignore(result: Any) -> None:
-    """Discard a result that no caller waits for."""

@@ -1,17 +1,16 @@
-"""The operator of a simulated cluster, who changes the membership and transfers leadership.
+"""The simulated operator, who changes the membership and transfers leadership.
 
-The operator sends one request at a time, to the leader or another member. The member may refuse the request,
-or not answer in time: both are normal outcomes. Each request is a fault in the simulation's plan. The
-operator's random choices depend only on that fault's `amount`, so they stay the same when other faults are
-removed from the plan.
+The operator sends one request at a time, to the leader or another member. Rejections and timeouts are normal
+outcomes. Each request is a fault in the plan, and the operator's random choices depend only on that fault's
+`amount`, so removing other faults does not change them.
 
-**Bounds.** The operator's changes must not prevent the cluster from recovering. There are always at least
-three voters, and the data of a majority of them is undamaged. Members that are down or cut off may be removed
-or demoted, and so may the leader.
+**Bounds.** The operator must not make recovery impossible: there are always at least three voters, and a
+majority of them has intact data. Any member may be removed or demoted, including the leader and members that
+are down or partitioned.
 
-Two removals of voters with unknown outcomes could together violate the bounds. So each request to remove a
-voter names the configuration that the operator saw (`Change.expected_index`). The cluster refuses the request
-if the configuration has changed since.
+Two voter removals with unknown outcomes could together violate these bounds. Each removal is therefore
+conditional on the configuration that the operator saw (`Change.expected_index`), and is rejected if the
+configuration has changed since.
 """
 
 from __future__ import annotations
@@ -36,20 +35,20 @@ if TYPE_CHECKING:
 VOTERS_MIN = 3
 VOTERS_MAX = 7
 NEW_MACHINES_MAX = 8
-"""Most machines that are added in one run."""
-_PATIENCE = 2.0
-"""Number of request timeouts that the operator waits for a member that does not answer."""
+"""Maximum number of machines added in one run."""
+_TIMEOUT_FACTOR = 2.0
+"""How long the operator waits for a response, in request timeouts."""
 
-_TO_COME = Member(NOBODY, "")
-"""Stands for a new machine that has not been created yet."""
+_PLACEHOLDER = Member(NOBODY, "")
+"""Placeholder for a machine that has not been created yet."""
 
 
 class Operator:
-    """Changes the membership and the leader of a simulated cluster, as the simulation's plan says.
+    """Requests the membership changes and leadership transfers of a simulation's plan.
 
     Attributes:
-        shrinking: requested changes that remove voters and may still take effect. Faults must not damage a
-            member that the cluster would need after such a change.
+        shrinking: voter removals that may still take effect. Faults must not damage a member that the cluster
+            would need afterwards.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -58,7 +57,7 @@ class Operator:
         self.shrinking: list[Change] = []
 
     def transfer(self, fault: Fault, members: list[SimMember]) -> None:
-        """Ask the leader to transfer its leadership to the first target; to any member if that leads."""
+        """Request a leadership transfer to the first target, or to any member if the target is the leader."""
         cluster = self._cluster
         leader = cluster.leader()
         if leader is None or leader.runtime is None:
@@ -71,15 +70,15 @@ class Operator:
         self._ask(leader, text, lambda: runtime.transfer_leadership(target, timeout), lambda: None)
 
     def change(self, fault: Fault) -> None:
-        """Ask for a configuration change, which `fault.amount` determines."""
+        """Request the configuration change that `fault.amount` selects."""
         cluster = self._cluster
-        chance = cluster.world.stream(f"operator/{fault.amount}")
+        rng = cluster.world.stream(f"operator/{fault.amount}")
         running = cluster.running()
         if not running:
             self._log("change: no member is running")
             return
         leader = cluster.leader()
-        asked = leader if leader is not None and chance.random() < 0.4 else chance.choice(running)
+        asked = leader if leader is not None and rng.random() < 0.4 else rng.choice(running)
         runtime = asked.runtime
         if self._busy is not None or runtime is None:
             self._log("change: the previous one is in progress")
@@ -88,9 +87,9 @@ class Operator:
             self._log(f"change: {asked.name} does not know the members yet")
             return
         if runtime.raft.configuration_index > runtime.commit_index:
-            self._log(f"change: {asked.name} knows of one in progress")
+            self._log(f"change: {asked.name} has one in progress")
             return
-        change = ChangePicker(cluster, runtime, chance).choose()
+        change = ChangePicker(cluster, runtime, rng).choose()
         if change is None:
             self._log("change: none is possible")
             return
@@ -123,7 +122,7 @@ class Operator:
         request: Callable[[], Coroutine[Any, Any, object]],
         made: Callable[[], None],
     ) -> None:
-        """Send a request to a member. `made` is called when the member reports success."""
+        """Send a request to a member, and call `made` if the member reports success."""
         process, world = asked.host.process, self._cluster.world
         if self._busy is not None or process is None:
             self._log(f"{text}: the operator is busy")
@@ -147,14 +146,14 @@ class Operator:
                 over("done", True)
 
         process.enter(lambda: process.create_task(work()))
-        seconds = _PATIENCE * self._cluster.parameters.request_timeout
+        seconds = _TIMEOUT_FACTOR * self._cluster.parameters.request_timeout
         world.after(seconds, lambda: over(f"{asked.name} does not answer", False))
 
     def _log(self, text: str) -> None:
         self._cluster.world.note("-", "admin", text)
 
 
-_WISHES = (
+_CHANGE_KINDS = (
     *("add", "add learner", "add two, remove one", "remove", "remove leader", "remove two"),
     *("demote", "promote", "swap", "change priority"),
 )
@@ -165,32 +164,32 @@ class ChangePicker:
     """Chooses the next membership change that the operator of a simulated cluster requests.
 
     Args:
-        runtime: the runtime of the member that gets the request. The change is based on the configuration
-            that this member knows.
-        chance: makes the random choices.
+        runtime: the runtime of the member that receives the request, on whose configuration the change is
+            based.
+        rng: the random number generator.
     """
 
-    def __init__(self, cluster: Cluster, runtime: Runtime, chance: random.Random) -> None:
+    def __init__(self, cluster: Cluster, runtime: Runtime, rng: random.Random) -> None:
         self._cluster = cluster
         self._configuration: Configuration = runtime.configuration
         self._index = runtime.raft.configuration_index
-        self._chance = chance
+        self._rng = rng
 
     def choose(self) -> Change | None:
-        """Choose a change that keeps the bounds, or None."""
-        wishes = list(_WISHES)
-        self._chance.shuffle(wishes)
-        if self._chance.random() < 0.3:
-            wishes.insert(0, "replace")
-        for wish in wishes:
-            change = self._replace() if wish == "replace" else self._change(wish)
-            if change is not None and self._is_bearable(change):
+        """Choose a change that stays within the operator's bounds, or None."""
+        kinds = list(_CHANGE_KINDS)
+        self._rng.shuffle(kinds)
+        if self._rng.random() < 0.3:
+            kinds.insert(0, "replace")
+        for kind in kinds:
+            change = self._replace() if kind == "replace" else self._change(kind)
+            if change is not None and self._is_safe(change):
                 new = tuple(self._cluster.add() for _ in change.add)
                 seen = self._index if change.remove or change.demote or change.update else 0
                 return replace(change, add=new, expected_index=seen)
         return None
 
-    def _is_bearable(self, change: Change) -> bool:
+    def _is_safe(self, change: Change) -> bool:
         before = self._configuration
         if self._returning() & {*change.remove, *change.demote, *change.promote}:
             return False
@@ -198,13 +197,13 @@ class ChangePicker:
         return len(after) >= min(VOTERS_MIN, len(before.voters)) and can_run(self._cluster, after, NOBODY)
 
     def _returning(self) -> set[NodeId]:
-        """Return the voters that have lost their data, and their successors: they settle that themselves."""
+        """Return the lost voters and their replacements, which the cluster swaps without the operator."""
         configuration = self._configuration
-        seats = {member.id: vacant_seats(configuration, member.id) for member in configuration.members}
-        return {node_id for heir, lost in seats.items() if lost for node_id in (heir, *lost)}
+        slots = {member.id: vacant_seats(configuration, member.id) for member in configuration.members}
+        return {node_id for replacement, lost in slots.items() if lost for node_id in (replacement, *lost)}
 
     def _replace(self) -> Change | None:
-        """Replace a member whose data are lost or damaged, before it returns on its own.
+        """Replace a member whose data is lost or corrupt, before it rejoins automatically.
 
         With few voters, the new member is added first.
         """
@@ -216,50 +215,50 @@ class ChangePicker:
         if ids[0] in configuration.voters and len(configuration.voters) <= VOTERS_MIN:
             new = () if configuration.joining else self._machines(1)
             return Change(add=new) if new else None
-        enough = len(configuration.voters) > VOTERS_MIN and self._chance.random() < 0.5
+        enough = len(configuration.voters) > VOTERS_MIN and self._rng.random() < 0.5
         return Change(add=() if enough else self._machines(1), remove=(ids[0],))
 
-    def _change(self, wish: str) -> Change | None:
-        """Return a change of this kind; None: it is not possible now."""
-        configuration, chance = self._configuration, self._chance
+    def _change(self, kind: str) -> Change | None:
+        """Return a change of this kind, or None if it is not currently possible."""
+        configuration, rng = self._configuration, self._rng
         voters, learners = configuration.voters, configuration.learners
         size = len(voters) + len(configuration.joining)
-        match wish:
+        match kind:
             case "add" if size < VOTERS_MAX and (new := self._machines(1)):
                 return Change(add=new)
             case "add learner" if len(learners) < 2 and (new := self._machines(1)):
                 return Change(add=new, learners=True)
             case "add two, remove one" if size <= VOTERS_MAX - 2 and (new := self._machines(2)):
-                return Change(add=new, remove=(chance.choice(voters),))
+                return Change(add=new, remove=(rng.choice(voters),))
             case "remove":
-                return Change(remove=(chance.choice(configuration.ids),))
+                return Change(remove=(rng.choice(configuration.ids),))
             case "remove leader" if (leader := self._cluster.leader()) and leader.id in configuration.ids:
                 return Change(remove=(leader.id,))
-            case "remove two" if len(voters) >= VOTERS_MIN + 2:  # at once, by joint consensus
-                one, two = chance.sample(voters, 2)
-                if chance.random() < 0.5:
+            case "remove two" if len(voters) >= VOTERS_MIN + 2:  # atomically, by joint consensus
+                one, two = rng.sample(voters, 2)
+                if rng.random() < 0.5:
                     return Change(remove=tuple(sorted((one, two))))
                 return Change(remove=(one,), demote=(two,))
             case "demote":
-                return Change(demote=(chance.choice(voters),))
+                return Change(demote=(rng.choice(voters),))
             case "promote" if learners and len(voters) < VOTERS_MAX:
-                return Change(promote=(chance.choice(learners),))
+                return Change(promote=(rng.choice(learners),))
             case "swap" if learners:  # a learner takes the place of a voter, by joint consensus
-                learner, voter = chance.choice(learners), chance.choice(voters)
-                if chance.random() < 0.5:
+                learner, voter = rng.choice(learners), rng.choice(voters)
+                if rng.random() < 0.5:
                     return Change(promote=(learner,), remove=(voter,))
                 return Change(promote=(learner,), demote=(voter,))
             case "change priority" if configuration.members:
-                member = chance.choice(configuration.members)
-                return Change(update=(replace(member, priority=chance.choice((0, 1, 5))),))
+                member = rng.choice(configuration.members)
+                return Change(update=(replace(member, priority=rng.choice((0, 1, 5))),))
         return None
 
     def _machines(self, count: int) -> tuple[Member, ...]:
-        """Return placeholders for machines that a successful change creates, or none if there are enough."""
+        """Return placeholders for new machines, or nothing if the machine limit is reached."""
         cluster = self._cluster
         if len(cluster.members) + count > cluster.parameters.members + NEW_MACHINES_MAX:
             return ()
-        return (_TO_COME,) * count
+        return (_PLACEHOLDER,) * count
 
 
 def voters_after(configuration: Configuration, change: Change) -> tuple[NodeId, ...]:
@@ -269,7 +268,7 @@ def voters_after(configuration: Configuration, change: Change) -> tuple[NodeId, 
 
 
 def can_run(cluster: Cluster, voters: tuple[NodeId, ...], without: NodeId) -> bool:
-    """Whether a majority of these voters still has its data if the members `without` lose theirs."""
+    """Whether a majority of these voters still has intact data if member `without` loses its data."""
     sound = [
         member
         for member in cluster.members.values()
@@ -279,10 +278,10 @@ def can_run(cluster: Cluster, voters: tuple[NodeId, ...], without: NodeId) -> bo
 
 
 def can_lose(cluster: Cluster, shrinking: list[Change], member: SimMember) -> bool:
-    """Whether the cluster can continue for good without a member's data; asked before a fault damages it.
+    """Whether the cluster can survive the permanent loss of a member's data.
 
-    This must hold once all founding members take part, and in every configuration that is in effect on any
-    member, and in those that may follow from requests.
+    Bootstrap must be complete, and a quorum must survive in every configuration that is in effect on any
+    member or may result from a pending request.
     """
     found: list[Configuration] = []
     for runtime in (each.runtime for each in cluster.members.values()):
@@ -292,7 +291,9 @@ def can_lose(cluster: Cluster, shrinking: list[Change], member: SimMember) -> bo
     sides += [configuration.outgoing for configuration in found if configuration.outgoing]
     sides += [(*configuration.voters, *configuration.joining) for configuration in found]
     sides += [voters_after(configuration, change) for configuration in found for change in shrinking]
-    return cluster.founded and bool(sides) and all(can_run(cluster, voters, member.id) for voters in sides)
+    return (
+        cluster.bootstrapped and bool(sides) and all(can_run(cluster, voters, member.id) for voters in sides)
+    )
 
 
 def _described(change: Change) -> str:

@@ -1,11 +1,10 @@
 """Temporary directories for the real files of simulations, in memory where the system supports that.
 
-The key-value store uses LMDB, which needs real files, and syncs them when it is closed. On a real disk, this
-would take most of the time that a simulated member needs to start and stop.
+The key-value store uses LMDB, which needs real files and fsyncs them on close. On a real disk, that would
+dominate the cost of starting and stopping a simulated member.
 
-A killed process does not remove its directory, so old directories could fill the memory. To prevent that,
-each directory is locked while it is in use. Whenever a new one is created, old ones without a lock are
-removed.
+A killed process leaves its directory behind, so stale directories could fill the memory. Each directory is
+therefore locked while in use, and creating a new one removes the unlocked ones.
 """
 
 from __future__ import annotations
@@ -19,17 +18,16 @@ from pathlib import Path
 
 _IN_MEMORY = Path("/dev/shm")  # an in-memory file system on Linux
 _PREFIX = "oarlock-sim-"
-_ROOM_BYTES = 64 << 20
-"""Most space that a handful of simulations need."""
-_BORN_SECONDS = 60.0
-"""Seconds after its creation in which a directory may not have been locked yet."""
+_FREE_BYTES_MIN = 64 << 20
+"""Enough space for a handful of concurrent simulations."""
+_GRACE_SECONDS = 60.0
+"""Grace period after creation, during which a directory may not be locked yet."""
 
 
 class ScratchDirectory(tempfile.TemporaryDirectory[str]):
     """A new temporary directory, which is removed at the end of its `with` block, or by `cleanup`.
 
-    It is below TMPDIR if that is set. Otherwise it is in memory, if the system has an in-memory file system
-    with enough space.
+    The directory is created under TMPDIR if that is set, and otherwise on tmpfs if there is enough space.
     """
 
     def __init__(self) -> None:
@@ -48,7 +46,7 @@ class ScratchDirectory(tempfile.TemporaryDirectory[str]):
             self._held = -1
 
 
-def remove_abandoned(place: Path, *, older_than: float = _BORN_SECONDS) -> None:
+def remove_abandoned(place: Path, *, older_than: float = _GRACE_SECONDS) -> None:
     """Remove the directories of dead processes."""
     for path in place.glob(_PREFIX + "*"):
         try:
@@ -69,4 +67,4 @@ def remove_abandoned(place: Path, *, older_than: float = _BORN_SECONDS) -> None:
 def _place() -> Path | None:
     if "TMPDIR" in os.environ or not os.access(_IN_MEMORY, os.W_OK | os.X_OK):
         return None
-    return _IN_MEMORY if shutil.disk_usage(_IN_MEMORY).free >= _ROOM_BYTES else None
+    return _IN_MEMORY if shutil.disk_usage(_IN_MEMORY).free >= _FREE_BYTES_MIN else None

@@ -1,9 +1,9 @@
-"""Damage that a power cut does to a key-value store.
+"""Simulates the effect of a power cut on a key-value store.
 
-The store is never synced while it is in use, and the operating system decides which of its pages reach the
-disk. After a power cut, the store may open normally, but lack some of the changes that it claims to have
-applied. A member must discard such a store; otherwise it silently serves old values. `tear` produces this
-damage through LMDB's own interface, so that the file stays valid.
+The store is never fsynced while in use, so the kernel decides which pages reach the disk. After a power cut,
+the store may open normally but lack changes that it claims to have applied. A member must discard such a
+store, or it would silently serve stale values. `tear` does this damage through LMDB's own API, so the file
+stays valid.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from oarlock.server.kv.file import environment
 from oarlock.server.kv.records import Tables, record_key
 
 RECENT = 50
-"""Number of the latest changes that a store may lose."""
+"""How many of the latest changes a store may lose."""
 
 
-def tear(directory: Path, chance: random.Random) -> int:
+def tear(directory: Path, rng: random.Random) -> int:
     """Undo some of the latest changes in the store of a directory, each as if it had never been made.
 
     Returns:
@@ -30,19 +30,19 @@ def tear(directory: Path, chance: random.Random) -> int:
     size = (directory / environment.DATA_FILE).stat().st_size
     env = environment.open_at(directory, size + (1 << 20))
     try:
-        return _undo(env, Tables.of(env), chance)
+        return _undo(env, Tables.of(env), rng)
     finally:
         env.close()
 
 
-def _undo(env: lmdb.Environment, tables: Tables, chance: random.Random) -> int:
-    share = chance.choice((0.1, 0.5, 1.0))
+def _undo(env: lmdb.Environment, tables: Tables, rng: random.Random) -> int:
+    share = rng.choice((0.1, 0.5, 1.0))
     with env.begin(write=True) as txn:
         with txn.cursor(tables.revisions) as cursor:
             recent = list(islice(cursor.iterprev(keys=True, values=False), RECENT))
         if not recent:
             return 0
-        lost = {key for key in recent if chance.random() < share} or {chance.choice(recent)}
+        lost = {key for key in recent if rng.random() < share} or {rng.choice(recent)}
         for key, entry in list(txn.cursor(tables.index)):
             if record_key(entry) in lost:
                 txn.delete(key, entry, db=tables.index)

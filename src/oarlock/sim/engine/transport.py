@@ -1,19 +1,18 @@
 """Carries messages between members over the simulated network.
 
-Simulated members use `SimTransport` where real ones use `TcpTransport`. Messages are encoded by
-`oarlock.wire`, as on a real connection. This reveals values that cannot be encoded, and prevents members
-from sharing objects.
+Simulated members use `SimTransport` in place of `TcpTransport`. Messages are encoded by `oarlock.wire`, as on
+a real connection, which exposes unencodable values and keeps members from sharing objects.
 
-**Harsher than TCP.** Single messages may be lost, overtake each other, or arrive twice, because the algorithm
-must tolerate that. Only a `Propose` never arrives twice: the algorithm relies on TCP for this.
+**Harsher than TCP.** Individual messages may be lost, reordered or duplicated, because Raft must tolerate
+that. Only `Propose` is never duplicated: the protocol relies on TCP for this.
 
-**Connections.** The transport introduces itself to every peer once a second. The peer answers as on a real
-connection (`oarlock.transport.handshake`): so a member learns that it was removed, or that it has lost
-its data. Messages are only accepted from a process whose latest introduction was, and only sent to a peer
-whose latest answer was no refusal. When a peer's process ends, its machine reports that, and the transport
-introduces itself again at once. If no new process runs there, it tells its own member that the peer is lost.
+**Connections.** The transport sends a hello to every peer once a second. The peer responds as on a real
+connection (`oarlock.transport.handshake`), which is how a member learns that it was removed or has lost its
+data. Messages are accepted only from a process whose latest hello was accepted, and sent only to peers whose
+latest response was not a rejection. When a peer's process exits, its machine reports that, and the transport
+immediately repeats the handshake. If no new process is listening, the transport reports the peer as lost.
 
-**Snapshots** are fetched piece by piece, so a receiver that is slow or gone does not delay anything else.
+**Snapshots** are fetched in chunks, so a slow or dead receiver delays nothing else.
 """
 
 from __future__ import annotations
@@ -39,34 +38,34 @@ PEER_PORT = "peer"
 BULK_PORT = "bulk"
 JOIN_PORT = "join"
 CHUNK_BYTES = 2048
-"""Size of one piece of a snapshot: so small that a transfer takes a while, and can break in the middle."""
+"""Snapshot chunk size: small enough that a transfer takes a while and can be interrupted."""
 _CHUNK_SECONDS = 2.0
-"""Seconds without an answer after which a transfer is given up."""
-_GREETING_SECONDS = 1.0
+"""Timeout for one chunk, after which the transfer is aborted."""
+_HELLO_SECONDS = 1.0
 _JOIN_SECONDS = 1.0
-"""Seconds that a process waits for the answer when it asks to join."""
+"""Timeout for a join request."""
 _HEADER_BYTES = 40
 _OnDelivered = Callable[[list[Message]], None]
 
 
 class _Frame(NamedTuple):
-    """A packet between two simulated members: an introduction, its answer, or a batch of messages."""
+    """A packet between two simulated members: a hello, its response, or a batch of messages."""
 
     kind: Literal["hello", "answer", "messages", "reset"]
-    """A reset says that messages have arrived without a connection, as in TCP."""
+    """As in TCP, a reset reports that messages arrived without a connection."""
     sender: NodeId
     number: int
     """Number of the sender's process."""
     receiver: NodeId
     answers: int = 0
-    """In an answer: the number of the process that introduced itself."""
+    """In a response, the number of the process that sent the hello."""
     handshake: Hello | HelloAccepted | HelloRejected | None = None
     group: int = 0
     payload: bytes = b""
 
 
 class _Fetch(NamedTuple):
-    """Asks a simulated member for the next bytes of a snapshot. After the last byte, the answer is empty."""
+    """A request for the next chunk of a snapshot. An empty response marks the end."""
 
     receiver: NodeId
     group: int
@@ -75,11 +74,11 @@ class _Fetch(NamedTuple):
 
 
 class _Denied(NamedTuple):
-    """Refuses a request for the next bytes of a snapshot, and says why."""
+    """The rejection of a snapshot chunk request, with its reason."""
 
     why: str
     unavailable: bool = False
-    """Whether the snapshot does not exist here, or no longer. Otherwise the receiver may try again."""
+    """Whether the snapshot does not exist here. If False, the receiver may retry."""
 
 
 def url_of(host: str) -> str:
@@ -93,7 +92,7 @@ def _host_at(url: str) -> str:
 
 
 def asking(network: Network, host: str) -> Ask:
-    """Return how a process on this host asks members to join their cluster, before it has a transport."""
+    """Return the function that sends join requests from this host, before it has a transport."""
 
     async def ask(address: Address, join: Join) -> JoinResponse | HelloRejected:
         answer: JoinResponse | HelloRejected = await network.call(
@@ -110,7 +109,7 @@ class SimTransport:
     Args:
         on_delivered: called with each batch of messages after the member has handled it, to check the
             member's state.
-        chunk_bytes: size of the pieces in which snapshots are transferred.
+        chunk_bytes: snapshot chunk size.
     """
 
     def __init__(
@@ -133,28 +132,27 @@ class SimTransport:
         self._members: dict[int, dict[NodeId, str]] = {}
         """The hosts of each group's members; "" if a member has no address."""
         self._callers: dict[NodeId, str] = {}
-        """The hosts of members that are connected to this one. They get answers even if they are not known as
-        members."""
+        """The hosts of connected peers, which get replies even if they are not known members."""
         self._present: dict[NodeId, int] = {}
-        """Number of each peer's process that is connected, unless it is known to be gone."""
+        """The number of each peer's connected process, unless it is known to have exited."""
         self._accepted: dict[NodeId, int] = {}
-        """Number of each peer's process whose introduction was accepted."""
-        self._refusing: dict[NodeId, None] = {}
-        """The peers whose latest answer counts as a refusal."""
+        """The number of each peer's process whose hello was accepted."""
+        self._rejecting: dict[NodeId, None] = {}
+        """The peers whose latest handshake response counts as a rejection."""
         self._unlogged: dict[NodeId, int] = {}
         """Number of each peer's latest process that renews leases without the log."""
         self.remembered = (0, 0)
-        """The latest term and index that a peer has heard from this member."""
+        """The highest term and index that any peer has recorded for this member."""
         self._number = 0
         self._running = False
-        self._greeting: asyncio.TimerHandle | None = None
+        self._hello_timer: asyncio.TimerHandle | None = None
         self.on_sent: Callable[[Iterable[Message]], None] | None = None
-        """Receives the messages that are sent, which are promises from then on."""
+        """Observes outgoing messages, for the durability checker."""
         self.answer_join: Callable[[Join], JoinResponse | HelloRejected] = lambda join: STARTING
-        """Answers servers that want to join."""
+        """Handles join requests."""
         self.connection_observers: list[Callable[[NodeId, bool, str], None]] = []
 
-    # ── the port ───────────────────────────────────────────────────────────────────────────────────
+    # ---- The Transport interface
 
     async def start(self) -> None:
         self._running = True
@@ -166,14 +164,14 @@ class SimTransport:
                 ENDED_PORT: self._ended,
             }
         )
-        self._greet_all()
+        self._send_hellos()
 
     async def close(self) -> None:
         if not self._running:
             return
         self._running = False
-        if self._greeting is not None:
-            self._greeting.cancel()
+        if self._hello_timer is not None:
+            self._hello_timer.cancel()
         for port in (PEER_PORT, BULK_PORT, JOIN_PORT, ENDED_PORT):
             self._host.ports.pop(port, None)
         self._groups.clear()
@@ -206,7 +204,7 @@ class SimTransport:
                 self._present.pop(peer, None)
         for peer in now:
             if peer not in before:
-                self._greet(peer)
+                self._send_hello(peer)
         self._drop_removed()
 
     def set_removed(self, group: int, removed: Iterable[NodeId]) -> None:
@@ -225,7 +223,7 @@ class SimTransport:
             return
         by_target: dict[NodeId, list[Message]] = {}
         for message in messages:
-            if (message.to in known or message.to in self._callers) and message.to not in self._refusing:
+            if (message.to in known or message.to in self._callers) and message.to not in self._rejecting:
                 by_target.setdefault(message.to, []).append(message)
         for target, batch in by_target.items():
             may_double = not any(isinstance(message, Propose) for message in batch)
@@ -249,10 +247,10 @@ class SimTransport:
         }
 
     def ask_founders(self, incarnation: int) -> None:
-        """Introduce this member again to all peers, with this incarnation."""
+        """Repeat the handshake with all peers, announcing this incarnation."""
         self.introductions.incarnation = incarnation
         for peer in self._peers():
-            self._greet(peer)
+            self._send_hello(peer)
 
     def answer_joins(self, answer: Callable[[Join], JoinResponse | HelloRejected]) -> None:
         self.answer_join = answer
@@ -284,7 +282,7 @@ class SimTransport:
             offset += len(chunk)
             yield chunk
 
-    # ── to the network ─────────────────────────────────────────────────────────────────────────────
+    # ---- Sending
 
     def _has_member_at(self, urls: tuple[str, ...]) -> bool:
         hosts = [_host_at(url) for url in urls]
@@ -314,36 +312,36 @@ class SimTransport:
                 refused=partial(self._refused, frame.receiver),
             )
 
-    def _greet(self, peer: NodeId) -> None:
+    def _send_hello(self, peer: NodeId) -> None:
         hello = self.introductions.hello(peer, (url_of(self._host.name),))
         frame = _Frame("hello", self.node_id, self._number, peer, handshake=hello)
         self._send(self._host_of(peer), frame)
 
     def _answer(self, host: str, frame: _Frame, answer: HelloAccepted | HelloRejected) -> None:
-        # From the peer that was asked for, which may have run here before this member.
+        # Respond under the ID that was dialed, which may belong to a previous member on this machine.
         self._send(host, _Frame("answer", frame.receiver, self._number, frame.sender, frame.number, answer))
 
-    def _greet_all(self) -> None:
+    def _send_hellos(self) -> None:
         for peer in self._peers():
-            self._greet(peer)
-        self._greeting = asyncio.get_running_loop().call_later(_GREETING_SECONDS, self._greet_all)
+            self._send_hello(peer)
+        self._hello_timer = asyncio.get_running_loop().call_later(_HELLO_SECONDS, self._send_hellos)
 
-    # ── from the network ───────────────────────────────────────────────────────────────────────────
+    # ---- Receiving
 
     def _receive(self, source: str, frame: _Frame, answer: Reply) -> None:
         sender = frame.sender
         if frame.kind == "reset":
-            if frame.receiver == self.node_id and sender not in self._refusing:
-                self._greet(sender)
+            if frame.receiver == self.node_id and sender not in self._rejecting:
+                self._send_hello(sender)
             return
         if frame.kind == "answer":
             if (frame.receiver, frame.answers) == (self.node_id, self._number):
                 self._answered(frame)
             return
         if frame.kind == "hello" and isinstance(frame.handshake, Hello):
-            told = self.introductions.answer(frame.handshake)
-            self._answer(source, frame, told)
-            if isinstance(told, HelloRejected):
+            response = self.introductions.answer(frame.handshake)
+            self._answer(source, frame, response)
+            if isinstance(response, HelloRejected):
                 if frame.receiver == self.node_id:
                     self.disconnect(sender)
                 return
@@ -357,7 +355,7 @@ class SimTransport:
         self._callers[sender] = source
         if frame.number > self._present.get(sender, 0) or is_new:
             self._present[sender] = max(frame.number, self._present.get(sender, 0))
-            self._greet(sender)  # the peer may not have listened when we did so before
+            self._send_hello(sender)  # the peer may not have been listening for our previous hello
         if frame.kind == "messages" and not self._groups.has_removed(frame.group, sender):
             messages = [each for each in decode_messages(frame.payload) if each.to == self.node_id]
             self.introductions.guard.observe(frame.group, messages)
@@ -365,25 +363,25 @@ class SimTransport:
             self._on_delivered(messages)
 
     def _answered(self, frame: _Frame) -> None:
-        """Handle the answer to our introduction."""
+        """Handle the response to our hello."""
         peer, answer = frame.sender, frame.handshake
         if answer is None or isinstance(answer, Hello):
             return
         answer = self.introductions.guard.review(peer, answer)
-        self._refusing[peer] = None
+        self._rejecting[peer] = None
         if isinstance(answer, HelloAccepted):
-            del self._refusing[peer]
+            del self._rejecting[peer]
             self.remembered = max(self.remembered, (answer.seen_term, answer.seen_index))
             self._present[peer] = max(frame.number, self._present.get(peer, 0))
             if answer.unlogged_renewals:
                 self._unlogged[peer] = frame.number
         elif answer.code == RejectionCode.REMOVED:
-            self._tell(self._groups.removed, peer)
+            self._notify(self._groups.removed, peer)
         else:
             self._lost(peer, frame.number)
 
     def _serve(self, source: str, request: _Fetch, answer: Reply) -> None:
-        """Read a piece of a snapshot for another member, in a worker thread."""
+        """Read a snapshot chunk for a peer, in a worker thread."""
         if request.receiver not in self._accepted:
             answer(_Denied(f"member {request.receiver:x} is not accepted here"))
             return
@@ -410,10 +408,10 @@ class SimTransport:
         reading.add_done_callback(was_read)
 
     def _ended(self, source: str, number: int, answer: Reply) -> None:
-        """Handle a machine's report that its process has ended: greet it, as a new one may run."""
+        """Handle a process exit notification by repeating the handshake: a new process may be running."""
         for peer, host in self._peers().items():
             if host == source and peer in self._present:
-                self._greet(peer)
+                self._send_hello(peer)
 
     def _refused(self, peer: NodeId, number: int) -> None:
         """Handle a refused connection to a peer, whose last process had this number."""
@@ -421,17 +419,17 @@ class SimTransport:
         self.introductions.guard.unreachable(peer)
 
     def _lost(self, peer: NodeId, number: int) -> None:
-        """Handle the end of a peer's process with this number, or an earlier one."""
+        """Handle the exit of a peer's process with this or a lower number."""
         if 0 < self._present.get(peer, 0) <= number:
             del self._present[peer]
             self._callers.pop(peer, None)
-            self._tell(self._groups.lost, peer)
+            self._notify(self._groups.lost, peer)
 
-    def _tell(self, tell: Callable[[int, NodeId], None], peer: NodeId) -> None:
-        """Call `tell` for each group that has this peer as a member."""
+    def _notify(self, notify: Callable[[int, NodeId], None], peer: NodeId) -> None:
+        """Call `notify` for each group that has this peer as a member."""
         for group, members in self._members.items():
             if peer in members:
-                tell(group, peer)
+                notify(group, peer)
 
     def _was_removed(self, sender: NodeId) -> bool:
         """Whether a group has removed the sender, while no group has it as a member."""
@@ -440,7 +438,7 @@ class SimTransport:
         )
 
     def _drop_removed(self) -> None:
-        """Tell the removed members that are connected, and drop them."""
+        """Reset the connections of removed members, and forget them."""
         for node_id in self._groups.removed_anywhere:
             if self._was_removed(node_id):
                 host = self._callers.pop(node_id, "")

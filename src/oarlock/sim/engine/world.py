@@ -1,12 +1,11 @@
-"""The virtual time of a simulation, and the order in which everything happens.
+"""Virtual time and the scheduler of a simulation.
 
-Everything that runs in a simulation is a callback in one queue. Callbacks run in the order of their virtual
-times. If two have the same time, the one that was scheduled first runs first. Nothing waits: when no callback
-is due, time jumps to the next one. So a run depends only on its plan, and not on a real clock, a thread or
-the address of an object.
+Everything in a simulation is a callback in one queue, ordered by virtual time and then by scheduling order.
+Nothing blocks: when no callback is due, time jumps to the next one. A run therefore depends only on its plan,
+never on a real clock, a thread or a memory address.
 
-Each part of the simulation, such as a disk, draws random numbers from its own stream, which is seeded by the
-plan's seed and the stream's name. So the numbers that one part draws do not affect those of another.
+Each component, such as a disk, draws random numbers from its own stream, seeded by the plan's seed and the
+stream's name, so components do not perturb each other's numbers.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ from oarlock.errors import OarlockError
 from oarlock.sim.engine.event_log import EventLog
 
 _TURNS_WITHOUT_TIME_MAX = 200_000
-"""Number of callbacks at one moment of virtual time that counts as an endless loop."""
+"""Number of callbacks at one virtual instant that counts as a livelock."""
 
 
 class Stuck(OarlockError):
-    """The simulated program is in an endless loop: callbacks follow each other, but time does not advance."""
+    """The simulation is in a livelock: callbacks keep running, but virtual time does not advance."""
 
 
 class Runnable(Protocol):
@@ -37,7 +36,7 @@ class Runnable(Protocol):
 
 
 class Process(Protocol):
-    """The methods of a simulated process that the simulation calls, for example to end the process."""
+    """The interface through which the world controls a simulated process."""
 
     name: str
 
@@ -47,7 +46,7 @@ class Process(Protocol):
 
     def abandoned(self, generator: AsyncGenerator[Any, Any]) -> None: ...
 
-    def unheard(self) -> Iterable[BaseException]: ...
+    def unretrieved(self) -> Iterable[BaseException]: ...
 
 
 class Scheduled:
@@ -82,8 +81,6 @@ class World:
         self.seed = seed
         self.log = log
         self.now = 0.0
-        self.turns = 0
-        """Number of callbacks that ran."""
         self.processes: list[Process] = []
         """All processes that have ever existed."""
         self._soon: deque[Runnable] = deque()
@@ -92,7 +89,7 @@ class World:
         self._serial = 0
         self._halted = False
         self._generators: dict[int, Process] = {}
-        """The process of each asynchronous generator that has begun, by the generator's address."""
+        """The process of each started async generator, by the generator's `id`."""
 
     def stream(self, name: str) -> random.Random:
         """Return the stream of random numbers with this name."""
@@ -103,17 +100,17 @@ class World:
         self.log.add(self.now, who, kind, text)
 
     def put(self, runnable: Runnable) -> None:
-        """Run it at the current time, after everything that is due."""
+        """Schedule a runnable for the current time, after everything already due."""
         self._soon.append(runnable)
 
     def soon(self, run: Callable[..., object], *arguments: Any) -> Scheduled:
-        """Call it at the current time, after everything that is due."""
+        """Schedule a callback for the current time, after everything already due."""
         scheduled = Scheduled(run, arguments, False)
         self._soon.append(scheduled)
         return scheduled
 
     def at(self, time: float, run: Callable[..., object], *arguments: Any) -> Scheduled:
-        """Call it at `time`, or now if that has passed."""
+        """Schedule a callback for `time`, or for now if that time has passed."""
         if time <= self.now:
             return self.soon(run, *arguments)
         scheduled = Scheduled(run, arguments, True)
@@ -125,7 +122,7 @@ class World:
         return self.at(self.now + seconds, run, *arguments)
 
     def cancel(self, scheduled: Scheduled) -> None:
-        """Cancel a callback; most timers end like this, and do not fill the queue until they are due."""
+        """Cancel a callback. Most timers are cancelled, so the heap is compacted now and then."""
         if scheduled.cancelled:
             return
         scheduled.cancelled = True
@@ -135,23 +132,23 @@ class World:
             heapq.heapify(self._later)
             self._cancelled_later = 0
 
-    def unheard(self) -> Iterator[str]:
-        """Return exceptions of living processes' tasks that no code has retrieved."""
+    def unretrieved(self) -> Iterator[str]:
+        """Describe the unretrieved task exceptions of all live processes."""
         for process in self.processes:
-            for error in process.unheard():
+            for error in process.unretrieved():
                 yield f"{process.name}: a task failed, but no code noticed: {type(error).__name__}: {error}"
 
     def halt(self) -> None:
-        """End `run` after the current callback."""
+        """Make `run` return after the current callback."""
         self._halted = True
 
     def run(self, until: Callable[[], bool], deadline: float) -> bool:
         """Run until the condition holds, which is checked whenever time is about to advance.
 
-        Returns whether it holds; otherwise the time ran out first, or `halt` was called.
+        Returns False if the deadline passed or `halt` was called first.
 
         Raises:
-            Stuck: callbacks follow each other without time advancing.
+            Stuck: callbacks keep running without time advancing.
         """
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(self._begun, self._abandoned)
@@ -171,7 +168,6 @@ class World:
                 if turns_here > _TURNS_WITHOUT_TIME_MAX:
                     raise Stuck(f"{turns_here} callbacks ran at {self.now:.6f} s, but time does not advance")
                 soon.popleft().run()
-            self.turns += turns_here
             if until():
                 return True
             if self._halted:
@@ -185,7 +181,7 @@ class World:
             soon.append(scheduled)
 
     def end(self) -> None:
-        """End the simulation: end all processes, and release everything that they hold."""
+        """End the simulation: kill all processes and release their resources."""
         self._soon.clear()
         self._later.clear()
         for process in self.processes:
@@ -194,7 +190,7 @@ class World:
             process.dispose()
         self._soon.clear()
 
-    # Asyncio does the same for its own loops: it closes an abandoned generator in a task.
+    # Async generator hooks. Like asyncio, close an abandoned generator in a task.
 
     def _begun(self, generator: AsyncGenerator[Any, Any]) -> None:
         process: Any = events._get_running_loop()

@@ -1,4 +1,4 @@
-"""Reproduces the figures about elections in the Raft dissertation (chapter 9) with Oarlock's Raft core.
+"""Reproduces the election figures of the Raft dissertation (chapter 9) with Oarlock's Raft core.
 
 Reading order: `election` (one election), `catalogue` (how to simulate each figure), `published` and
 `formulas` (the expected results), `runner` (many elections in parallel), `summary`, `table` and `plots`.

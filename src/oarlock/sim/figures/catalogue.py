@@ -1,4 +1,4 @@
-"""The Raft dissertation's figures about elections: how to simulate them, and the published results.
+"""The Raft dissertation's election figures: how to simulate them, and the published results.
 
 For figures 9.5 and 9.7, the published results are formulas; for 9.8 and 9.9, they are measured curves.
 """
@@ -19,7 +19,7 @@ class Series(msgspec.Struct, frozen=True):
 
     label: str
     setup: Setup
-    """The set-up that is comparable to the dissertation's; as shipped, it also has `Setup.pre_vote`."""
+    """The setup comparable to the dissertation's. The "as shipped" variant adds `Setup.pre_vote`."""
     expected: dict[str, float]
     """The published results, or those of the formula, by the names in `summary.MEASURES`."""
     unit: float = MS
@@ -27,7 +27,7 @@ class Series(msgspec.Struct, frozen=True):
     runs: int = 0
     """Number of elections, if it differs from the rest of the figure."""
     curve: tuple[tuple[float, float], ...] = ()
-    """Points of the published distribution: a time, and the share of elections that took no longer."""
+    """Points of the published CDF: a time, and the fraction of elections completed by then."""
 
 
 class Figure(msgspec.Struct, frozen=True):
@@ -44,7 +44,7 @@ class Figure(msgspec.Struct, frozen=True):
 CLUSTERS = ((3, 1), (5, 0), (5, 1), (5, 2), (7, 3), (9, 4))
 """Number of servers, and how many of them are down."""
 LATENCIES = (0.05, 0.1, 0.2)
-"""One-way latencies, as shares of the range of the timeouts."""
+"""One-way latencies, as fractions of the election timeout range."""
 
 
 def _fixed_latency(servers: int, down: int, latency: float) -> tuple[str, Setup]:
@@ -95,11 +95,10 @@ LAN = Setup(
     lengths=(0, 1, 2, 3),
     until_heard=True,
 )
-"""The cluster of figure 9.8, except for the timeouts. Two of the four remaining servers have too short a log
-to win.
+"""The cluster of figure 9.8, except for the timeouts. Two of the four live servers have outdated logs.
 
-Latency, disk and delay were not published separately. They were chosen once, so that all curves fit with the
-same values: see docs/internals/figures.md.
+Latency, disk time and timer delay were not published separately. They were fitted once for all curves: see
+docs/internals/figures.md.
 """
 
 

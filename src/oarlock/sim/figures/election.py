@@ -1,19 +1,19 @@
 """Simulates one election with Oarlock's Raft core: from the loss of the leader to a new one.
 
-It reproduces the experiments of the Raft dissertation (chapter 9) on virtual time. Only the cores of the
-servers run, without an event loop or sockets, and each message takes a random time. So an election takes
-about a millisecond of real time, and it is possible to simulate ten thousand of them.
+This reproduces the experiments of the Raft dissertation (chapter 9) on virtual time. Only the Raft cores run,
+without an event loop or sockets, and each message has a random latency. An election takes about a millisecond
+of real time, so ten thousand are practical.
 
-The servers in the dissertation's measurements did not use PreVote (9.6). Oarlock's core always does, so there
-are two ways to simulate a `Setup`. *As shipped*, PreVote takes a round trip. *Like for like*, PreVote takes
-no time, so that the core behaves like Raft without it.
+The dissertation's servers did not use PreVote (9.6). Oarlock's core always does, so a `Setup` is simulated in
+two ways. *As shipped*, PreVote takes a round trip. *Like for like*, PreVote is instantaneous, so the core
+behaves like Raft without it.
 
 Two differences remain:
 
-- *From the dissertation's measurements.* A simulated server that has heard from a leader refuses to vote
-  until the minimum election timeout has passed (4.2.3). The servers in the dissertation had no such rule.
-- *From a real cluster of Oarlock.* A simulated server always waits for its election timeout. A real one can
-  start an election earlier, when it notices that the leader's process is gone (`Raft.peer_lost`).
+- *From the dissertation's measurements.* After contact with a leader, a simulated server denies votes for the
+  minimum election timeout (4.2.3). The dissertation's servers had no such rule.
+- *From a real Oarlock cluster.* A simulated server always waits for its election timeout. A real one
+  campaigns earlier if it detects that the leader's process has exited (`Raft.peer_lost`).
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ from oarlock.raft import bootstrap as first_entry
 from oarlock.raft.messages import AppendEntries, PreVote, PreVoteReply
 
 OLD_LEADER: NodeId = 1
-"""The old leader of a set-up that has one; it is down."""
+"""The ID of the crashed leader, in setups that have one."""
 SECONDS_MAX = 3_600.0
-"""An election that takes this long will never end."""
+"""An election that takes this long is assumed never to end."""
 
 
 class NoLeader(OarlockError):
-    """A simulated election did not end, because the servers split the vote again and again."""
+    """A simulated election did not end, because of repeated split votes."""
 
 
 class Setup(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,24 +63,24 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     timeout_max: float
     """Upper bound of the election timeouts, at most twice the lower one."""
     latency_min: float
-    """Lower bound of the time of a message, which is drawn uniformly."""
+    """Lower bound of the message latency, which is drawn uniformly."""
     latency_max: float
-    """Upper bound of the time of a message."""
+    """Upper bound of the message latency."""
     disk_min: float = 0.0
-    """Lower bound of the time of a write to disk, which is drawn uniformly."""
+    """Lower bound of the disk write latency, which is drawn uniformly."""
     disk_max: float = 0.0
     delay_mean: float = 0.0
-    """Mean delay of a timer, exponentially distributed, because threads wake late."""
+    """Mean of the exponentially distributed timer delay, which models late thread wake-ups."""
     heartbeat: float = 0.0
-    """The old leader's heartbeat interval. Its last heartbeat has reached all others, and it crashes at a
-    random moment within one interval. With 0, all timers and the clock start at the beginning.
+    """The old leader's heartbeat interval, or 0 to start all timers at time 0.
+    The leader crashes at a random time within one interval after a heartbeat that reached all servers.
     """
     lengths: tuple[int, ...] = ()
     """By how many entries each running server's log is longer than the shortest. Empty: all are equal."""
     until_heard: bool = False
-    """Whether the election ends when all others have heard from the new leader, not when there is one."""
+    """Whether the election ends only when all servers know the new leader, rather than when it wins."""
     pre_vote: bool = False
-    """Whether PreVote is played as shipped; otherwise the simulation grants each PreVote at once."""
+    """Whether PreVote runs as shipped. Otherwise, the simulation grants each PreVote instantly."""
 
 
 class Outcome(NamedTuple):
@@ -91,7 +91,7 @@ class Outcome(NamedTuple):
 
 
 class NarrowedRandom(random.Random):
-    """Random numbers that make the core draw its election timeouts from a smaller range than usual.
+    """A random number generator that narrows the range of the core's election timeouts.
 
     The core computes each timeout as T × (1 + random()), where T is the shortest timeout. So timeouts are
     normally between T and 2 T. Here, random numbers are below `share`, so timeouts are below T × (1 + share).
@@ -113,18 +113,16 @@ class Election:
 
     def __init__(self, setup: Setup, seed: str) -> None:
         self._setup = setup
-        self._chance = random.Random(seed)
+        self._rng = random.Random(seed)
         timeouts = NarrowedRandom(seed + " timeouts")
         timeouts.share = setup.timeout_max / setup.timeout_min - 1
         self.now = 0.0
         self._serial = 0
         self._events: list[tuple[float, int, NodeId, Message | None]] = []
-        """Time, serial number, server, and the message that arrives; None: something of the server itself is
-        due.
-        """
+        """Time, serial number, server, and the arriving message, or None for the server's timer or disk."""
         self._crashed_at = 0.0
         self._since: dict[NodeId, float] = {}
-        """Each leader, and since when it leads."""
+        """When each leader was elected."""
         self.servers: dict[NodeId, _Server] = {}
         voters = tuple(range(1, setup.servers + 1))
         hard_state, entries = first_entry(Configuration(voters=voters))
@@ -141,11 +139,12 @@ class Election:
 
     def _deliver_last_heartbeat(self) -> None:
         setup = self._setup
-        self._crashed_at = self._chance.uniform(0.0, setup.heartbeat)
+        self._crashed_at = self._rng.uniform(0.0, setup.heartbeat)
         if OLD_LEADER in self.servers:
-            return  # as in the formulas for no failed servers: the old leader is back at once, as a follower
+            # as in the formulas for zero failed servers, the old leader immediately returns as a follower
+            return
         for node_id, server in self.servers.items():
-            # The heartbeat does not reach all servers at once, but it is in flight when the clock starts.
+            # The heartbeat is in flight when the clock starts, and reaches each server at a different time.
             message = AppendEntries(1, OLD_LEADER, node_id, 1, 1, 1)
             server.receive(message, self._latency() - setup.latency_min)
 
@@ -172,7 +171,7 @@ class Election:
     def _leader_of_all(self) -> NodeId:
         """Return the leader that all servers follow in one term, or 0.
 
-        It stays the leader: for a later election, some server would already have to be in a later term.
+        This leader is stable: a later election would require some server to be in a later term already.
         """
         leader = next(iter(self.servers.values())).raft.leader_id
         if leader not in self.servers or self.servers[leader].raft.role is not Role.LEADER:
@@ -181,7 +180,7 @@ class Election:
         same = all(each.raft.leader_id == leader and each.raft.term == term for each in self.servers.values())
         return leader if same else 0
 
-    # ── what the servers do to each other ─────────────────────────────────────────────────────────
+    # ---- Network, disk and timers
 
     def send(self, message: Message) -> None:
         if message.to in self.servers:
@@ -195,14 +194,14 @@ class Election:
         self._since[node_id] = self.now
 
     def _latency(self) -> float:
-        return self._chance.uniform(self._setup.latency_min, self._setup.latency_max)
+        return self._rng.uniform(self._setup.latency_min, self._setup.latency_max)
 
     def disk(self) -> float:
-        return self._chance.uniform(self._setup.disk_min, self._setup.disk_max)
+        return self._rng.uniform(self._setup.disk_min, self._setup.disk_max)
 
     def delay(self) -> float:
         mean = self._setup.delay_mean
-        return self._chance.expovariate(1 / mean) if mean else 0.0
+        return self._rng.expovariate(1 / mean) if mean else 0.0
 
 
 class _Server:
@@ -223,7 +222,7 @@ class _Server:
         heartbeat = setup.heartbeat or setup.timeout_min / 2
         config = Config(id=node_id, election_timeout=setup.timeout_min, heartbeat_interval=heartbeat)
         self.raft = Raft(config, hard_state, log, random=timeouts, now=0.0)
-        self.raft.rearm_election()  # a leader was there until now
+        self.raft.rearm_election()  # the old leader was alive until now
         self._leads = False
         self._wake_at = float("inf")
         self._planned = float("inf")
@@ -241,7 +240,7 @@ class _Server:
         self.arm()
 
     def due(self) -> None:
-        """Handle a scheduled time, of the core or the disk."""
+        """Handle an expired core timer or a completed disk write."""
         now = self._election.now
         if self._syncing and now >= self._synced_at:
             self._sync_done()
@@ -259,7 +258,7 @@ class _Server:
             self._wake_at = max(self._planned, self._election.now) + self._election.delay()
             self._election.at(self._wake_at, self.raft.id)
 
-    # ── the driver ────────────────────────────────────────────────────────────────────────────────
+    # ---- Driver
 
     def _drain(self) -> None:
         raft, election = self.raft, self._election
@@ -304,7 +303,7 @@ class _Server:
             self._election.at(self._synced_at, self.raft.id)
 
     def _sync_done(self) -> None:
-        """Complete a write, which covers everything that waited when it began: group commit."""
+        """Complete a write, which covers everything queued when it started (group commit)."""
         count, self._syncing = self._syncing, 0
         for _ in range(count):
             self._stored(self._queue.popleft())

@@ -1,8 +1,8 @@
 """How long elections took in the Raft dissertation's measurements, as numbers (figures 9.8 and 9.9).
 
-The dissertation's text has few of the numbers. The others were read off its curves, which are vector
-graphics. The numbers in the text (287, 513, 35 and 152 ms) match the curves exactly, so the others should be
-accurate to about one per cent.
+The dissertation's text gives only a few numbers; the rest were extracted from its vector graphics. The
+numbers in the text (287, 513, 35 and 152 ms) match the curves exactly, so the others should be accurate to
+about one percent.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Published(msgspec.Struct, frozen=True):
 
     @property
     def curve(self) -> tuple[tuple[float, float], ...]:
-        """Pairs of a time in milliseconds and the share of elections that took no longer."""
+        """Pairs of a time in milliseconds and the fraction of elections completed by then."""
         return tuple(zip(self.quantiles, SHARES, strict=False))
 
     def measures(self) -> dict[str, float]:

@@ -1,7 +1,7 @@
 """Simulates many elections for each figure of the Raft dissertation, in parallel and reproducibly.
 
-Every election has its own seed, made of the user's seed, the set-up's name and the election's number. So
-neither the number of processes nor the choice of figures affects the outcome of an election.
+Each election's seed is derived from the user's seed, the setup's name and the election's number, so its
+outcome depends on neither the number of processes nor the choice of figures.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from oarlock.sim.figures.election import Election, Outcome, Setup
 from oarlock.sim.figures.summary import Summary
 
 _CHUNK = 100
-"""Number of elections that a process plays at a time; they take a fraction of a second."""
+"""Number of elections per work item, which takes a fraction of a second."""
 
 
 class MeasuredSeries(msgspec.Struct, frozen=True):
@@ -30,7 +30,7 @@ class MeasuredSeries(msgspec.Struct, frozen=True):
 
 
 class _Play(msgspec.Struct, frozen=True):
-    """A set-up, and how many elections to simulate with it."""
+    """A setup, and how many elections to simulate with it."""
 
     setup: Setup
     name: str
@@ -46,14 +46,14 @@ def play(
     jobs: int = 1,
     progress: Callable[[int, int], None] = lambda played, total: None,
 ) -> Iterator[tuple[Figure, list[MeasuredSeries]]]:
-    """Play the figures, one after the other.
+    """Simulate the figures sequentially.
 
     Args:
-        figures: of `catalogue.FIGURES`.
-        seed: seeds everything that is drawn.
-        runs: elections for each series and way of playing it. 0: the figure's default.
-        jobs: number of processes. 1: everything runs in this one.
-        progress: called with the number of elections played so far, and of all.
+        figures: a selection from `catalogue.FIGURES`.
+        seed: seeds all randomness.
+        runs: elections per series and variant, or 0 for the figure's default.
+        jobs: number of processes; with 1, everything runs in the calling process.
+        progress: called with the number of completed elections and the total.
 
     Yields:
         each figure, with its series in their order.
@@ -98,7 +98,7 @@ def _runs(figure: Figure, series: Series, runs: int) -> int:
 
 
 def _plays(figure: Figure, series: Series, seed: int, runs: int) -> tuple[_Play, _Play]:
-    """Return the two ways to play a series: like for like, and as shipped."""
+    """Return the two variants of a series: like for like, and as shipped."""
     count = _runs(figure, series, runs)
     shipped = msgspec.structs.replace(series.setup, pre_vote=True)
     return _Play(series.setup, series.label, seed, count), _Play(shipped, series.label, seed, count)

@@ -28,7 +28,7 @@ class Summary(msgspec.Struct, frozen=True):
         return cls(tuple(times), sum(outcome.terms > 1 for outcome in outcomes))
 
     def quantile(self, share: float) -> float:
-        """Return the shortest time that at least this share of the elections did not exceed."""
+        """Return the time within which at least this fraction of the elections completed."""
         return self.times[max(0, math.ceil(share * len(self.times)) - 1)]
 
     def measures(self) -> dict[str, float]:
@@ -39,12 +39,12 @@ class Summary(msgspec.Struct, frozen=True):
         return found
 
     def standard_error(self) -> float:
-        """Return the standard error of the mean: two runs out of three are closer to the true mean."""
+        """Return the standard error of the mean."""
         mean = math.fsum(self.times) / len(self.times)
         variance = math.fsum((time - mean) ** 2 for time in self.times) / max(1, len(self.times) - 1)
         return math.sqrt(variance / len(self.times))
 
 
 def difference(ours: float, theirs: float) -> float:
-    """Return the difference in per cent of `theirs`."""
+    """Return the difference as a percentage of `theirs`."""
     return 100 * (ours / theirs - 1) if theirs else math.inf

@@ -1,4 +1,4 @@
-"""Draws a chart of lines and dots as SVG. Equal data give equal files."""
+"""Draws a chart of lines and dots as SVG. The output is deterministic."""
 
 from __future__ import annotations
 

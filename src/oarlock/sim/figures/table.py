@@ -59,7 +59,7 @@ def _aligned(rows: Sequence[Sequence[str]]) -> str:
 
 
 def as_json(figure: Figure, played: Sequence[MeasuredSeries]) -> dict[str, Any]:
-    """Return the results as data for programs."""
+    """Return the results as JSON-compatible data."""
     return {
         "figure": figure.number,
         "title": figure.title,

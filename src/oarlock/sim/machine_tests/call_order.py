@@ -1,17 +1,16 @@
-"""Checks that the answers to the clients of a tested state machine are linearizable.
+"""Checks that the responses of a state machine under test are linearizable.
 
-Linearizable means that the answers fit one machine that executes one call after the other, in an order that
-fits real time (Herlihy and Wing 1990). The log has the order of the commands, so only the places of the
-queries must be found. The answers are linearizable if
+Responses are linearizable if a single machine could have produced them by executing the calls sequentially,
+in an order consistent with real time (Herlihy and Wing 1990). The log fixes the order of the commands, so
+only the positions of the queries must be found. The conditions are that
 
 - each client received the result that its command had when the log was executed;
-- the log's order fits real time: a command that ended before another began comes first;
-- each query has a place in the log where the machine gives the answer that the client received. This place
-  must fit real time: calls that ended before the query began come before it, and calls that began after the
-  query ended come after it.
+- log order is consistent with real time: a command that completed before another started comes first;
+- each query has a log position at which the machine returns the response that the client received, after all
+  calls that completed before the query started, and before all calls that started after it completed.
 
-Each query gets the first place that fits. That leaves the most room for later queries, so a valid order is
-always found if there is one.
+Each query takes the earliest valid position. That constrains later queries least, so a valid order is always
+found if one exists.
 """
 
 from __future__ import annotations
@@ -23,24 +22,24 @@ import msgspec
 
 from oarlock.machine import Command
 from oarlock.sim.checks.history import LoggedOperation, find_reversed
-from oarlock.sim.machine_tests.canonical_form import Portrait, digest, outcome, show
+from oarlock.sim.machine_tests.canonical_form import Canonical, digest, outcome, show
 from oarlock.sim.machine_tests.ledger import ExecutedCommand, Finding, Ledger
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest
 
 
 class Response(msgspec.Struct, frozen=True):
-    """A simulated member's answer to a command or query of a tested state machine."""
+    """A simulated member's response to a command or query of a state machine under test."""
 
-    value: Portrait
+    value: Canonical
     member: str
     tag: int = 0
-    """Of a command: its number in the ledger."""
+    """For a command, its number in the ledger."""
     unfit: str = ""
     """Why the result cannot be returned to the client; "" if it can."""
 
 
 class Request(msgspec.Struct, eq=False):
-    """A simulated client's command or query on a tested state machine, with its answer."""
+    """A simulated client's command or query, with its response."""
 
     method: Callable[..., Any]
     arguments: tuple[Any, ...]
@@ -48,10 +47,10 @@ class Request(msgspec.Struct, eq=False):
     returned: float
     told: Response
     place: int = 0
-    """Of a command: its position among the executed commands, from 1."""
+    """For a command, its position among the executed commands, starting at 1."""
     lowest: int = 0
     highest: int = 0
-    """Of a query: the first and last place that real time allows."""
+    """For a query, the first and last position that real time allows."""
 
     @property
     def text(self) -> str:
@@ -59,15 +58,15 @@ class Request(msgspec.Struct, eq=False):
 
 
 def check_order(
-    trial: ReplicaUnderTest, ledger: Ledger, commands: Sequence[Request], queries: Sequence[Request]
+    replica: ReplicaUnderTest, ledger: Ledger, commands: Sequence[Request], queries: Sequence[Request]
 ) -> None:
-    """Check the answered calls against the log.
+    """Check the completed calls against the log.
 
     Args:
-        trial: a machine in its initial state, which executes the log.
+        replica: a machine in its initial state, which executes the log.
 
     Raises:
-        Finding: an answer does not fit the log.
+        Finding: a response is inconsistent with the log.
     """
     done = ledger.commands()
     _check_commands(ledger, done, commands)
@@ -76,11 +75,11 @@ def check_order(
     for place in range(len(done) + 1):
         if place:
             step = done[place - 1]
-            trial.execute(Command(step.index, 0, step.data, None, step.time))
-        waiting = _place_queries(trial, waiting, place)
+            replica.execute(Command(step.index, 0, step.data, None, step.time))
+        waiting = _place_queries(replica, waiting, place)
         late = next((query for query in waiting if query.highest <= place), None)
         if late is not None:
-            raise _unexplained(trial, ledger, late, done)
+            raise _unexplained(replica, ledger, late, done)
 
 
 def _check_commands(ledger: Ledger, done: Sequence[ExecutedCommand], commands: Sequence[Request]) -> None:
@@ -112,25 +111,25 @@ def _set_bounds(commands: Sequence[Request], queries: Sequence[Request], end: in
         query.lowest, query.highest = max(before, default=0), min(after, default=end)
 
 
-def _place_queries(trial: ReplicaUnderTest, waiting: Sequence[Request], place: int) -> list[Request]:
-    """Place the queries that fit here; returns the others, in the order of their calls."""
+def _place_queries(replica: ReplicaUnderTest, waiting: Sequence[Request], place: int) -> list[Request]:
+    """Place the queries that fit at this position, and return the rest in call order."""
     left: list[Request] = []
     first_return = float("inf")
     for query in waiting:
-        # A query that had returned before this one was called must have its place first.
+        # A query that returned before this one was called must be placed first.
         may = query.lowest <= place and first_return >= query.called
-        if not may or digest(_ask(trial, query)) != digest(query.told.value):
+        if not may or digest(_ask(replica, query)) != digest(query.told.value):
             left.append(query)
             first_return = min(first_return, query.returned)
     return left
 
 
-def _ask(trial: ReplicaUnderTest, query: Request) -> Portrait:
-    return outcome(trial.ask(query.method, query.arguments))
+def _ask(replica: ReplicaUnderTest, query: Request) -> Canonical:
+    return outcome(replica.ask(query.method, query.arguments))
 
 
 def _unexplained(
-    trial: ReplicaUnderTest, ledger: Ledger, query: Request, done: Sequence[ExecutedCommand]
+    replica: ReplicaUnderTest, ledger: Ledger, query: Request, done: Sequence[ExecutedCommand]
 ) -> Finding:
     def name(place: int) -> str:
         return f"command {ledger.place(done[place - 1].index)}" if place else "the beginning"
@@ -140,7 +139,7 @@ def _unexplained(
         "the machine does not return at any moment when it may have been executed",
         [
             f"called after {name(query.lowest)}, and answered before anything after {name(query.highest)}",
-            f"at that moment, the query returns {show(_ask(trial, query))}",
+            f"at that moment, the query returns {show(_ask(replica, query))}",
         ],
         "The result of a query must depend only on the state and its arguments, like that of a command.",
     )

@@ -1,7 +1,7 @@
-"""Converts values to portraits: plain lists, dictionaries and scalars, which different processes can compare.
+"""Converts values to a canonical form of lists, dicts and scalars, which is comparable across processes.
 
-Equal values have equal portraits. In a portrait, sets are sorted by element, and dictionaries by key, because
-their order may differ between replicas whose states are equal. Portraits contain no memory addresses.
+Equal values have equal canonical forms. Sets are sorted by element and dicts by key, because their order may
+differ between replicas with equal states. A canonical form contains no memory addresses.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ import msgspec
 _DEPTH_MAX = 30
 _TEXT_MAX = 160
 
-Portrait = Any
-"""None, bool, int, float, str, bytes, or a list or dict of portraits; the keys of a dict are strings."""
+Canonical = Any
+"""None, bool, int, float, str, bytes, or a list or string-keyed dict of canonical forms."""
 
 
-def portrait(value: Any, depth: int = 0) -> Portrait:
-    """Return the plain tree of a value: of data, or of an ordinary object's attributes."""
+def canonical(value: Any, depth: int = 0) -> Canonical:
+    """Return the canonical form of plain data, or of an ordinary object's attributes."""
     kind = type(value)
     if value is None or kind in (bool, int, float, str, bytes):
         return value
@@ -30,24 +30,24 @@ def portrait(value: Any, depth: int = 0) -> Portrait:
     if isinstance(value, enum.Enum):
         return f"{kind.__name__}.{value.name}"
     if isinstance(value, msgspec.Struct):
-        return {name: portrait(getattr(value, name), depth + 1) for name in value.__struct_fields__}
+        return {name: canonical(getattr(value, name), depth + 1) for name in value.__struct_fields__}
     if isinstance(value, Mapping):
-        items = [(_key(key), portrait(each, depth + 1)) for key, each in value.items()]
+        items = [(_key(key), canonical(each, depth + 1)) for key, each in value.items()]
         return dict(sorted(items, key=lambda item: item[0]))
     if isinstance(value, Set):
-        return sorted((portrait(each, depth + 1) for each in value), key=repr)
+        return sorted((canonical(each, depth + 1) for each in value), key=repr)
     if isinstance(value, Sequence) and not isinstance(value, str | bytes | bytearray | memoryview):
-        return [portrait(each, depth + 1) for each in value]
+        return [canonical(each, depth + 1) for each in value]
     return _of_object(value, depth)
 
 
-def _of_object(value: Any, depth: int) -> Portrait:
+def _of_object(value: Any, depth: int) -> Canonical:
     attributes = getattr(value, "__dict__", None)
     if not attributes and "__repr__" in _names(type(value)):
         return repr(value)  # dates and other kinds of numbers
     if attributes is None or callable(value):
         return f"<{type(value).__name__}>"
-    return {name: portrait(attributes[name], depth + 1) for name in sorted(attributes)}
+    return {name: canonical(attributes[name], depth + 1) for name in sorted(attributes)}
 
 
 def _names(kind: type) -> set[str]:
@@ -56,21 +56,21 @@ def _names(kind: type) -> set[str]:
 
 
 def _key(key: Any) -> str:
-    return key if type(key) is str else repr(portrait(key))
+    return key if type(key) is str else repr(canonical(key))
 
 
-def outcome(result: Any) -> Portrait:
-    """Return the portrait of the outcome of a command or query, which may be an error."""
-    return {"raises": str(result)} if isinstance(result, Exception) else portrait(result)
+def outcome(result: Any) -> Canonical:
+    """Return the canonical form of a command's or query's result, which may be an exception."""
+    return {"raises": str(result)} if isinstance(result, Exception) else canonical(result)
 
 
-def digest(tree: Portrait) -> bytes:
-    """Return a digest that is the same for equal portraits in every process."""
+def digest(tree: Canonical) -> bytes:
+    """Return a digest of a canonical form that is stable across processes."""
     return hashlib.blake2b(repr(tree).encode("utf-8", "backslashreplace"), digest_size=16).digest()
 
 
-def differences(one: Portrait, other: Portrait, path: str = "") -> list[tuple[str, str, str]]:
-    """Return the first few differences between two portraits: the path, and the value in each."""
+def differences(one: Canonical, other: Canonical, path: str = "") -> list[tuple[str, str, str]]:
+    """Return the first few differences between two canonical forms: the path, and both values."""
     if isinstance(one, dict) and isinstance(other, dict):
         found: list[tuple[str, str, str]] = []
         for name in sorted(set(one) | set(other)):

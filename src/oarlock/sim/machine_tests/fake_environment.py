@@ -1,21 +1,20 @@
-"""Gives each tested replica its own clock, random numbers and process ID, to find commands that use them.
+"""Gives each replica under test its own clock, random numbers and process ID, to expose nondeterminism.
 
-Replicas of a simulation share one process. So they have the same time of day, random numbers and process ID,
-unlike replicas on real machines. While the code of a user's state machine runs, this module gives each
-replica its own surroundings. A command that depends on them has different results on different replicas, and
-is detected.
+Simulated replicas share one process, so unlike real replicas they would see the same time, random numbers and
+process ID. While the user's state machine runs, this module gives each replica its own fake environment. A
+command that depends on the environment then diverges between replicas, and is detected.
 
-- The clock (`time`, `datetime.now` and the like) advances with the simulation's time, so a seed always
-  results in the same run. The replicas' clocks differ by more than a day.
-- The generator behind the module `random` has its own state for each replica.
+- The clock (`time`, `datetime.now` and the like) follows virtual time, so a seed always produces the same
+  run. The replicas' clocks differ by more than a day.
+- The `random` module's generator has a separate state for each replica.
 - The process ID and the host name differ.
 - `os.urandom`, `uuid`, `secrets` and `id()` keep their real results, which differ between replicas anyway.
 
-The module records which of these the user's code uses: if results differ, that is the probable cause. Other
-threads of the process see the real values.
+The module records which of these the user's code calls, as the likely cause of any divergence. Other threads
+see the real values.
 
-The module replaces names in the standard modules, and names that the user's own modules have imported from
-them (``from time import time``). It cannot replace names that other modules have imported.
+Names are patched in the standard modules, and in the user's own modules that import them
+(``from time import time``). Names that other modules have imported are not patched.
 """
 
 from __future__ import annotations
@@ -43,20 +42,20 @@ class FakeEnvironment:
     """The clock, random numbers, process ID and host name that one tested replica sees.
 
     Args:
-        number: the replica's number. Replicas with different numbers have different surroundings.
+        number: the replica's number, which determines its environment.
         clock: returns the seconds since the start of the simulation.
         modules: the user's own modules, in which imported names are replaced.
     """
 
     def __init__(self, number: int, clock: Callable[[], float], modules: tuple[str, ...] = ()) -> None:
         self.used: dict[str, None] = {}
-        """Surroundings that the code has used since `forget`, in order."""
+        """The parts of the environment that the code has used since `forget`, in order."""
         self._number = number
         self._clock = clock
         self._random = random.Random(f"replica {number}").getstate()
         self._modules = modules
         self._thread = 0
-        """ID of the thread that uses these surroundings."""
+        """ID of the thread that is inside this environment."""
         self._changes = self._plan(modules)
         self._entered = 0
 
@@ -65,7 +64,7 @@ class FakeEnvironment:
 
     @contextmanager
     def entered(self) -> Iterator[None]:
-        """Run the code in the block in these surroundings."""
+        """Run the `with` block in this environment."""
         if self._entered:
             yield
             return
@@ -88,10 +87,10 @@ class FakeEnvironment:
                 self.used["random numbers"] = None
                 self._random = state
 
-    # ── what is exchanged ──────────────────────────────────────────────────────────────────────────
+    # ---- Patches
 
     def _plan(self, modules: tuple[str, ...]) -> list[tuple[dict[str, Any], str, Any, Any]]:
-        """Return namespace, name, replacement and original of each name."""
+        """Return the namespace, name, replacement and original of each patch."""
         replaced: dict[int, Any] = {}
         changes: list[tuple[dict[str, Any], str, Any, Any]] = []
         for module, name, value in self._replacements():
@@ -159,7 +158,7 @@ class FakeEnvironment:
 
 
 def _like(real: type, **methods: Callable[..., Any]) -> type:
-    """Return a class with other class methods than `real`. Its instances are real ones."""
+    """Return a subclass of `real` that overrides class methods, but creates instances of `real`."""
 
     class Kind(type):
         def __instancecheck__(cls, instance: object) -> bool:

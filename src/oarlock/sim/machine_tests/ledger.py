@@ -1,7 +1,7 @@
 """Checks that each command of a tested state machine has the same effect on all replicas.
 
-The first replica that executes a command determines the expected result and state. If they differ on another
-replica, a `Finding` names the command, its place in the log, and the difference.
+The first replica to execute a command sets the expected result and state. If another replica differs, a
+`Finding` reports the command, its log index, and the difference.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from oarlock.machine import Command
 from oarlock.machine.calls import Call
 from oarlock.machine.sessions import MANAGEMENT
 from oarlock.machine.versions import SWITCH
-from oarlock.sim.machine_tests.canonical_form import Portrait, differences, digest, show
+from oarlock.sim.machine_tests.canonical_form import Canonical, differences, digest, show
 
 _STATES_KEPT = 20_000
-"""Largest number of states that are kept to show a difference in detail."""
+"""Maximum number of states retained for detailed diffs."""
 
 _calls = msgspec.msgpack.Decoder(Call)
 
@@ -38,7 +38,7 @@ class Finding(OarlockError):
 
     Attributes:
         headline: the problem in one sentence.
-        details: lines of text with the place of the problem, and the values that differ.
+        details: lines that locate the problem and show the differing values.
         advice: how the user can solve the problem, or "".
     """
 
@@ -54,11 +54,11 @@ class ExecutedCommand(msgspec.Struct):
 
     index: int
     users: bool
-    """Whether it is a command of the user, and not one that manages a session."""
+    """Whether this is a user command, as opposed to session management or a version switch."""
     time: int
     data: bytes
-    result: Portrait
-    state: Portrait
+    result: Canonical
+    state: Canonical
     """None if it is not kept."""
     digest: bytes
     """Digest of the result and the state."""
@@ -77,7 +77,7 @@ class Ledger:
         self._first: dict[bytes, int] = {}
         """Command → its first index."""
         self._tags: dict[int, int] = {}
-        """Tag of a client's call → the index that its answer comes from."""
+        """Tag of a client's call → the log index that produced its response."""
 
     def commands(self) -> list[ExecutedCommand]:
         """Return the commands in the order of the log."""
@@ -90,7 +90,7 @@ class Ledger:
         self._restored[replica] = index
 
     def note(
-        self, replica: str, command: Command, result: Portrait, state: Portrait, used: Iterable[str]
+        self, replica: str, command: Command, result: Canonical, state: Canonical, used: Iterable[str]
     ) -> None:
         """Record a command that a replica has executed; raises `Finding` if it differs from the others."""
         index = command.index
@@ -112,13 +112,13 @@ class Ledger:
             raise self._differs(known, replica, result, state, used)
 
     def executed(self, tag: int) -> int:
-        """Return the index at which an answered command was executed: that of its first copy."""
+        """Return the index at which a command was executed: that of its first copy in the log."""
         index = self._tags[tag]
         data = self._done[index].data
         return self._first[data] if _calls.decode(data).session else index
 
     def _differs(
-        self, known: ExecutedCommand, replica: str, result: Portrait, state: Portrait, used: Iterable[str]
+        self, known: ExecutedCommand, replica: str, result: Canonical, state: Canonical, used: Iterable[str]
     ) -> Finding:
         others = (
             ", ".join(name for name in known.replicas if name != replica)
@@ -143,7 +143,7 @@ class Ledger:
         if known is None:
             return f"at log index {index}"
         number = sum(1 for done in self._done.values() if done.users and done.index <= index)
-        # Users do not know the commands that manage sessions, because they never call them.
+        # Users never call session commands themselves, so describe those in words.
         what = describe(known.data) if known.users else "and a client opened its session"
         if name_of(known.data) == SWITCH:
             what = "and the cluster switched its version"
@@ -151,9 +151,9 @@ class Ledger:
 
 
 def compare(
-    known: ExecutedCommand, others: str, replica: str, result: Portrait, state: Portrait
+    known: ExecutedCommand, others: str, replica: str, result: Canonical, state: Canonical
 ) -> list[str]:
-    """Return lines that say what differs."""
+    """Return lines that describe the differences."""
     width = max(len(others), len(replica)) + 1
     lines = []
     for path, left, right in differences(known.result, result, "result"):

@@ -20,15 +20,13 @@ from oarlock.sim.machine_tests.values import draw_value
 Method = Callable[..., Any]
 Draw = Callable[[random.Random], Any]
 Asked = Method | tuple[Method, Draw]
-"""A method whose arguments are drawn from its annotations, or a pair of a method and a function that draws
-them.
-"""
+"""A method whose arguments are generated from its annotations, or a (method, argument generator) pair."""
 
 _QUERY_SHARE = 0.3
 
 
 def apply(data: bytes) -> None:
-    """Stand for the command of a `Machine`, which has no method."""
+    """A stand-in for the command of a `Machine`, which has no method."""
 
 
 class Operations:
@@ -36,9 +34,9 @@ class Operations:
 
     Args:
         commands, queries: the machine's methods to call. None: all commands, or all queries.
-        drawn: a function that draws a whole call, and returns it as ``(method, argument, …)``. With this
-            function, `commands` and `queries` must be None. For a `Machine`, it may return bytes.
-        old: the class before an upgrade, whose commands are called, too.
+        drawn: a function that generates a whole call as ``(method, argument, …)``, or as bytes for a
+            `Machine`. Mutually exclusive with `commands` and `queries`.
+        old: the pre-upgrade machine, whose commands are also called.
 
     Raises:
         UsageError: the machine has no such command or query, or it does not take these arguments.
@@ -67,20 +65,20 @@ class Operations:
             if not self._commands:
                 raise UsageError(f"{kind.__name__} has no command to test: give operations")
             for method, draw in self._commands + self._queries:
-                self._arguments(method, draw, random.Random(0))  # find errors now, not during the simulation
+                self._arguments(method, draw, random.Random(0))  # fail early, not during the simulation
 
     @property
     def queries(self) -> list[tuple[Method, Draw]]:
         """Queries that can be drawn on their own."""
         return [] if self._drawn is not None else self._queries
 
-    def draw(self, chance: random.Random) -> tuple[Method, tuple[Any, ...]]:
+    def draw(self, rng: random.Random) -> tuple[Method, tuple[Any, ...]]:
         """Draw a method of the machine, with its arguments; raises `UsageError`."""
         if self._drawn is None:
-            queries = self._queries and chance.random() < _QUERY_SHARE
-            method, draw = chance.choice(self._queries if queries else self._commands)
-            return method, self._arguments(method, draw, chance)
-        drawn = self._drawn(chance)
+            queries = self._queries and rng.random() < _QUERY_SHARE
+            method, draw = rng.choice(self._queries if queries else self._commands)
+            return method, self._arguments(method, draw, rng)
+        drawn = self._drawn(rng)
         if isinstance(drawn, bytes):
             return apply, (drawn,)
         if not isinstance(drawn, tuple) or not drawn or kind_of(drawn[0]) is None:
@@ -90,8 +88,8 @@ class Operations:
             )
         return drawn[0], drawn[1:]
 
-    def arguments(self, query: tuple[Method, Draw], chance: random.Random) -> tuple[Any, ...]:
-        return self._arguments(*query, chance)
+    def arguments(self, query: tuple[Method, Draw], rng: random.Random) -> tuple[Any, ...]:
+        return self._arguments(*query, rng)
 
     def _operation(self, asked: Asked, kind: str) -> tuple[Method, Draw]:
         method, draw = asked if isinstance(asked, tuple) else (asked, None)
@@ -100,8 +98,8 @@ class Operations:
             raise UsageError(f"{name} is not a {kind}: mark it with @oarlock.{kind}, or list it elsewhere")
         return method, _from_types(method, self._machine) if draw is None else draw
 
-    def _arguments(self, method: Method, draw: Draw, chance: random.Random) -> tuple[Any, ...]:
-        drawn = draw(chance)
+    def _arguments(self, method: Method, draw: Draw, rng: random.Random) -> tuple[Any, ...]:
+        drawn = draw(rng)
         arguments = drawn if isinstance(drawn, tuple) else (drawn,)
         try:
             inspect.signature(method).bind(None, *arguments)
@@ -114,13 +112,13 @@ def _from_types(method: Method, machine: object) -> Draw:
     hints = hints_of(method, machine)
     parameters = list(inspect.signature(method).parameters.values())[1:]
 
-    def draw(chance: random.Random) -> tuple[Any, ...]:
+    def draw(rng: random.Random) -> tuple[Any, ...]:
         values: list[Any] = []
         for parameter in parameters:
-            if parameter.default is not parameter.empty and chance.random() < 0.3:
+            if parameter.default is not parameter.empty and rng.random() < 0.3:
                 break
             try:
-                values.append(draw_value(hints.get(parameter.name, Any), chance))
+                values.append(draw_value(hints.get(parameter.name, Any), rng))
             except UsageError as error:
                 name = method.__qualname__
                 raise UsageError(

@@ -1,13 +1,12 @@
-"""Repeats the commands of a tested state machine in fresh processes, which must give the same results.
+"""Replays the commands of a state machine under test in fresh processes, and compares the results.
 
-All replicas of one simulation run in the same Python process, where equal sets of strings usually have the
-same order. So a command whose result depends on this order is only noticed when it is executed again in a
-process with another hash seed (``PYTHONHASHSEED``). The fresh process imports the state machine's class by
-the name of its module, or from the file of a test or script. A class that is created inside a function cannot
-be imported, so its commands are not repeated in fresh processes.
+All replicas of a simulation run in one Python process, where equal sets of strings usually iterate in the
+same order. A command that depends on set order is therefore caught only by replaying it with a different
+``PYTHONHASHSEED``. The fresh process imports the class by module name, or from its test or script file. A
+class defined inside a function cannot be imported, so this check is skipped for it.
 
-In addition, the machine is replaced at random moments by a new one, which is restored from the old one's
-snapshot. The results must stay the same. If `snapshot` omits a part of the state, a later result differs.
+In addition, the machine is replaced at random points by a new one restored from its snapshot. If `snapshot`
+omits part of the state, a later result differs.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.machine import Command, StateMachine
 from oarlock.machine.bytes_adapter import adapter_for
-from oarlock.sim.machine_tests.canonical_form import Portrait, digest
+from oarlock.sim.machine_tests.canonical_form import Canonical, digest
 from oarlock.sim.machine_tests.ledger import CAUSES, ExecutedCommand, Finding, Ledger, compare, hints
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest, modules_of
 
@@ -36,11 +35,11 @@ HASH_SEEDS = (1, 2, 3)
 """Hash seeds of the fresh processes. Two strings in a set have the same order in half of all processes."""
 _SECONDS = 120.0
 _FIRST_NUMBER = 100
-"""Number of the first replayed machine's surroundings, beyond those of the members."""
+"""The environment number of the first replayed machine, above those of the members."""
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """Where a fresh process finds the class or function that makes the tested state machine."""
+    """Where a fresh process finds the class or factory of the state machine under test."""
 
     module: str
     file: str
@@ -49,7 +48,7 @@ class Origin(msgspec.Struct, frozen=True):
 
 
 class Step(msgspec.Struct, array_like=True, frozen=True):
-    """A command that a fresh process has to repeat, and the outcome that it must have."""
+    """A command for a fresh process to replay, with the digest of its expected outcome."""
 
     index: int
     time: int
@@ -58,7 +57,7 @@ class Step(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Work(msgspec.Struct, frozen=True):
-    """The commands that a fresh process has to repeat, and where it finds the state machine."""
+    """The commands for a fresh process to replay, and where to find the state machine."""
 
     origin: Origin
     path: list[str]
@@ -66,12 +65,12 @@ class Work(msgspec.Struct, frozen=True):
 
 
 class Mismatch(msgspec.Struct, frozen=True):
-    """The first command that led to a different result or state when it was executed again."""
+    """The first command whose result or state differed on replay."""
 
     run: int
     index: int
-    result: Portrait
-    state: Portrait
+    result: Canonical
+    state: Canonical
     used: list[str]
     restored: int = 0
     """Index after which the state was restored from a snapshot; 0: never."""
@@ -89,13 +88,13 @@ def step_of(done: ExecutedCommand) -> Step:
     return Step(done.index, done.time, done.data, done.digest)
 
 
-# ── in this process ────────────────────────────────────────────────────────────────────────────────────
+# ---- In this process
 
 
 def restoring(
     make: Callable[[], StateMachine], modules: tuple[str, ...], ledger: Ledger, seed: int, **options: Any
 ) -> None:
-    """Execute a run's commands on machines that are stored and restored; raises `Finding`."""
+    """Replay a run's commands, with snapshots and restores at random points. Raises `Finding`."""
     steps = [step_of(done) for done in ledger.commands()]
     found = _restored(make, modules, steps, seed, **options)
     if found is None:
@@ -119,9 +118,9 @@ def restoring(
 def _execute_all(
     make: Callable[[], StateMachine], modules: tuple[str, ...], steps: Sequence[Step]
 ) -> Mismatch | None:
-    trial = ReplicaUnderTest(make, replica="replay", number=_FIRST_NUMBER, modules=modules)
-    with closing(trial):
-        return next(filter(None, (_execute(trial, step) for step in steps)), None)
+    replica = ReplicaUnderTest(make, replica="replay", number=_FIRST_NUMBER, modules=modules)
+    with closing(replica):
+        return next(filter(None, (_execute(replica, step) for step in steps)), None)
 
 
 def _restored(
@@ -131,42 +130,42 @@ def _restored(
     seed: int,
     **options: Any,
 ) -> Mismatch | None:
-    chance = random.Random(f"{seed}/restored")
+    rng = random.Random(f"{seed}/restored")
     number = _FIRST_NUMBER + 1
-    trial = ReplicaUnderTest(make, replica="restored", number=number, modules=modules, **options)
-    if not trial.can_snapshot:
-        trial.close()
+    replica = ReplicaUnderTest(make, replica="restored", number=number, modules=modules, **options)
+    if not replica.can_snapshot:
+        replica.close()
         return None
     stored = 0
     for step in steps:
-        if chance.random() < 0.3 and trial.applied_index:
+        if rng.random() < 0.3 and replica.applied_index:
             number += 1
             fresh = ReplicaUnderTest(make, replica="restored", number=number, modules=modules, **options)
-            fresh.take_over(trial)
-            trial.close()
-            trial, stored = fresh, trial.applied_index
-        found = _execute(trial, step)
+            fresh.take_over(replica)
+            replica.close()
+            replica, stored = fresh, replica.applied_index
+        found = _execute(replica, step)
         if found is not None:
             return msgspec.structs.replace(found, restored=stored)
-    trial.close()
+    replica.close()
     return None
 
 
-def _execute(trial: ReplicaUnderTest, step: Step) -> Mismatch | None:
-    _, result, state = trial.execute(Command(step.index, 0, step.data, None, step.time))
+def _execute(replica: ReplicaUnderTest, step: Step) -> Mismatch | None:
+    _, result, state = replica.execute(Command(step.index, 0, step.data, None, step.time))
     if digest((result, state)) == step.digest:
         return None
-    return Mismatch(0, step.index, result, state, list(trial.surroundings.used))
+    return Mismatch(0, step.index, result, state, list(replica.environment.used))
 
 
-# ── in fresh processes ─────────────────────────────────────────────────────────────────────────────────
+# ---- In fresh processes
 
 
 def elsewhere(origin: Origin, ledgers: Sequence[Ledger]) -> tuple[int, Finding] | None:
     """Execute the commands of all runs in fresh processes.
 
     Returns:
-        The run with a different outcome, and the difference; None if all were the same.
+        The first run with a different outcome, and the difference, or None.
 
     Raises:
         UsageError: a fresh process cannot import the class.
@@ -203,7 +202,7 @@ def _start(hash_seed: int, work: bytes) -> subprocess.Popen[bytes]:
 
 
 def _answer(process: subprocess.Popen[bytes], origin: Origin) -> Mismatch | None:
-    """Return a process's answer; raises `UsageError`."""
+    """Wait for a process and return its result. Raises `UsageError`."""
     try:
         answer, complaint = process.communicate(timeout=_SECONDS)
     except subprocess.TimeoutExpired:
@@ -242,7 +241,7 @@ def main() -> None:
     """Entry point of a fresh process: reads `Work`, and writes a `Mismatch` or nil."""
     work = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=Work)
     answer = sys.stdout.buffer
-    sys.stdout = sys.stderr  # output of the user's code must not mix with the answer
+    sys.stdout = sys.stderr  # keep the user's output out of the result
     sys.path[:] = work.path
     make = _find(work.origin)
     found = next(_mismatches(make, work.runs), None)

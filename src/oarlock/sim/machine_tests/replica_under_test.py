@@ -1,7 +1,7 @@
 """Runs a user's state machine as one simulated replica, and compares it with the others.
 
-Each replica sees its own clock, random numbers and process ID, so that commands that depend on them have
-different results. Apart from that, the machine runs in a `MachineAdapter`, as in a real member.
+Each replica sees its own clock, random numbers and process ID, so commands that depend on them diverge.
+Otherwise the machine runs in a `MachineAdapter`, as in a real member.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from oarlock.machine import Capture, CaptureFailed, Command, StateMachine, run_q
 from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for
 from oarlock.machine.declare import queries_of
 from oarlock.machine.round_trip import changed_type
-from oarlock.sim.machine_tests.canonical_form import Portrait, differences, outcome, portrait, show
+from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show
 from oarlock.sim.machine_tests.fake_environment import FakeEnvironment
 from oarlock.sim.machine_tests.ledger import CAUSES, Finding, Ledger, describe, hints, name_of
 
@@ -53,8 +53,8 @@ class ReplicaUnderTest:
         clock: returns the virtual seconds since the start of the simulation.
         ledger: the results of all replicas, with which this one is compared. None: nothing is compared.
         check: the user's own check, called with the machine after every command.
-        overlap: limits what is compared while replicas may have two classes.
-        atomic: whether a command that raises must leave the state as it was.
+        overlap: limits the comparison while replicas may run different classes.
+        atomic: whether a command that raises must leave the state unchanged.
     """
 
     def __init__(
@@ -72,13 +72,13 @@ class ReplicaUnderTest:
     ) -> None:
         self._overlap = overlap
         self._atomic = atomic
-        self._before: Portrait = None
+        self._before: Canonical = None
         """The state before the next command, if it is known."""
-        self.surroundings = FakeEnvironment(number, clock, modules)
+        self.environment = FakeEnvironment(number, clock, modules)
         self._replica = replica
         self._ledger = ledger
         self._check = check
-        with self.surroundings.entered():
+        with self.environment.entered():
             self.machine = make()
         self.adapter = adapter_for(self.machine)
 
@@ -97,7 +97,7 @@ class ReplicaUnderTest:
     def close(self) -> None:
         self.adapter.close()
 
-    # ── commands and queries ───────────────────────────────────────────────────────────────────────
+    # ---- Commands and queries
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         """Apply commands; raises `Finding`."""
@@ -110,7 +110,7 @@ class ReplicaUnderTest:
         result, shown, state = self.execute(command)
         self._before = state
         if self._ledger is not None:
-            used = list(self.surroundings.used)
+            used = list(self.environment.used)
             self._ledger.note(self._replica, command, shown, state, used)
         self._check_invariant(command)
         if (
@@ -121,22 +121,24 @@ class ReplicaUnderTest:
             raise Finding(
                 f"{describe(command.data)} raised {result}, after it had changed the state",
                 [f"{path}: {old} before, {new} after" for path, old, new in changed],
-                "An exception undoes nothing: do first what can fail. To allow this, pass atomic=False.",
+                "An exception does not roll back changes: validate first. To allow this, pass atomic=False.",
             )
         return result
 
-    def execute(self, command: Command) -> tuple[Any, Portrait, Portrait]:
-        """Return the result, and the portraits of the result and of the state after it."""
-        self.surroundings.forget()
+    def execute(self, command: Command) -> tuple[Any, Canonical, Canonical]:
+        """Return the result, and the canonical forms of the result and of the resulting state."""
+        self.environment.forget()
         # Only the proposer needs the result, but all replicas must return it for the comparison.
         told = msgspec.structs.replace(command, request=True)
         try:
-            with self.surroundings.entered():
+            with self.environment.entered():
                 (result,) = self.adapter.apply([told], command.index)
         except (MemoryError, RecursionError, SystemExit) as error:
             advice = "Members run out of memory or stack at different points: limit what a command may do."
             if isinstance(error, SystemExit):
-                advice = "A command must not end the process: raise another error, which the caller receives."
+                advice = (
+                    "A command must not exit the process: raise another exception, which the caller receives."
+                )
             raise Finding(
                 f"{describe(command.data)} raised {type(error).__name__}: it stops every member that runs it",
                 [str(error)],
@@ -150,15 +152,15 @@ class ReplicaUnderTest:
     def _limit(self) -> Overlap | None:
         return self._overlap if self._overlap is not None and self._overlap.applies(self.adapter) else None
 
-    def state(self) -> Portrait:
+    def state(self) -> Canonical:
         """Return the replicated state: that of `snapshot`, or else the object's attributes."""
         overlap = self._limit()
-        with self.surroundings.entered():
+        with self.environment.entered():
             if overlap is None and not self.can_snapshot and not isinstance(self.adapter, BytesAdapter):
-                return portrait(vars(self.machine))
+                return canonical(vars(self.machine))
             try:
                 return (
-                    portrait(self._snapshot())
+                    canonical(self._snapshot())
                     if overlap is None
                     else self.adapter.ask(lambda: overlap.state(self.adapter))
                 )
@@ -195,9 +197,9 @@ class ReplicaUnderTest:
     def ask(self, query: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
         """Return the result of a query; raises `CommandFailed` if the query did, and `Finding`."""
         before = self.state()
-        self.surroundings.forget()
+        self.environment.forget()
         try:
-            with self.surroundings.entered():
+            with self.environment.entered():
                 result = self.adapter.ask(lambda: run_query(self.machine, query, arguments, {}))
         except OarlockError:
             raise
@@ -208,22 +210,22 @@ class ReplicaUnderTest:
             lines = [f"{path}: {old} before, {new} after" for path, old, new in changed]
             raise Finding(
                 f"the query {self.name}.{query.__name__}{arguments!r} changed the state",
-                [*lines, f"on {self._replica}, where it was executed", *hints(self.surroundings.used)],
+                [*lines, f"on {self._replica}, where it was executed", *hints(self.environment.used)],
                 "Only one replica executes a query: anything that changes the state must be a command.",
             )
         return result
 
-    # ── snapshots ──────────────────────────────────────────────────────────────────────────────────
+    # ---- Snapshots
 
     def capture(self) -> Capture:
         try:
-            with self.surroundings.entered():
+            with self.environment.entered():
                 return self.adapter.capture()
         except CaptureFailed as failed:
             raise Finding(str(failed)) from failed
 
     def prepare(self, chunks: Iterable[bytes]) -> Any:
-        stored = list(chunks)  # if the member abandons the snapshot, this fails, and not the machine
+        stored = list(chunks)  # outside the `try`: an aborted transfer is not the machine's fault
         try:
             return self.adapter.prepare(stored)
         except OarlockError as error:
@@ -231,7 +233,7 @@ class ReplicaUnderTest:
 
     def install(self, prepared: Any, applied_index: int) -> None:
         try:
-            with self.surroundings.entered():
+            with self.environment.entered():
                 self.adapter.install(prepared, applied_index)
         except OarlockError as error:
             raise Finding(str(error)) from error
@@ -256,5 +258,5 @@ class ReplicaUnderTest:
             raise Finding(
                 f"{self.name}.restore restores another type than {self.name}.snapshot returned",
                 [lost],
-                "Only restored members have it, so their commands may return different results.",
+                "Only restored members have this type, so their commands may return different results.",
             )

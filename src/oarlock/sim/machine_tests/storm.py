@@ -1,15 +1,15 @@
 """`storm`: tests a user's state machine under crashes, power cuts, partitions and other faults.
 
-For each seed, a simulated cluster replicates the machine. At first, faults happen; then the cluster has to
-recover. The storm checks that
+For each seed, a simulated cluster replicates the machine, first under faults and then while it recovers. The
+storm checks that
 
 - all replicas return the same results and are in the same state, after every command;
-- fresh processes with other hash seeds, and machines restored from a snapshot at any time, behave the same;
+- fresh processes with different hash seeds, and machines restored from a snapshot, behave the same;
 - queries change nothing, and neither do commands that raise;
-- the clients' answers are linearizable: they fit one machine that executes one command after the other;
+- the clients' history is linearizable;
 - your own `check` holds after every command.
 
-The storm also checks Oarlock's own consensus code. If that check fails, the bug is in Oarlock.
+The storm also checks Oarlock's own consensus code; a failure of those checks is a bug in Oarlock.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from oarlock.sim.simulation import Report, Simulation
 _LINES = 15
 _MEMBERS_MAX = 7
 _UPGRADE_CHANGES = 2
-"""Additional membership changes in an upgrade, because the switch depends on who is a member."""
+"""Extra membership changes during an upgrade, because the version switch depends on the membership."""
 
 
 class StormFailed(OarlockError, AssertionError):
@@ -45,7 +45,7 @@ class StormFailed(OarlockError, AssertionError):
 
 
 class Storm(msgspec.Struct, frozen=True):
-    """The summary of a passed test: how thoroughly the simulator has tested a user's state machine."""
+    """The summary of a passed storm: how thoroughly the state machine was tested."""
 
     machine: str
     seeds: tuple[int, ...]
@@ -56,9 +56,9 @@ class Storm(msgspec.Struct, frozen=True):
     seconds: float
     """Simulated seconds."""
     unknown: int
-    """Number of commands without an answer, whose outcome the client did not learn."""
+    """Number of commands whose outcome the client never learned."""
     fresh_processes: bool
-    """Whether the commands were executed again in fresh processes."""
+    """Whether the commands were replayed in fresh processes."""
 
     def __str__(self) -> str:
         text = (
@@ -89,33 +89,34 @@ def storm(
     fresh_processes: bool | None = None,
     atomic: bool = True,
 ) -> Storm:
-    """Test a state machine under faults; prints the seeds, and raises if something is wrong.
+    """Test a state machine under faults. Prints the seeds, and raises if a check fails.
 
     Args:
-        machine: the class, or a function that makes an instance.
-        upgrade_to: a new class, which replaces the other member by member, with rollbacks. Commands are those
-            of both; queries and `check` are those of the new one.
-        commands: which commands to call: methods, whose arguments are drawn from their annotations, or pairs
-            of a method and a function of a `random.Random` that returns its arguments as a tuple. None: all.
+        machine: the class, or a factory function.
+        upgrade_to: a new class to deploy in a rolling upgrade, with rollbacks. Commands come from both
+            classes; queries and `check` apply to the new one.
+        commands: the commands to call, or None for all. Each is a method, whose arguments are generated from
+            its annotations, or a pair of a method and a function that takes a `random.Random` and returns an
+            argument tuple.
         queries: which queries to call, in the same form.
-        operations: replaces both: a function of a `random.Random` that returns an operation as a tuple:
-            ``(Counter.add, 5)``. The command of a `Machine` is bytes.
+        operations: an alternative to `commands` and `queries`: a function that takes a `random.Random` and
+            returns a call such as ``(Counter.add, 5)``, or bytes for a `Machine`.
         check: called with the machine after every command on every member. It fails if it returns False or
             raises.
-        seeds: how many, or a list of them.
-        first_seed: the first of that many seeds; None: another one every time.
-        members: size of the cluster; None: three to seven, depending on the seed.
-        seconds: simulated time with faults, followed by the recovery.
-        sessions: clients repeat commands without an answer, which are executed once. Otherwise they try once,
-            and may not learn the outcome.
-        faults: use only these kinds of the faults that a seed draws; see `oarlock.sim.engine.faults`. None:
-            all.
-        fresh_processes: execute all commands again in processes with other hash seeds. None: if they can
-            import the class, which is impossible if it is created inside a function. Never in an upgrade.
-        atomic: whether a command that raises must leave the state as it was.
+        seeds: the number of seeds, or a list of seeds.
+        first_seed: the first seed, if `seeds` is a number; random by default.
+        members: the cluster size; by default three to seven, depending on the seed.
+        seconds: the simulated duration of the faults, which is followed by recovery.
+        sessions: whether clients use sessions to retry commands exactly-once. Otherwise they send each
+            command once, and may not learn its outcome.
+        faults: the kinds of faults to allow (see `oarlock.sim.engine.faults`), or None for all.
+        fresh_processes: whether to replay all commands in processes with different hash seeds. By default,
+            they are replayed if the class is importable (not defined inside a function), except in an
+            upgrade.
+        atomic: whether a command that raises must leave the state unchanged.
 
     Raises:
-        StormFailed: the machine has a problem; an `AssertionError`.
+        StormFailed: the machine failed a check. This is an `AssertionError`.
         UsageError: the machine cannot be tested with these arguments.
     """
     chosen = _seeds(seeds, first_seed)
@@ -162,7 +163,7 @@ def storm(
 
 
 def _example(make: Any) -> Any:
-    """Return an instance of the tested class. Raises `UsageError`, also for what cannot be stored."""
+    """Return an instance of the class under test. Raises `UsageError`, also for unserializable types."""
     made: Any = make() if callable(make) else None
     if not isinstance(made, StateMachine) and not hasattr(made, "apply"):
         raise UsageError(
@@ -174,7 +175,7 @@ def _example(make: Any) -> Any:
 
 def _seeds(seeds: int | Iterable[int], first: int | None) -> list[int]:
     if isinstance(seeds, int):
-        # This uses true randomness on purpose: each storm has other seeds, which are printed.
+        # Deliberately nondeterministic: each storm tries new seeds, and prints them.
         start = random.SystemRandom().randrange(1_000_000) if first is None else first
         seeds = range(start, start + seeds)
     elif first is not None:
@@ -207,10 +208,9 @@ def _plan(
     parameters = msgspec.structs.replace(
         plan.parameters, members=members or plan.parameters.members, safety_seconds=seconds
     )
-    chance = random.Random(f"{seed}/changes")
+    rng = random.Random(f"{seed}/changes")
     more = [
-        Fault(at=chance.uniform(0.1, 0.7) * seconds, kind="change", amount=chance.random())
-        for _ in range(changes)
+        Fault(at=rng.uniform(0.1, 0.7) * seconds, kind="change", amount=rng.random()) for _ in range(changes)
     ]
     drawn = sorted([*plan.faults, *more], key=lambda fault: fault.at) if more else plan.faults
     kept = tuple(fault for fault in drawn if fault.at < seconds and (faults is None or fault.kind in faults))

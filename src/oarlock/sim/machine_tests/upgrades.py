@@ -1,7 +1,8 @@
-"""`Upgrade`: deploys a new class in a simulation, member by member, and now and then rolls one back.
+"""`Upgrade`: a simulated rolling upgrade to a new class, with occasional rollbacks.
 
-Members that are added get either class. Old code that meets the switch or a newer snapshot must refuse it,
-and then gets the new class, as from an operator. At the end of the faults, all members get it.
+Newly added members get either class. Old code that encounters the version switch or a newer snapshot must
+reject it, and is then upgraded, as an operator would do. All members are upgraded by the end of the safety
+phase.
 """
 
 from __future__ import annotations
@@ -14,21 +15,21 @@ from oarlock.machine.parts import parts_of
 from oarlock.raft import Index, NodeId
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
-from oarlock.sim.machine_tests.canonical_form import Portrait, portrait
+from oarlock.sim.machine_tests.canonical_form import Canonical, canonical
 from oarlock.sim.machine_tests.ledger import Finding
 
 Make = Callable[[], StateMachine]
 
 _ROLLBACK_SHARE = 0.25
 _STEPS_PER_MEMBER = 3
-"""About as many restarts of each member happen while there are faults."""
+"""Approximate number of restarts per member during the safety phase."""
 _DOWN_SECONDS = 0.1
 
 
 class Overlap:
     """The results and parts that two classes have in common, which must be equal until the switch.
 
-    They have the same annotated type in both.
+    A result or part is common if it has the same annotated type in both classes.
     """
 
     def __init__(self, old: MachineAdapter, new: MachineAdapter) -> None:
@@ -43,32 +44,30 @@ class Overlap:
         }
 
     def applies(self, adapter: MachineAdapter) -> bool:
-        """Whether old code may be at this point of the log."""
+        """Whether old code may still be running at this log position."""
         return not self._has_switch or adapter.version <= self._old_version
 
     def has_result(self, name: str) -> bool:
         return name not in self._reshaped
 
-    def state(self, adapter: MachineAdapter) -> Portrait:
+    def state(self, adapter: MachineAdapter) -> Canonical:
         machine: Any = adapter.machine
         if not adapter.can_snapshot:
-            return portrait({name: each for name, each in vars(machine).items() if name in self._attributes})
+            return canonical({name: each for name, each in vars(machine).items() if name in self._attributes})
         parts: dict[str, Any] = {"": machine, **parts_of(machine)}
-        return portrait({name: part.snapshot() for name, part in parts.items() if name in self._parts})
+        return canonical({name: part.snapshot() for name, part in parts.items() if name in self._parts})
 
 
 class Upgrade:
     """The deployment of a new class in one simulation.
 
     Attributes:
-        restarts: Number of deployments to single members, including rollbacks.
-        ran_new: The members that have ever taken part with the new class.
+        ran_new: The members that have ever participated with the new class.
     """
 
     def __init__(self, old: Make, new: Make) -> None:
         self.old, self._new = old, new
         self.overlap = Overlap(MachineAdapter(old()), MachineAdapter(new()))
-        self.restarts = 0
         self._cluster: Cluster | None = None
         self._upgraded: dict[str, bool] = {}
         """Whether each machine has the new class for its next process."""
@@ -79,26 +78,26 @@ class Upgrade:
         """Schedule the restarts. Until then, all members have the old class."""
         if self._cluster is not None:
             return
-        self._cluster, self._chance = cluster, cluster.world.stream("upgrade")
+        self._cluster, self._rng = cluster, cluster.world.stream("upgrade")
         self._upgraded = dict.fromkeys(cluster.members, False)
         seconds = cluster.parameters.safety_seconds
         for _ in range(_STEPS_PER_MEMBER * len(cluster.members)):
-            cluster.world.at(self._chance.uniform(0.1, 0.8) * seconds, self._step, cluster)
+            cluster.world.at(self._rng.uniform(0.1, 0.8) * seconds, self._step, cluster)
         cluster.world.at(0.99 * seconds, self._finish, cluster)
 
     def code_for(self, name: str) -> Make:
         """Return the class of a machine's next process."""
         if self._cluster is not None and name not in self._upgraded:
-            self._upgraded[name] = self._over or self._chance.random() < 0.5
+            self._upgraded[name] = self._over or self._rng.random() < 0.5
         return self._new if self._upgraded.get(name) else self.old
 
     def refused(self, name: str) -> None:
-        """Give the new class to a member whose old code has refused to continue."""
+        """Upgrade a member whose old code has halted."""
         if self._cluster is not None:
             self._cluster.world.soon(self._deploy, self._cluster.members[name], True, True)
 
     def check_switch(self, name: str, index: Index) -> None:
-        """Raise `Finding` unless all members at the switch have had the new class."""
+        """Raise `Finding` unless every member at the version switch has run the new class."""
         runtime = None if self._cluster is None else self._cluster.members[name].runtime
         if runtime is None:
             return  # another member checks it
@@ -109,10 +108,10 @@ class Upgrade:
             )
 
     def _step(self, cluster: Cluster) -> None:
-        back = self._chance.random() < _ROLLBACK_SHARE
+        back = self._rng.random() < _ROLLBACK_SHARE
         members = [each for each in cluster.members.values() if self._upgraded.get(each.name, False) == back]
         if members:
-            self._deploy(self._chance.choice(members), not back, self._chance.random() < 0.5)
+            self._deploy(self._rng.choice(members), not back, self._rng.random() < 0.5)
 
     def _finish(self, cluster: Cluster) -> None:
         self._over = True
@@ -124,7 +123,6 @@ class Upgrade:
 
     def _deploy(self, member: SimMember, new: bool, kill: bool) -> None:
         self._upgraded[member.name] = new
-        self.restarts += 1
         member.log("start", f"gets the {'new' if new else 'old'} class")
         if member.alive:  # otherwise, a fault or the supervisor starts it
             member.kill() if kill else member.stop()

@@ -1,9 +1,8 @@
 """The simulated clients of a user's state machine, with or without client sessions.
 
 The clients call the machine's commands and queries. Every replica is a `ReplicaUnderTest`, which is compared
-with the other replicas after every command. At the end of the simulation, all commands are executed again.
-Between them, the machine is sometimes replaced by a new one, which is restored from the old one's snapshot.
-The results must be the same.
+with the others after every command. At the end, all commands are replayed with snapshots and restores at
+random points, and must give the same results.
 """
 
 from __future__ import annotations
@@ -71,17 +70,16 @@ class MachineWorkload:
     Args:
         make: returns a new instance of the user's state machine.
         operations: draws the commands and queries that the clients call.
-        sessions: whether clients use sessions. With a session, a client repeats a command until it is
-            answered, and the command is executed only once. Without one, it sends each command once, and may
-            not learn the outcome.
+        sessions: whether clients use sessions. With a session, a client retries a command until it gets a
+            response, and the command executes only once. Without one, it sends each command once and may not
+            learn the outcome.
         check: the user's own check, called with the machine after every command on every member.
-        atomic: whether a command that raises must leave the state as it was.
-        old: returns an instance of the class with which the cluster begins, to be upgraded to `make`.
+        atomic: whether a command that raises must leave the state unchanged.
+        old: returns an instance of the class that the cluster starts with, before it is upgraded to `make`.
 
     Attributes:
         ledger: all commands that the replicas have executed, with their results.
-        found: the first problem that was found with the machine, or with the arguments of a call. None:
-            there is none so far.
+        found: the first problem found with the machine or with a call's arguments, or None.
     """
 
     def __init__(
@@ -120,7 +118,7 @@ class MachineWorkload:
     def make_machine(self, directory: Path) -> Machine:
         loop = asyncio.get_running_loop()
         if not isinstance(loop, ProcessLoop):
-            raise UsageError("a simulated member lives in a simulated process")
+            raise UsageError("a simulated member must run in a simulated process")
         self._started += 1
         self.ledger.started(loop.name)
         make = self._make if self.upgrade is None else self.upgrade.code_for(loop.name)
@@ -140,7 +138,7 @@ class MachineWorkload:
         return replica
 
     def member_started(self, member: SimMember) -> None:
-        """Let a member take part in the switch, and write a snapshot at its end, as a `Replica` does."""
+        """Start the version rollout and enable the snapshot on shutdown, as a `Replica` does."""
         replica = self._replicas[member.name]
         if member.runtime is not None and (self.upgrade is not None or replica.adapter.code_version > 1):
             member.run_beside(Rollout(member.runtime, replica.adapter).run())
@@ -150,13 +148,13 @@ class MachineWorkload:
             self.upgrade.ran_new.add(member.id)
 
     def _report(self, found: Finding | UsageError) -> None:
-        """End the run, in whichever process the problem is noticed."""
+        """Fail the run, from whichever process detected the problem."""
         if self.found is None:
             self.found = found
         loop = asyncio.get_running_loop()
         loop.call_exception_handler({"message": "the user's machine", "exception": found})
 
-    # ── the server's side ──────────────────────────────────────────────────────────────────────────
+    # ---- Server side
 
     def serve(
         self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
@@ -188,7 +186,7 @@ class MachineWorkload:
             return
         answer(_answered(member, result, None))
 
-    # ── the clients' side ──────────────────────────────────────────────────────────────────────────
+    # ---- Client side
 
     async def client(self, client: Client) -> None:
         if self.upgrade is not None:
@@ -238,7 +236,7 @@ class MachineWorkload:
         again: bool = False,
         target: str | None = None,
     ) -> None:
-        """Send a request and record it; with `again`, which is safe in a session, until it is answered."""
+        """Send and record a request. With `again`, which is safe in a session, retry until it succeeds."""
         text = f"{method.__name__}({', '.join(show(argument) for argument in arguments)})"
         unknown = False
         with client.calling(text, method.__name__, arguments, reads=isinstance(request, Query)) as call:
@@ -262,26 +260,26 @@ class MachineWorkload:
             asked.append(Request(method, arguments, call.called, client.now, told))
 
     async def final(self, client: Client) -> None:
-        for member in client.cluster.taking_part():
-            # The simulation fails if the switch does not come.
-            while member in client.cluster.taking_part() and self._replicas[member.name].awaits_switch:
+        for member in client.cluster.participants():
+            # The simulation times out if the version switch never happens.
+            while member in client.cluster.participants() and self._replicas[member.name].awaits_switch:
                 await client.think()
-        for member in client.cluster.taking_part():
+        for member in client.cluster.participants():
             for query, draw in self._operations.queries:
                 arguments = self._operations.arguments((query, draw), client.random)
                 request = Query(query.__name__, arguments)
                 await self._call(client, query, arguments, request, again=True, target=member.name)
 
-    # ── the verdict ────────────────────────────────────────────────────────────────────────────────
+    # ---- Verdict
 
     def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
         try:
             restoring(self._make, self._modules, self.ledger, self._seed, overlap=self._overlap)
-            trial = ReplicaUnderTest(
+            replica = ReplicaUnderTest(
                 self._make, replica="the machine", number=0, modules=self._modules, overlap=self._overlap
             )
-            with closing(trial):
-                check_order(trial, self.ledger, self._commands, self._queries)
+            with closing(replica):
+                check_order(replica, self.ledger, self._commands, self._queries)
         except Finding as found:
             self.found = found
             return HistoryVerdict(found.headline)
@@ -289,9 +287,9 @@ class MachineWorkload:
 
 
 class _Replica(ReplicaUnderTest):
-    """A tested replica that also reports problems of the user's machine to the `MachineWorkload`.
+    """A replica under test that also reports findings to the `MachineWorkload`.
 
-    Without that, the member's runtime would treat such problems as failures of the member.
+    Otherwise, the runtime would treat a finding as a failure of the member.
     """
 
     def __init__(

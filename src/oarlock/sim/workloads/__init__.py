@@ -1,4 +1,4 @@
-"""Workloads: what simulated clients request, and the models that know the right answers.
+"""Workloads: the simulated clients' requests, and reference models to check the responses.
 
 `workload` defines the interface of a workload. Three modules implement it:
 

@@ -1,7 +1,8 @@
 """A simulated client's session: each command is executed once, whichever members it is sent to.
 
-This is the client's side of a session (dissertation 6.3). It follows the same rules as
-`oarlock.library.session.Session`, but can use any member, and can send one command to two members at once.
+This is the client side of a session (dissertation 6.3). It follows the same rules as
+`oarlock.library.session.Session`, but can use any member, and can send one command to two members
+concurrently.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from oarlock.sim.workloads.workload import Client, Unanswered
 
 _PAUSE = 0.02
 _TWICE = 0.1
-"""Share of attempts that are sent to two members at once."""
+"""Fraction of attempts that are sent to two members concurrently."""
 
 
 class Submit(msgspec.Struct, frozen=True):
@@ -34,7 +35,7 @@ class ClientSession:
     """The session of one simulated client, in which each command is executed once.
 
     Args:
-        timeout: the session expires if it is not used for this number of seconds.
+        timeout: the idle time in seconds after which the session expires.
 
     Attributes:
         ended: why the session cannot be used any more; "" if it can.
@@ -49,7 +50,7 @@ class ClientSession:
         self._outstanding: dict[int, None] = {}
 
     async def open(self) -> bool:
-        """Open a session; returns whether that succeeded. One whose answer was lost is unused and expires."""
+        """Try to open a session. If the response is lost, the session stays unused and expires."""
         try:
             self.id = await self._client.ask(Submit(encode_open(int(self.timeout * 1000))))
         except Unanswered:
@@ -57,7 +58,7 @@ class ClientSession:
         return self.id != 0
 
     async def close(self) -> None:
-        """Close the session; if no answer arrives, it expires."""
+        """Close the session. If the request fails, the session expires instead."""
         self.ended = "it was closed"
         await self._management(encode_close(self.id))
 
@@ -65,22 +66,21 @@ class ClientSession:
         """Keep the session from expiring."""
         await self._management(encode_keep_alive(self.id))
 
-    async def submit(self, command: Callable[..., Any], arguments: tuple[Any, ...], patience: float) -> Any:
-        """Have a command executed once, however often it has to be sent.
+    async def submit(self, command: Callable[..., Any], arguments: tuple[Any, ...], timeout: float) -> Any:
+        """Execute a command exactly once, retrying as needed.
 
         Args:
-            patience: seconds after which the client gives up.
+            timeout: seconds after which the client stops retrying.
 
         Raises:
-            Unanswered: with `unknown`, the command was executed once or not at all; otherwise it certainly
-                was not.
-            Contradiction: the command was answered twice, with different results.
+            Unanswered: with `unknown`, the command was executed at most once; otherwise it was not executed.
+            Contradiction: the command got two responses with different results.
         """
         serial = self._next_serial
         self._next_serial += 1
         self._outstanding[serial] = None
-        deadline = self._client.now + patience
-        in_doubt = False
+        deadline = self._client.now + timeout
+        maybe_executed = False
         try:
             while True:
                 lowest = next(iter(self._outstanding))
@@ -88,11 +88,11 @@ class ClientSession:
                 try:
                     return await self._try(Submit(data))
                 except Unanswered as error:
-                    in_doubt |= error.unknown
+                    maybe_executed |= error.unknown
                     if error.kind == "SessionExpired":
                         self.ended = str(error)
                     if self.ended or self._client.now >= deadline:
-                        raise Unanswered(str(error), unknown=in_doubt, kind=error.kind) from None
+                        raise Unanswered(str(error), unknown=maybe_executed, kind=error.kind) from None
                 await asyncio.sleep(_PAUSE)
         finally:
             del self._outstanding[serial]

@@ -4,7 +4,7 @@ Values are unique, so a read shows which write it saw. A swap puts a key if the 
 client last saw it. Otherwise, the swap gets the key. There are three kinds of gets:
 
 - A *linearizable* get returns the latest value.
-- A *serializable* get returns the value that the member has at the moment, however old it is.
+- A *serializable* get returns the member's local value, however stale.
 - A get with *bounded staleness* may return an old value, but only for a limited time after it was replaced.
 
 After the run, the workload checks that
@@ -38,9 +38,7 @@ from oarlock.sim.workloads.model_kv import KvModel, Pair
 from oarlock.sim.workloads.workload import Answer, Client, failed, read
 
 MAP_BYTES = 256 << 10
-"""Initial size of a store's file. A large one would take up most of a simulated start, and a small one has to
-grow.
-"""
+"""Initial map size of a store: small, so that startup is fast and the map has to grow."""
 
 Target = Literal["value", "version", "mod_revision", "create_revision"]
 _TARGETS: dict[Target, rpc_pb2.Compare.CompareTarget.ValueType] = {
@@ -55,7 +53,7 @@ class Put(msgspec.Struct, frozen=True):
     key: str
     value: str
     previous: bool = False
-    """Whether to return the previous pair."""
+    """Whether to return the previous key-value pair."""
 
 
 class Delete(msgspec.Struct, frozen=True):
@@ -82,12 +80,12 @@ Change = Put | Delete | Cas
 
 
 class Response(msgspec.Struct, frozen=True):
-    """A simulated member's answer to a put, get, deletion or swap."""
+    """A simulated member's response to a put, get, delete or swap."""
 
     revision: int
     """The store's revision after the operation."""
     pair: Pair | None = None
-    """The pair that was read: by a get or a failed swap; or, if requested, the one that was replaced."""
+    """The key-value pair read by a get or a failed swap or, if requested, the one that was replaced."""
     done: int = 1
     """Number of changed keys, where the request does not determine it."""
 
@@ -101,7 +99,7 @@ class ServedRead(msgspec.Struct, frozen=True):
 
 
 class KvWorkload:
-    """Simulated clients that put, get, delete and swap keys, and the checks of their answers.
+    """Simulated clients that put, get, delete and swap keys, and the checks of their responses.
 
     Implements `oarlock.sim.workloads.workload.Workload`.
     """
@@ -110,7 +108,7 @@ class KvWorkload:
         self.looks: list[ServedRead] = []
         self._serial = 0
         self._asked: dict[bytes, Change] = {}
-        """The meaning of each command."""
+        """The request behind each encoded command."""
         self._seen: dict[tuple[int, str], Pair] = {}
         """By client and key: the pair that the client last saw."""
         self._latest: dict[str, int] = {}
@@ -120,7 +118,7 @@ class KvWorkload:
     def make_machine(self, directory: Path) -> Machine:
         return Store.open(directory, map_bytes=MAP_BYTES)
 
-    # ── the server's side ──────────────────────────────────────────────────────────────────────────
+    # ---- Server side
 
     def serve(
         self, member: SimMember, runtime: Runtime, request: Get | Change, answer: Callable[[Answer], None]
@@ -130,7 +128,7 @@ class KvWorkload:
             self._asked[command] = request
             runtime.propose(command, lambda result, error: answer(_answer(result, error)))
         elif request.how == "serializable":
-            told = self._look(member, request.key)
+            told = self._serve_read(member, request.key)
             process = f"process {member.starts} of {member.name}"
             latest = self._latest.get(process, 0)
             if told.revision < latest:
@@ -141,17 +139,17 @@ class KvWorkload:
             answer(Answer(told))
         else:
             staleness = member.parameters.election_timeout if request.how == "stale" else 0.0
-            look = partial(self._look, member, request.key)
+            look = partial(self._serve_read, member, request.key)
             read(member, runtime, look, answer, max_staleness=staleness)
 
-    def _look(self, member: SimMember, key: str) -> Response:
+    def _serve_read(self, member: SimMember, key: str) -> Response:
         watched: Any = member.machine
         store: Store = watched.machine
         told = Response(store.revision, _pair(store.get(key.encode())))
         self.looks.append(ServedRead(member.name, key, told))
         return told
 
-    # ── the clients' side ──────────────────────────────────────────────────────────────────────────
+    # ---- Client side
 
     async def client(self, client: Client) -> None:
         while not client.stopping:
@@ -179,11 +177,11 @@ class KvWorkload:
 
     async def final(self, client: Client) -> None:
         for number in range(client.parameters.keys):
-            for member in client.cluster.taking_part():
+            for member in client.cluster.participants():
                 await client.insist(member, partial(self._ask, client, Get(f"k{number}"), member.name))
 
     async def _ask(self, client: Client, request: Get | Change, target: str | None = None) -> bool:
-        """Send a request; returns whether there was an answer."""
+        """Send a request, and return whether it got a response."""
         reads = isinstance(request, Get)
         name = request.how if isinstance(request, Get) else type(request).__name__.lower()
         arguments: tuple[Any, ...] = (request.value,) if isinstance(request, Put) else ()
@@ -201,7 +199,7 @@ class KvWorkload:
             client.returned(call, _recorded(request, told), text, alone=alone)
         return call.returned is not None
 
-    # ── the verdict ────────────────────────────────────────────────────────────────────────────────
+    # ---- Verdict
 
     def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
         calls = [call for call in recorder.calls if call.name in ("put", "cas", "delete", "get")]
@@ -249,7 +247,7 @@ def command_of(request: Change) -> bytes:
 
 
 def _execute(model: KvModel, request: Change) -> Response:
-    """Execute a change on the model; returns the correct answer."""
+    """Execute a change on the model, and return the expected response."""
     before = model.states[-1].get(request.key)
     match request:
         case Put(key, value, previous):
@@ -272,7 +270,7 @@ def _answer(result: Any, error: BaseException | None) -> Answer:
 
 
 def _told(result: Any) -> Any:
-    """Convert the store's result to an answer; an error stays as it is."""
+    """Convert the store's result to a `Response`, passing errors through."""
     match result:
         case TxnResult():
             found = [] if result.succeeded else result.results[0].kvs
@@ -292,7 +290,7 @@ def _pair(record: bytes | None) -> Pair | None:
 
 
 def _recorded(request: Get | Change, told: Response) -> dict[str, Any]:
-    """Convert an answer for `oarlock.linearizability.KV`."""
+    """Convert a response to the format of `oarlock.linearizability.KV`."""
     pair = msgspec.to_builtins(told.pair)
     match request:
         case Get():

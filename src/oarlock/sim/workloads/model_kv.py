@@ -1,8 +1,8 @@
-"""A reference model of a key-value store with revisions, to check the answers in a simulation.
+"""A reference model of a key-value store with revisions, for checking simulated responses.
 
-The model follows etcd's documentation and shares no code with `oarlock.server.kv`: it simply stores all keys
-at each revision, as one dictionary. It executes the commands that a simulated cluster has committed, and so
-knows the one correct answer to every command and every read.
+The model follows etcd's documentation and shares no code with `oarlock.server.kv`: it simply keeps one dict
+of all keys per revision. By executing the commands that the cluster committed, it computes the only correct
+response to every command and read.
 """
 
 from __future__ import annotations

@@ -1,16 +1,17 @@
-"""Simulates clients that use a `StateMachine` through client sessions, and checks their answers.
+"""Simulates clients that use a `StateMachine` through client sessions, and checks their responses.
 
-Each client has several commands in flight in one session. It repeats each command at other members until it
-has an answer, and sometimes sends it to two members at once. Some sessions expire, and some are closed.
+Each client has several commands in flight in one session. It retries each command at other members until it
+gets a response, and sometimes sends it to two members concurrently. Some sessions expire, and some are
+closed.
 
 The state machine is `Vault`. It has registers, a list of notes, and accounts with money. After the run, the
 workload checks that
 
 - the registers' history is linearizable (`oarlock.linearizability` checks this);
-- a note appears once if the client got an answer, never if the request certainly failed, and at most once if
-  the outcome is unknown;
+- a note appears once if the client got a response, never if the request definitely failed, and at most once
+  if the outcome is unknown;
 - there are no other notes;
-- if one request ended before another began, its note comes first;
+- if one request completed before another started, its note comes first;
 - money is neither created nor lost;
 - a command always has the same result, even if several members answer it;
 - the members' states and sessions are equal in the end.
@@ -46,12 +47,12 @@ from oarlock.sim.workloads.vault import ACCOUNTS, TOTAL, Vault
 from oarlock.sim.workloads.workload import Answer, Client, Unanswered, failed, read
 
 _LANES = 3
-"""Most commands of one client that are in flight at once."""
-_NAP = 0.01
-"""Share of commands before which a client sleeps until its session has expired."""
+"""Maximum number of commands in flight per client."""
+_IDLE_SHARE = 0.01
+"""Fraction of commands before which a client sleeps until its session has expired."""
 _CLOSE = 0.01
 _TIMEOUTS = (0.5, 2.0, 60.0)
-_PATIENCE = 3
+_TIMEOUT_FACTOR = 3
 
 
 class Query(msgspec.Struct, frozen=True):
@@ -62,13 +63,13 @@ class Query(msgspec.Struct, frozen=True):
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """The answer to a command that was executed and raised an error."""
+    """The response to a command that was executed and raised an exception."""
 
     text: str
 
 
 class SessionsWorkload:
-    """Simulated clients that use a `StateMachine` through sessions, and the checks of their answers.
+    """Simulated clients that use a `StateMachine` through sessions, and the checks of their responses.
 
     Implements `oarlock.sim.workloads.workload.Workload`.
     """
@@ -80,7 +81,7 @@ class SessionsWorkload:
     def make_machine(self, directory: Path) -> Machine:
         return MachineAdapter(Vault())
 
-    # ── the server's side ──────────────────────────────────────────────────────────────────────────
+    # ---- Server side
 
     def serve(
         self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
@@ -91,7 +92,7 @@ class SessionsWorkload:
         else:
             runtime.propose(request.data, lambda result, error: answer(_answer(result, error)), request=True)
 
-    # ── the clients' side ──────────────────────────────────────────────────────────────────────────
+    # ---- Client side
 
     async def client(self, client: Client) -> None:
         while not client.stopping:
@@ -102,14 +103,14 @@ class SessionsWorkload:
                 client.log("reply", f"session {session.id}: {session.ended or 'abandoned'}")
 
     async def _send_requests(self, client: Client, session: ClientSession, lane: int) -> None:
-        """Send one request after the other, until the session has ended."""
+        """Send requests sequentially until the session ends."""
         while not (client.stopping or session.ended):
             await client.think()
             dice = client.random.random()
-            if dice < _NAP:
+            if dice < _IDLE_SHARE:
                 await asyncio.sleep(min(session.timeout, 3.0) * 1.2)
                 await session.keep_alive()
-            elif dice < _NAP + _CLOSE and not lane:
+            elif dice < _IDLE_SHARE + _CLOSE and not lane:
                 await session.close()
             elif dice < 0.3:
                 await self._query(client, f"{client.number}/{lane}", "read", self._register(client))
@@ -123,18 +124,18 @@ class SessionsWorkload:
 
     def _draw(self, client: Client) -> tuple[Callable[..., Any], str | None, tuple[Any, ...]]:
         """Draw a command, the register that it concerns, and its arguments."""
-        chance = client.random
-        kind = chance.randrange(4)
+        rng = client.random
+        kind = rng.randrange(4)
         self._number += 1
         if kind == 0:
-            source, target = chance.sample(ACCOUNTS, 2)
-            return Vault.transfer, None, (source, target, chance.randint(1, 60))
+            source, target = rng.sample(ACCOUNTS, 2)
+            return Vault.transfer, None, (source, target, rng.randint(1, 60))
         if kind == 1:
             return Vault.note, None, (self._number,)
         register = self._register(client)
         if kind == 2:
             return Vault.write, register, (register, self._number)
-        old = client.seen.get(register) if chance.random() < 0.8 else None
+        old = client.seen.get(register) if rng.random() < 0.8 else None
         return Vault.cas, register, (register, old, self._number)
 
     async def _command(self, client: Client, session: ClientSession, name: str) -> None:
@@ -142,9 +143,9 @@ class SessionsWorkload:
         label, own = command.__name__, arguments if register is None else arguments[1:]
         text = f"{label}({', '.join(map(repr, arguments))})"
         with client.calling(text, label, own, key=register, lane=name) as call:
-            patience = _PATIENCE * client.parameters.request_timeout
+            timeout = _TIMEOUT_FACTOR * client.parameters.request_timeout
             try:
-                result = await session.submit(command, arguments, patience)
+                result = await session.submit(command, arguments, timeout)
             except Contradiction as error:
                 self._wrong(f"exactly once: {text} was answered twice, with {error}")
                 raise Unanswered(str(error), unknown=True) from None
@@ -155,7 +156,7 @@ class SessionsWorkload:
     async def _query(
         self, client: Client, name: str, query: str, register: str | None, target: str | None = None
     ) -> bool:
-        """Send a query; returns whether there was an answer."""
+        """Send a query, and return whether it got a response."""
         text = f"{query} {register or ''}".strip()
         with client.calling(text, query, (), key=register, lane=name, reads=True) as call:
             arguments = () if register is None else (register,)
@@ -169,7 +170,7 @@ class SessionsWorkload:
 
     async def final(self, client: Client) -> None:
         lane = str(client.number)
-        for member in client.cluster.taking_part():
+        for member in client.cluster.participants():
             reads = [("read", f"r{number}") for number in range(client.parameters.keys)]
             for query, register in [*reads, ("balances", None)]:
                 ask = partial(self._query, client, lane, query, register, member.name)
@@ -179,7 +180,7 @@ class SessionsWorkload:
         if self._problem is None:
             self._problem = problem
 
-    # ── the verdict ────────────────────────────────────────────────────────────────────────────────
+    # ---- Verdict
 
     def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
         problem = self._problem or self._judge_notes(recorder, cluster) or unequal(cluster.running())
@@ -197,7 +198,7 @@ class SessionsWorkload:
 
 
 def judge_notes(calls: list[Call], notes: list[int]) -> str | None:
-    """Return what is wrong with a list that these calls should have made; None: nothing."""
+    """Describe how the list of notes contradicts these calls, or return None."""
     places: dict[int, int] = {}
     for place, number in enumerate(notes, 1):
         if number in places:

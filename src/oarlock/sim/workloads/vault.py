@@ -1,4 +1,4 @@
-"""A state machine to test client sessions. Each of its parts reveals another kind of error.
+"""A state machine for testing client sessions. Each part exposes a different kind of bug.
 
 - *Accounts*: money is moved but never created or lost, so the total never changes.
 - *Registers* are read, written, and compared and swapped. A stale read or a lost write shows in the results.

@@ -1,14 +1,14 @@
 """Workloads: which state machine a simulated cluster replicates, and what its clients request.
 
-A workload has two sides. `Workload.serve` is the server's side: it answers one request at one member, with
-the code that real members use. `Workload.client` is a coroutine that sends one request after the other, and
-records each call and its outcome. When the run is over, `Workload.judge` checks these records.
+A workload has two sides. `Workload.serve` handles one request at one member, using production code.
+`Workload.client` is a coroutine that sends requests sequentially and records each call and its outcome. After
+the run, `Workload.judge` checks these records.
 
 A request has one of three outcomes:
 
-- There is an answer.
-- The request failed and certainly changed nothing.
-- There is no answer, so nobody knows whether the request was executed.
+- It succeeds with a response.
+- It fails and definitely has no effect.
+- It gets no response, so its outcome is unknown.
 """
 
 from __future__ import annotations
@@ -31,22 +31,22 @@ from oarlock.sim.engine.network import Refused, Reply
 
 CLIENT_PORT = "client"
 CLIENTS = "c"
-"""The clients' host. Faults may cut it off from members, but not stop it."""
+"""The clients' host. Faults may partition it from members, but never stop it."""
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A simulated member's answer to a client: a result or an error."""
+    """A simulated member's response to a client: a result or an error."""
 
     result: Any = None
     error: str = ""
     unknown: bool = False
-    """With an error: whether the request may have been executed, or may still be."""
+    """For an error, whether the request may have been executed, or still may be."""
     kind: str = ""
-    """With an error: the name of its type, if it is one of `oarlock.errors`."""
+    """For an error from `oarlock.errors`, the name of its type."""
 
 
 class Unanswered(Exception):
-    """A simulated client's request got no answer, or only an error.
+    """A simulated client's request timed out or failed.
 
     Attributes:
         unknown: whether the request may have been executed, or may still be executed later.
@@ -60,7 +60,7 @@ class Unanswered(Exception):
 
 
 class Workload(Protocol):
-    """A state machine for a simulated cluster, the clients that use it, and the checks of their answers."""
+    """A state machine for a simulated cluster, its clients, and the checks of their responses."""
 
     def make_machine(self, directory: Path) -> Machine:
         """Create or open a member's state machine, for a new process."""
@@ -68,23 +68,23 @@ class Workload(Protocol):
     def serve(
         self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
     ) -> None:
-        """Answer one request in the member's process; calls `answer` once, immediately or later."""
+        """Handle one request in the member's process, calling `answer` once, immediately or later."""
 
     async def client(self, client: Client) -> None:
-        """Send requests until the run is over: until `client.stopping`."""
+        """Send requests until `client.stopping` is set."""
 
     async def final(self, client: Client) -> None:
         """Read everything after the cluster has recovered, so that lost data is noticed."""
 
     def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
-        """Judge the history, and the members' final data."""
+        """Check the history and the members' final data."""
 
 
 class Client:
     """A simulated client, which sends requests, draws random values, waits and records calls.
 
     Attributes:
-        number: identifies the client. The first one has 0.
+        number: the client's number, starting at 0.
         stopping: whether the client must finish the current request and send no more.
         seen: what the client last saw of each key: its value or its revision, depending on the workload.
     """
@@ -120,7 +120,7 @@ class Client:
         lane: str = "",
         reads: bool = False,
     ) -> Iterator[Call]:
-        """Record a call, and that it failed if the block raises `Unanswered`, which ends here.
+        """Record a call. If the block raises `Unanswered`, record the failure and suppress the exception.
 
         Args:
             text: describes the call in the event log.
@@ -137,29 +137,29 @@ class Client:
             self.log("fail", f"{text}: {error}")
 
     def returned(self, call: Call, result: Any, text: str, *, alone: bool = False) -> None:
-        """Record the answer to a call. `alone`: the member gave it without asking other members."""
+        """Record a response. `alone` means that the member served it without contacting its peers."""
         self.recorder.returned(call, result, self.now, alone=alone)
         self.log("reply", text)
 
     async def insist(self, member: SimMember, ask: Callable[[], Awaitable[object]]) -> None:
-        """Ask a member until `ask` returns something true, or the member is removed."""
+        """Retry `ask` until it returns a true value or the member is removed."""
         while not await ask():
             await self.think()
-            if member not in self.cluster.taking_part():
+            if member not in self.cluster.participants():
                 break
 
     async def ask(self, request: Any, *, target: str | None = None) -> Any:
-        """Have a member execute a request: `target`, or by default the previous member or a random one.
+        """Send a request to `target`; by default, to the previous member or a random one.
 
         Raises:
-            Unanswered: there is no result.
+            Unanswered: the request timed out or failed.
         """
         names = list(self.cluster.members)
         if target is None and (self._target not in names or self.random.random() < 0.1):
             self._target = self.random.choice(names)
         name = self._target if target is None else target
         try:
-            # Wait longer than the member does before it gives up, so that the client receives the reason.
+            # Outlast the member's own timeout, so that the client receives the reason for a failure.
             answer = await self.cluster.network.call(
                 CLIENTS, name, CLIENT_PORT, request, self.parameters.request_timeout * 1.5
             )
@@ -176,7 +176,7 @@ class Client:
 
 
 def serving(workload: Workload) -> Callable[[SimMember], None]:
-    """Return the function with which a member's process answers clients."""
+    """Return the callback that starts serving clients in a member's process."""
 
     def serve(member: SimMember) -> None:
         def handle(source: str, request: Any, answer: Reply) -> None:
@@ -193,7 +193,7 @@ def serving(workload: Workload) -> Callable[[SimMember], None]:
 
 
 def failed(error: BaseException) -> Answer:
-    """Convert an error to an answer."""
+    """Convert an error to an `Answer`."""
     kind = type(error).__name__
     if isinstance(error, OutcomeUnknown) or not isinstance(error, OarlockError):
         unknown = True

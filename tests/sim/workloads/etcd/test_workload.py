@@ -50,11 +50,11 @@ def test_all_kinds_of_etcd_requests_are_made(run: PassedRun) -> None:
         "Grant",
         "Renew",
         "Revoke",
-        "EndDue",
+        "ExpireDueLeases",
         "Compact",
-        "Listen",
+        "WatchAll",
         "Read",
-        "Switch",
+        "SetAuthEnabled",
         "Alarm",
     } <= names
     told = [look.told for look in run.workload._evidence.looks if look.read.revision]
@@ -66,7 +66,7 @@ def test_an_answer_that_differs_from_the_log_is_noticed(run: PassedRun) -> None:
     renewal.result = msgspec.structs.replace(renewal.result, ttl=renewal.result.ttl + 1)
     problem = run.judge().problem
     assert problem is not None
-    assert problem.startswith("a client received Told(")
+    assert problem.startswith("a client received Response(")
 
 
 def test_a_failed_change_that_was_executed_is_noticed(run: PassedRun) -> None:

@@ -1,4 +1,4 @@
-"""Checks a simulation with etcd clients: replays the log on a reference model, and compares every answer."""
+"""Checks the etcd workload: replays the log on a reference model, and compares every response."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from oarlock.sim.workloads.etcd.requests import (
 from oarlock.sim.workloads.etcd.service import Evidence, ServedRead, store_of
 
 Logged = dict[Change, list[tuple[int, Response]]]
-"""Change → its places in the log, and their results."""
+"""Change → its log indexes, with the result at each."""
 
 
 def problem_of(evidence: Evidence, recorder: Recorder, cluster: Cluster) -> str | None:
-    """Return what is wrong, in one line; None: nothing."""
+    """Describe the first problem in one line, or return None."""
     logged: Logged = {}
     return _replay(evidence, cluster, logged) or _compare_answers(recorder, logged)
 
@@ -61,13 +61,13 @@ def _replay(evidence: Evidence, cluster: Cluster, logged: Logged) -> str | None:
         (_wrong(look, model) for look in looks),
         map(lives.wrong, evidence.renewals),
         (watch.wrong(model) for watch in evidence.watches),
-        (_not_removed(member, model, index) for member in cluster.taking_part()),
+        (_not_removed(member, model, index) for member in cluster.participants()),
     )
     return next(filter(None, problems), None)
 
 
 def _compare_answers(recorder: Recorder, logged: Logged) -> str | None:
-    """Check that the clients' answers match the log, and that its order fits real time."""
+    """Check that the clients' responses match the log, and that log order is consistent with real time."""
     placed: list[LoggedOperation] = []
     for call in recorder.calls:
         (request,) = call.arguments
@@ -100,7 +100,7 @@ def _compare_answers(recorder: Recorder, logged: Logged) -> str | None:
 
 
 def _wrong(look: ServedRead, model: EtcdModel) -> str | None:
-    """Return what is wrong with a read at its place of the log."""
+    """Describe how a read differs from the model at its log index, or return None."""
     expected = model.read(look.read, look.user)
     if look.told != expected:
         return (
@@ -119,10 +119,10 @@ def _wrong(look: ServedRead, model: EtcdModel) -> str | None:
 
 
 def _not_removed(member: SimMember, model: EtcdModel, index: int) -> str | None:
-    """Return changes that a member kept although they were compacted, or lost although they were not.
+    """Describe compacted changes that a member kept, or uncompacted ones that it lost.
 
     Args:
-        index: the model's place in the log.
+        index: the last log index that the model applied.
     """
     store = store_of(member)
     if store.applied_index < index:
@@ -136,6 +136,6 @@ def _not_removed(member: SimMember, model: EtcdModel, index: int) -> str | None:
     there = {(revision_of(revision)[0], parse(record)[0].decode()) for revision, record in news}
     if wrong := there ^ model.kept():
         return (
-            f"{member.name}, compacted up to {model.compacted}, has too much or too little: {sorted(wrong)}"
+            f"{member.name}, compacted up to {model.compacted}, has extra or missing changes: {sorted(wrong)}"
         )
     return None

@@ -1,7 +1,7 @@
 """A reference model of etcd's store with transactions, leases and compaction, to check a simulation.
 
-It was written from etcd's documentation and not from `oarlock.server.kv`, so that the two do not share
-mistakes. The model of the keys and their versions is `KvModel`.
+The model was written from etcd's documentation, not from `oarlock.server.kv`, so that the two do not share
+bugs. `KvModel` models the keys and their versions.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ class Lease(msgspec.Struct, frozen=True):
     ttl: int
     """Seconds from each renewal to the expiry."""
     deadline: int
-    """Expiry on the cluster's clock, in milliseconds."""
+    """Expiry time on the cluster clock, in milliseconds."""
 
 
 class EtcdModel(KvModel):
-    """The content that a correct etcd store must have after the commands that the model has executed.
+    """The expected contents of an etcd store after the commands that the model has executed.
 
     Attributes:
         compacted: the oldest revision that can be read. 0: nothing was compacted.
@@ -53,7 +53,7 @@ class EtcdModel(KvModel):
         self.users = UserModel()
 
     def change(self, change: Change, time: int, who: Signature = NOBODY) -> Response:
-        """Execute a command that was appended at `time` on the cluster's clock."""
+        """Execute a command that was appended at `time` on the cluster clock."""
         if problem := self._alarmed(change) or self._forbidden(change, who):
             return Response(error=problem)
         match change:
@@ -95,7 +95,7 @@ class EtcdModel(KvModel):
         return Response(error=refused) if refused else Response(self.revision)
 
     def read(self, read: Read, user: str = "") -> Response:
-        """Return the correct answer at this place of the log."""
+        """Return the expected response at the current log position."""
         if refused := self.users.refuses(Signature(user, self.users.revision), read=[(read.key, read.end)]):
             return Response(error=refused)
         if read.revision > self.revision:
@@ -115,7 +115,8 @@ class EtcdModel(KvModel):
     def kept(self) -> set[tuple[int, str]]:
         """Return revision and key of each change that compaction keeps.
 
-        These are the changes that produced the pairs at the compacted revision, and all later ones.
+        These are the changes that produced the key-value pairs at the compacted revision, and all later
+        changes.
         """
         made = {(pair.mod_revision, key) for key, pair in self.states[self.compacted].items()}
         since = range(max(self.compacted, 1), self.revision + 1)
@@ -129,7 +130,7 @@ class EtcdModel(KvModel):
         return "NoSpace" if "NOSPACE" in kinds and isinstance(change, Txn | Grant) else ""
 
     def _forbidden(self, change: Change, who: Signature) -> str:
-        """Return why the user may not make the change, or ""; changing a lease needs all its keys."""
+        """Return why the user may not make the change, or "". A lease requires access to all its keys."""
         match change:
             case Txn():
                 read = [(key, "") for key, _ in change.expected]

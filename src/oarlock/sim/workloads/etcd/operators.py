@@ -1,4 +1,4 @@
-"""Simulated operators who set up access control, and then change it all the time.
+"""Simulated operators who set up access control, and then keep changing it.
 
 There are few users and roles, so that most changes affect a user with requests in flight.
 """
@@ -28,9 +28,7 @@ ROLES = ("r0", "r1")
 RANGES = (("k0", ""), ("k0", "k2"), ("k1", "k3"), ("k2", "k9"), ("k", "l"))
 """Some ranges touch or overlap, so that two roles together may permit what neither permits alone."""
 STRANGERS = range(100, 103)
-"""IDs of members that do not exist, for false CORRUPT alarms. If a real member raises one, it has found a
-bug.
-"""
+"""Nonexistent member IDs, for fake CORRUPT alarms. An alarm for a real member indicates a bug."""
 
 SETUP: tuple[UserChange, ...] = (
     AddUser(ROOT),
@@ -45,15 +43,15 @@ SETUP: tuple[UserChange, ...] = (
 """Changes that the first client makes at the beginning, in this order."""
 
 
-def who_asks(chance: Random) -> str:
+def who_asks(rng: Random) -> str:
     """Draw the user of a request: mostly one with all permissions, so that most requests succeed."""
-    return ROOT if chance.random() < 0.85 else chance.choice(USERS)
+    return ROOT if rng.random() < 0.85 else rng.choice(USERS)
 
 
-def draw(chance: Random) -> UserChange | Alarm:
+def draw(rng: Random) -> UserChange | Alarm:
     """Draw the next change."""
-    user, role, keys = chance.choice(USERS), chance.choice(ROLES), chance.choice(RANGES)
-    kind = chance.choice(("READ", "WRITE", "READWRITE", "READWRITE"))
+    user, role, keys = rng.choice(USERS), rng.choice(ROLES), rng.choice(RANGES)
+    kind = rng.choice(("READ", "WRITE", "READWRITE", "READWRITE"))
     changes: dict[Callable[[], UserChange | Alarm], int] = {
         lambda: GrantRole(user, role): 20,
         lambda: RevokeRole(user, role): 10,
@@ -63,7 +61,7 @@ def draw(chance: Random) -> UserChange | Alarm:
         lambda: DeleteUser(user): 4,
         lambda: AddRole(role): 8,
         lambda: DeleteRole(role): 4,
-        lambda: SetAuthEnabled(chance.random() < 0.7): 6,
-        lambda: Alarm("CORRUPT", chance.choice(STRANGERS), active=True): 5,
+        lambda: SetAuthEnabled(rng.random() < 0.7): 6,
+        lambda: Alarm("CORRUPT", rng.choice(STRANGERS), active=True): 5,
     }
-    return chance.choices([*changes], [*changes.values()])[0]()
+    return rng.choices([*changes], [*changes.values()])[0]()

@@ -1,4 +1,4 @@
-"""Renewals that simulated leaders made without the log, and the check that no lease ended before its time."""
+"""Unlogged lease renewals, and the check that no lease expired early."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ _NEVER = 1 << 63
 
 
 class Renewal(msgspec.Struct, frozen=True):
-    """A simulated leader's answer to a client that renewed a lease, without a command in the log."""
+    """A simulated leader's response to a lease renewal that it did not log."""
 
     lease: int
     began: int
     """Index that the leader had applied when the request arrived."""
     index: int
-    """Index that it had applied when it answered."""
+    """Index that the leader had applied when it responded."""
     told: Response
 
 
 class LeaseLifetimes:
-    """When each lease began and ended, according to the log."""
+    """When each lease was granted and ended, according to the log."""
 
     def __init__(self) -> None:
         self._stamps: list[tuple[int, int]] = []
@@ -36,10 +36,10 @@ class LeaseLifetimes:
         self._revoked: set[int] = set()
 
     def note(self, index: int, time: int, leases: Iterable[int], *, revoked: bool) -> None:
-        """Note which leases exist after a command. IDs of leases are not used again.
+        """Record which leases exist after a command. Lease IDs are never reused.
 
         Args:
-            revoked: whether a client asked for this command.
+            revoked: whether the command is a client's revocation.
         """
         self._stamps.append((index, time))
         now = {*leases}
@@ -51,13 +51,13 @@ class LeaseLifetimes:
                 self._revoked.add(lease)
 
     def wrong(self, renewal: Renewal) -> str | None:
-        """Return what is wrong with a renewal, in one line; None: nothing."""
+        """Describe what is wrong with a renewal in one line, or return None."""
         lease, told = renewal.lease, renewal.told
         ended, ended_at = self._ended.get(lease, (_NEVER, _NEVER))
         existed = self._begun.get(lease, _NEVER) <= renewal.index < ended
         if existed != bool(told.ttl):
             return f"a leader answered the renewal of lease {lease} at index {renewal.index} with {told}"
-        # The time at which the renewal arrived was at least that of the commands applied by then.
+        # The renewal arrived no earlier than the timestamp of the last command applied by then.
         place = bisect_right(self._stamps, (renewal.began, _NEVER))
         arrived = self._stamps[place - 1][1] if place else 0
         if not told.ttl or lease in self._revoked or ended_at >= arrived + 1000 * told.ttl:

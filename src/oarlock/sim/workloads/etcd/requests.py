@@ -1,4 +1,4 @@
-"""The requests and answers of simulated etcd clients, and their conversion for the store."""
+"""The requests and responses of simulated etcd clients, and their conversion for the store."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from oarlock.sim.workloads.etcd.users import request_of as user_request_of
 from oarlock.sim.workloads.model_kv import Pair
 
 VALUE_BYTES = 1500
-"""Size of a large value. Some of them fill the store, and a compaction frees space again."""
+"""Size of a large value. Enough of them exhaust the quota, until a compaction frees space."""
 
 
 class Txn(msgspec.Struct, frozen=True):
@@ -37,21 +37,17 @@ class Txn(msgspec.Struct, frozen=True):
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """A client's request to create a lease."""
-
     lease: int
     ttl: int
     """Seconds."""
 
 
 class Renew(msgspec.Struct, frozen=True):
-    """A client's request to renew a lease."""
-
     lease: int
 
 
 class RenewAll(msgspec.Struct, frozen=True):
-    """A leader's command that renews leases whose renewals were not logged, or only tells the time."""
+    """A leader's command that logs previously unlogged renewals, or merely advances the clock."""
 
     leases: tuple[int, ...]
 
@@ -63,7 +59,7 @@ class Revoke(msgspec.Struct, frozen=True):
 
 
 class ExpireLeases(msgspec.Struct, frozen=True):
-    """A command that ends the given leases if they have expired, and deletes their keys."""
+    """A command that revokes those of the given leases that have expired."""
 
     leases: tuple[int, ...]
 
@@ -99,7 +95,7 @@ class Read(msgspec.Struct, frozen=True):
 
 
 class ExpireDueLeases(msgspec.Struct, frozen=True):
-    """A client's request to a member to end expired leases."""
+    """A client's request that a member revoke the expired leases."""
 
     early: bool = False
     """Whether the member names all leases, as if its clock were wrong."""
@@ -110,24 +106,24 @@ class WatchAll(msgspec.Struct, frozen=True):
 
     revision: int
     pause: float
-    """Seconds that the client takes to handle each answer."""
+    """Seconds that the client takes to handle each response."""
 
 
 class Response(msgspec.Struct, frozen=True):
-    """A simulated member's answer to an etcd client."""
+    """A simulated member's response to an etcd client."""
 
     revision: int = 0
     """The store's revision after the operation."""
     succeeded: bool = True
     """Whether a transaction's comparisons held."""
     pairs: tuple[tuple[str, Pair], ...] = ()
-    """Pairs that were read; missing keys are left out."""
+    """The key-value pairs that were read, omitting missing keys."""
     time: int = 0
-    """For a lease: the time on the cluster's clock."""
+    """For a lease, the time on the cluster clock."""
     ttl: int = 0
     """For a lease: seconds until it expires; 0: it does not exist."""
     error: str = ""
-    """Why nothing was done: the name of a `KvError`, or of an `AuthReason`."""
+    """The name of the `KvError` or `AuthReason` if the request failed."""
 
 
 def command_of(change: Change) -> bytes:
@@ -176,7 +172,7 @@ def _transaction(txn: Txn) -> rpc_pb2.TxnRequest:
 
 
 def told(result: Any) -> Response:
-    """Convert the store's result to an answer."""
+    """Convert the store's result to a `Response`."""
     if isinstance(result, AuthRefused):
         return Response(error=result.reason.name)
     if isinstance(result, KvError):

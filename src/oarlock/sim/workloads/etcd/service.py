@@ -1,15 +1,14 @@
-"""Answers simulated etcd clients at one member, with the code that real members use.
+"""Serves simulated etcd clients at one member, using production code.
 
 These parts of `oarlock.server.api` do most of the work:
 
 - `WatchHub` notifies the watchers.
 - `Quota` raises NOSPACE when the store has reached its quota, and clears the alarm when there is space again.
-- `CorruptionCheck` lets the members compare their data. They must never find a difference.
-- `UnloggedRenewals` renews and ends leases, in half of the runs. In the others, clients ask members to end
-  them.
+- `CorruptionCheck` compares the members' data, and must never find a difference.
+- `UnloggedRenewals` renews and expires leases in half of the runs. In the others, clients trigger expiry.
 
-This module does the rest, as the real services do. It adds the user's name to each command, checks the user's
-permissions when a read is served, and removes compacted data.
+This module does the rest, like the real services: it signs each command with the user's name, checks
+permissions on reads, and removes compacted data.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ from oarlock.sim.workloads.etcd.watches import Watch
 from oarlock.sim.workloads.workload import Answer, failed, read
 
 STEP, STEP_SECONDS = 3, 0.2
-"""Number of records that a member examines at a time, and the seconds between two times."""
+"""Number of records that a member examines per sweep step, and the seconds between steps."""
 QUOTA_BYTES = 140 << 10
 """An empty store has 20 KiB, and one after a compaction up to 60. Some forty large values fill it."""
 COMPARE_SECONDS = TIMEOUT_SECONDS = 1.0
@@ -88,13 +87,13 @@ class ServedRead(msgspec.Struct, frozen=True):
 
 
 class Evidence:
-    """Everything that simulated members did for clients, to be checked at the end of the simulation.
+    """A record of everything that simulated members did for clients, checked at the end of the run.
 
     Attributes:
         asked: for each command that a member proposed for a client, the client's request and its user.
         looks: all reads that members have answered.
         watches: all watches that clients have opened.
-        renewals: all renewals of leases that leaders have answered without the log.
+        renewals: all lease renewals that leaders served without the log.
     """
 
     def __init__(self) -> None:
@@ -104,7 +103,7 @@ class Evidence:
         self.renewals: list[Renewal] = []
 
     def change(self, command: bytes) -> tuple[Change | None, Signature]:
-        """Return the meaning of a command in the log; None: it only informs members, without a change."""
+        """Return the change that a logged command makes, or None if the command is purely informational."""
         if command in self.asked:
             return self.asked[command]
         request = decode(command)
@@ -119,7 +118,7 @@ class Evidence:
 
 
 class Service:
-    """Answers etcd clients at one simulated member. Each time the member starts, it gets a new instance."""
+    """Serves etcd clients at one simulated member. Each start of the member creates a new instance."""
 
     def __init__(self, member: SimMember, runtime: Runtime, evidence: Evidence) -> None:
         self.name = name_of(member)
@@ -128,20 +127,20 @@ class Service:
         self._evidence = evidence
         self._store = store = store_of(member)
         self._hub = WatchHub(store)
-        self._room = Quota(store, runtime, QUOTA_BYTES, TIMEOUT_SECONDS, member.storage or store)
+        self._quota = Quota(store, runtime, QUOTA_BYTES, TIMEOUT_SECONDS, member.storage or store)
         comparison = CorruptionCheck(store, runtime, COMPARE_SECONDS, TIMEOUT_SECONDS)
-        for chore in (self._room.watch(), self._sweep(), comparison.look(), comparison.tell()):
-            member.run_beside(chore)
+        for task in (self._quota.watch(), self._sweep(), comparison.look(), comparison.tell()):
+            member.run_beside(task)
         self._unlogged: UnloggedRenewals | None = None
         if member.parameters.unlogged_renewals:
-            # So long that a leader's commands may outlive its term.
+            # A timeout long enough for a leader's commands to outlive its term.
             self._unlogged = UnloggedRenewals(store, runtime, 3 * TIMEOUT_SECONDS)
             member.run_beside(self._unlogged.run())
 
     def serve(self, asked: SignedRequest, answer: Callable[[Answer], None]) -> None:
         request, store = asked.request, self._store
         if isinstance(request, Read):
-            look = partial(self._look, asked.user, request)
+            look = partial(self._serve_read, asked.user, request)
             if request.linearizable:
                 read(self._member, self._runtime, look, answer)
             else:
@@ -151,7 +150,7 @@ class Service:
             answer(Answer(self._listen(request)))
             return
         if self._unlogged is not None and isinstance(request, ExpireDueLeases):
-            answer(Answer(Response()))  # the leader ends leases without being asked
+            answer(Answer(Response()))  # the leader expires leases by itself
             return
         if self._unlogged is not None and isinstance(request, Renew):
             self._renew(self._unlogged, asked.user, request, answer)
@@ -164,7 +163,7 @@ class Service:
 
     def _propose(self, user: str, request: Change, answer: Callable[[Answer], None]) -> None:
         store, data = self._store, command_of(request)
-        if isinstance(request, Txn | Grant) and not self._room.for_more(len(data)):
+        if isinstance(request, Txn | Grant) and not self._quota.for_more(len(data)):
             answer(Answer(error="there is no space left", kind="NoSpace"))
             return
         who = NOBODY
@@ -201,7 +200,7 @@ class Service:
             if not self._store.remove_compacted(step):
                 place = self._store.defragment(place or ResumePoint(), step)
 
-    def _look(self, user: str, wanted: Read) -> ServedRead:
+    def _serve_read(self, user: str, wanted: Read) -> ServedRead:
         store = self._store
         request = rpc_pb2.RangeRequest(
             key=wanted.key.encode(), range_end=wanted.end.encode(), revision=wanted.revision
@@ -236,7 +235,7 @@ def store_of(member: SimMember) -> Store:
 
 
 def _answer(result: Any, error: BaseException | None) -> Answer:
-    """Convert a result or error to an answer; a refusal by the store is an answer, too."""
+    """Convert a result or error to an `Answer`. A store error counts as a valid response."""
     if error is None or isinstance(error, KvError):
         return Answer(told(error or result))
     return failed(error)

@@ -1,8 +1,8 @@
 """Access control in a simulation: changes of users and roles, and a reference model of their effect.
 
-The model was written from etcd's documentation and not from `oarlock.server.kv`, so that the two do not share
-mistakes. In the model, a user is a set of roles, and a role is a dictionary of permissions. The model caches
-nothing: it works out each permission from the current users and roles.
+The model was written from etcd's documentation, not from `oarlock.server.kv`, so that the two do not share
+bugs. A user is a set of roles, and a role is a dict of permissions. Nothing is cached: each permission is
+computed from the current users and roles.
 """
 
 from __future__ import annotations
@@ -35,21 +35,17 @@ class AddRole(msgspec.Struct, frozen=True):
 
 
 class DeleteRole(msgspec.Struct, frozen=True):
-    """An operator's request to delete a role, and to take it from all of its users."""
+    """An operator's request to delete a role and revoke it from all users."""
 
     role: str
 
 
 class GrantRole(msgspec.Struct, frozen=True):
-    """An operator's request to grant a role to a user."""
-
     user: str
     role: str
 
 
 class RevokeRole(msgspec.Struct, frozen=True):
-    """An operator's request to revoke a role from a user."""
-
     user: str
     role: str
 
@@ -124,11 +120,11 @@ def request_of(change: UserChange) -> tuple[bytes, Message]:
 
 ROOT = "root"
 Keys = tuple[str, str]
-"""Range from a key up to another one; if the second is "", the first key alone."""
+"""A key range [start, end), or the single key `start` if `end` is ""."""
 
 
 class Signature(msgspec.Struct, frozen=True):
-    """The signature of a command: its user, and the revision of the access rules when it arrived.
+    """The signature of a command: its user, and the auth revision when the command arrived.
 
     The revision is 0 if access control was off.
     """
@@ -145,7 +141,7 @@ class UserModel:
 
     Attributes:
         on: whether access control is enabled.
-        revision: version of the access rules. Each change of a user, role or permission increases it by one.
+        revision: the auth revision, which each change to a user, role or permission increments.
     """
 
     def __init__(self) -> None:
@@ -155,7 +151,7 @@ class UserModel:
         self._roles: dict[str, dict[Keys, str]] = {}
 
     def change(self, change: UserChange, who: Signature) -> str:
-        """Execute a command; returns why it is refused, or ""."""
+        """Execute a command. Return why it is rejected, or ""."""
         return self._forbidden_to(who) or self._problem(change) or self._do(change)
 
     def refuses(self, who: Signature, read: Iterable[Keys] = (), write: Iterable[Keys] = ()) -> str:
@@ -246,7 +242,7 @@ class UserModel:
 def _covers(granted: Iterable[Keys], keys: Keys) -> bool:
     """Whether the granted ranges together cover a range.
 
-    They do if they contain its start, and every place inside it where one of them ends.
+    It suffices to check the start of the range, and every point inside it at which a granted range ends.
     """
     spans = [(begin, end or begin + "\0") for begin, end in granted]
     first, last = keys[0], keys[1] or keys[0] + "\0"

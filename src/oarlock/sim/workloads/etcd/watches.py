@@ -1,8 +1,7 @@
-"""Simulated watches of all keys, served by the code that real members use.
+"""Simulated watches on all keys, served by production code.
 
-Events reach the client without a network delay. When the member's process dies, the client continues with
-another watch at any member. Each watch must deliver all changes from its first revision on, once and in
-order.
+Events reach the client without network delay. When the member's process dies, the client resumes with a new
+watch at any member. Each watch must deliver all changes from its start revision, exactly once and in order.
 """
 
 from __future__ import annotations
@@ -28,8 +27,8 @@ class Watch(Watcher):
 
     Attributes:
         told: the revision that the client has reached.
-        history_begins: the oldest revision that is left, if a compaction has deleted events that this watch
-            still needed. Otherwise None.
+        history_begins: the oldest remaining revision if a compaction deleted events that this watch still
+            needed, else None.
         writable: whether the client accepts more events now.
     """
 
@@ -41,18 +40,18 @@ class Watch(Watcher):
         self.history_begins: int | None = None
         self._pause = pause
         self.writable = True
-        self._heard: list[tuple[int, str, str]] = []
+        self._received: list[tuple[int, str, str]] = []
         """Revision, key and value; "" is a deletion."""
         self._problem: str | None = None
 
-    # ── as the hub sees it ─────────────────────────────────────────────────────────────────────────
+    # ---- The WatchHub's interface
 
     def tell(self, batch: Batch) -> None:
         if batch.changes[0].revision <= self.told:
             self._problem = f"receives revision {batch.changes[0].revision} after {self.told}"
         for change in batch.changes:
             value = kv_pb2.KeyValue.FromString(change.record).value.decode().rstrip()
-            self._heard.append((change.revision, change.key.decode(), value))
+            self._received.append((change.revision, change.key.decode(), value))
         self.told = batch.revision
         self.writable = not self._pause
 
@@ -67,24 +66,24 @@ class Watch(Watcher):
         pass
 
     def broken(self, error: Exception) -> None:
-        self._problem = f"cannot go on: {error!r}"
+        self._problem = f"failed: {error!r}"
 
-    # ── the verdict ────────────────────────────────────────────────────────────────────────────────
+    # ---- Verdict
 
     def wrong(self, model: EtcdModel) -> str | None:
         """Return what is wrong with the received events; `model` has executed the whole log."""
         problem = self._problem
         if self.history_begins is not None and not self.told + 1 < self.history_begins <= model.compacted:
             problem = f"was told that history begins at {self.history_begins}, but needs {self.told + 1}"
-        if any(after[0] < before[0] for before, after in pairwise(self._heard)):
+        if any(after[0] < before[0] for before, after in pairwise(self._received)):
             problem = "receives revisions out of order"
         expected = [
             (revision, key, value)
             for revision in range(self.begins, self.told + 1)
             for key, value in model.changes(revision)
         ]
-        if problem is None and (lost := set(expected) ^ set(self._heard)):
+        if problem is None and (lost := set(expected) ^ set(self._received)):
             problem = f"up to revision {self.told}, these events are missing or wrong: {sorted(lost)}"
-        if problem is None and len(expected) != len(self._heard):
+        if problem is None and len(expected) != len(self._received):
             problem = "receives an event twice"
         return problem and f"a watch from revision {self.begins} on, at {self.process}, {problem}"

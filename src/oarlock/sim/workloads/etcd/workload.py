@@ -1,24 +1,24 @@
 """Simulates clients that use etcd's transactions, leases, compaction, watches and access control.
 
-- *Transactions* change several keys together, if one of them is unchanged since the client last saw it.
-- *Leases.* Clients create them, put keys with them, renew them, revoke them, or abandon them. Members propose
-  to end the expired leases. Sometimes a member proposes to end all leases, as if its clock were wrong. Even
-  then, only the expired ones may end.
+- *Transactions* change several keys atomically, if one of them is unchanged since the client last saw it.
+- *Leases.* Clients grant, attach keys to, renew, revoke or abandon leases. Members propose expiring the
+  leases that are due. Sometimes a member proposes expiring all leases, as if its clock were wrong; even then,
+  only those that are due may expire.
 - *Compaction* deletes old revisions, while clients read old and current ones.
-- *Watches* deliver all changes from a revision on. When the member's process dies, the client continues at
-  another member: see the module `watches`.
+- *Watches* deliver all changes from a start revision. When the member's process dies, the client resumes at
+  another member: see `watches`.
 - *Users and roles* are created, deleted and changed while these users have requests in flight: see the module
   `operators`.
 - *Alarms.* Members raise NOSPACE themselves; now and then, operators report a member as CORRUPT.
 
-The module `service` answers these requests at the members. After the run, the module `verdict` replays the
-log on the reference model in `model`, and the workload checks
+`service` handles these requests at the members. After the run, `checker` replays the log on the reference
+model in `model`, and verifies
 
 - that every committed command and every read has the same result as in the model. For example, no lease may
   end early, and users may only do what their permissions allow;
-- that the clients' answers are linearizable: they match the log, and the log's order fits real time;
+- that the clients' history is linearizable: responses match the log, and log order matches real time;
 - that watches deliver every revision once, in order;
-- that the members never find a difference when they compare their data;
+- that the members' consistency checks never find a difference;
 - that in the end, abandoned leases have expired, a compaction has freed space, and all members have the same
   data.
 """
@@ -83,13 +83,13 @@ _SHARES = {
     "read": 12,
     "operate": 7,
 }
-"""Shares of the clients' requests, in per cent."""
+"""The mix of client requests, in percent."""
 _SHARES_UNLOGGED = {**_SHARES, "lease": 60, "end": 0}
-"""The shares if leaders renew leases without the log."""
+"""The mix if leaders renew leases without the log."""
 
 
 class EtcdWorkload:
-    """Simulated clients that use etcd's transactions, leases and more, and the checks of their answers.
+    """Simulated clients that use etcd's transactions, leases and more, and the checks of their responses.
 
     Implements `oarlock.sim.workloads.workload.Workload`.
     """
@@ -98,13 +98,12 @@ class EtcdWorkload:
         self._serial = 0
         self._revision = 1
         """The latest revision that a client has seen."""
-        self._crowded = False
-        """Whether a client was refused for lack of space, so that a compaction is needed."""
+        self._needs_compaction = False
+        """Whether a request failed with NOSPACE, so that a compaction is needed."""
         self._held: dict[int, int] = {}
         """By client: the lease that it uses."""
         self._left: deque[int] = deque(maxlen=30)
-        """Leases that clients no longer use. If leaders renew leases without the log, clients now and then
-        renew one of these, which may be about to expire."""
+        """Abandoned leases. With unlogged renewals, clients sometimes renew one that is about to expire."""
         self._services: dict[str, Service] = {}
         """By process name."""
         self._evidence = Evidence()
@@ -113,7 +112,7 @@ class EtcdWorkload:
 
     def make_machine(self, directory: Path) -> Machine:
         store = Store.open(directory, map_bytes=MAP_BYTES)
-        # The expiry of a lease with two keys is now a large command, which runs in a worker thread.
+        # Make the expiry of a lease with two keys a large command, which runs in a worker thread.
         store.keys_at_once = 1
         return store
 
@@ -125,7 +124,7 @@ class EtcdWorkload:
             self._services[process] = Service(member, runtime, self._evidence)
         self._services[process].serve(request, answer)
 
-    # ── the clients' side ──────────────────────────────────────────────────────────────────────────
+    # ---- Client side
 
     async def client(self, client: Client) -> None:
         if client.number == 0:
@@ -136,36 +135,35 @@ class EtcdWorkload:
             request = self._draw(client)
             target = self._leader(client) if isinstance(request, Renew) else None
             await self._ask(client, request, target, user=operators.who_asks(client.random))
-            if isinstance(request, Alarm):  # other changes are refused until the alarm is cleared
+            if isinstance(request, Alarm):  # other changes are rejected until the alarm is cleared
                 await self._repeat_until_answered(client, msgspec.structs.replace(request, active=False))
 
     async def _repeat_until_answered(self, client: Client, change: Change) -> None:
-        """Repeat a request until there is an answer."""
         while await self._ask(client, change) is None and not client.stopping:
             await client.think()
 
     def _draw(self, client: Client) -> Request:
-        chance = client.random
-        if self._crowded and chance.random() < 0.3:
-            self._crowded = False
+        rng = client.random
+        if self._needs_compaction and rng.random() < 0.3:
+            self._needs_compaction = False
             return Compact(self._revision)
         shares = _SHARES_UNLOGGED if client.parameters.unlogged_renewals else _SHARES
-        match chance.choices([*shares], [*shares.values()])[0]:
+        match rng.choices([*shares], [*shares.values()])[0]:
             case "change":
                 return self._change(client)
             case "lease":
                 return self._use_lease(client)
             case "end":
-                return ExpireDueLeases(early=chance.random() < 0.5)
+                return ExpireDueLeases(early=rng.random() < 0.5)
             case "compact":
-                return Compact(max(self._revision - chance.choice((0, 20, 40, 80)), 1))
+                return Compact(max(self._revision - rng.choice((0, 20, 40, 80)), 1))
             case "watch":
                 return self._watch(client)
             case "operate":
                 return operators.draw(client.random)
             case "past":
-                revision = max(self._revision - chance.randrange(-1, 60), 1)
-                return Read("k", "l", revision, linearizable=chance.random() < 0.5)
+                revision = max(self._revision - rng.randrange(-1, 60), 1)
+                return Read("k", "l", revision, linearizable=rng.random() < 0.5)
         return EVERYTHING
 
     def _change(self, client: Client) -> Txn:
@@ -188,7 +186,7 @@ class EtcdWorkload:
         return Revoke(lease) if dice < 0.3 else Renew(lease)
 
     def _leader(self, client: Client) -> str | None:
-        """Return a member that believes to lead, if only such a member renews leases without the log."""
+        """Return a member that believes it is the leader, if renewals are unlogged and so need one."""
         leaders = [
             member.name
             for member in client.cluster.running()
@@ -198,7 +196,7 @@ class EtcdWorkload:
         return client.random.choice(leaders) if asked else None
 
     def _watch(self, client: Client) -> WatchAll:
-        """Continue after the previous watch, or begin in the past."""
+        """Resume after the previous watch, or start from a past revision."""
         before = self._watching.get(client.number)
         if before is None or before.history_begins is not None:
             revision = max(self._revision - client.random.randrange(60), 1)
@@ -213,11 +211,11 @@ class EtcdWorkload:
     async def final(self, client: Client) -> None:
         """Read everything at every member, after the leases and alarms have ended; then wait for all watches.
 
-        Leases expire because no client renews them any more, and alarms end because compaction frees space.
-        Only an operator ends the alarm of a member that has stopped for good.
+        Leases expire because no client renews them, and alarms clear because compaction frees space. Only an
+        operator can clear the alarm of a member that has stopped permanently.
         """
-        for member in client.cluster.taking_part():
-            while member in client.cluster.taking_part():  # the member may be removed in the meantime
+        for member in client.cluster.participants():
+            while member in client.cluster.participants():  # the member may be removed in the meantime
                 seen = await self._ask(client, EVERYTHING, member.name)
                 if seen and not seen.leases and not seen.alarms:
                     break
@@ -226,7 +224,7 @@ class EtcdWorkload:
                     works = number in {each.id for each in client.cluster.running()}
                     await self._ask(client, room if kind == "NOSPACE" and works else clear, member.name)
                 # Use only current members: removed ones may still be running, but cannot reach a leader. A
-                # leader's services begin with its first request, and may have to end the leases.
+                # leader's services start with its first request, and may be needed to expire the leases.
                 await self._ask(client, ExpireDueLeases(), self._leader(client) or member.name)
                 await client.think()
         for member in client.cluster.running():
@@ -242,13 +240,13 @@ class EtcdWorkload:
     async def _ask(
         self, client: Client, request: Request, target: str | None = None, user: str = ROOT
     ) -> Any:
-        """Send a request; returns the answer, or None if there was none."""
+        """Send a request, and return its response or None."""
         text, reads = f"{user}: {request}", isinstance(request, Read | ExpireDueLeases | WatchAll)
         with client.calling(text, type(request).__name__, (request,), reads=reads) as call:
             try:
                 result = await client.ask(SignedRequest(user, request), target=target)
             except Unanswered as error:
-                self._crowded |= error.kind == "NoSpace"
+                self._needs_compaction |= error.kind == "NoSpace"
                 raise
             if isinstance(result, Watch):
                 self._watching[client.number] = result
@@ -261,7 +259,7 @@ class EtcdWorkload:
         return call.result
 
     def _learn(self, client: Client, request: Request, answer: Response) -> None:
-        """Record what the client knows after an answer."""
+        """Update the client's view of the store from a response."""
         self._revision = max(self._revision, answer.revision)
         renewed = isinstance(request, Renew) and request.lease == self._held.get(client.number)
         if answer.error == "LeaseNotFound" or (renewed and not answer.ttl):

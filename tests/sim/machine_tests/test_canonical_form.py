@@ -8,7 +8,7 @@ import enum
 
 import msgspec
 
-from oarlock.sim.machine_tests.canonical_form import differences, digest, portrait
+from oarlock.sim.machine_tests.canonical_form import canonical, differences, digest
 
 
 class Colour(enum.Enum):
@@ -29,16 +29,16 @@ class Order:
 def test_the_order_of_sets_and_dictionaries_does_not_affect_a_portrait() -> None:
     one = {"b": {3, 1, 2}, "a": Item("x", {"p", "q"})}
     other = {"a": Item("x", {"q", "p"}), "b": {2, 3, 1}}
-    assert portrait(one) == portrait(other)
-    assert digest(portrait(one)) == digest(portrait(other))
+    assert canonical(one) == canonical(other)
+    assert digest(canonical(one)) == digest(canonical(other))
 
 
 def test_the_order_of_a_list_affects_its_portrait() -> None:
-    assert digest(portrait([1, 2])) != digest(portrait([2, 1]))
+    assert digest(canonical([1, 2])) != digest(canonical([2, 1]))
 
 
 def test_equal_values_of_different_types_have_different_portraits() -> None:
-    assert digest(portrait([1])) != digest(portrait([True])) != digest(portrait([1.0]))
+    assert digest(canonical([1])) != digest(canonical([True])) != digest(canonical([1.0]))
 
 
 def test_a_portrait_of_an_object_has_its_attributes_and_no_address() -> None:
@@ -48,8 +48,8 @@ def test_a_portrait_of_an_object_has_its_attributes_and_no_address() -> None:
             self.order = Order(Item("x", set()), Colour.RED)
             self.day = datetime.date(2024, 1, 2)
 
-    assert portrait(Plain()) == portrait(Plain())
-    tree = portrait(Plain())
+    assert canonical(Plain()) == canonical(Plain())
+    tree = canonical(Plain())
     assert tree["order"] == {"item": {"name": "x", "tags": []}, "colour": "Colour.RED"}
     assert tree["inner"] == "<object>"
     assert "2024, 1, 2" in tree["day"]
@@ -58,7 +58,7 @@ def test_a_portrait_of_an_object_has_its_attributes_and_no_address() -> None:
 def test_a_value_that_contains_itself_has_a_finite_portrait() -> None:
     endless: list[object] = []
     endless.append(endless)
-    assert digest(portrait(endless))
+    assert digest(canonical(endless))
 
 
 def test_a_difference_is_named_by_its_path() -> None:
