@@ -71,7 +71,7 @@ CHAPTER_3 = (
     Rule(
         "3.4",
         "one vote per term, first come, first served",
-        "votes.judge",
+        "votes.request_vote",
         raft("test_f2_request_vote_2_one_vote_per_term_for_the_first_candidate"),
     ),
     Rule(
@@ -327,7 +327,7 @@ CHAPTER_4 = (
     Rule(
         "4.2.3",
         "requests for votes are ignored within an election timeout of hearing a leader",
-        "votes.reason_to_keep_leader votes.hears_leader",
+        "pre_vote.reason_to_keep_leader pre_vote.has_live_leader",
         raft(
             "test_4_2_3_a_voter_that_hears_a_leader_refuses_candidates_for_an_election_timeout",
             f"{STORY}[removed_member_returns]",
@@ -438,7 +438,7 @@ CHAPTER_5 = (
     Rule(
         "5",
         "the state machine serves a restart and a slow follower",
-        "runtime.recovery.recover snapshots.offer",
+        "runtime.recovery.recover snapshot_sources.send",
         (
             "runtime/test_snapshots.py::test_a_member_starts_from_its_snapshot_and_the_log_after_it",
             "runtime/test_snapshots.py::test_a_member_that_was_away_for_long_gets_a_snapshot_during_writes",
@@ -495,7 +495,7 @@ CHAPTER_5 = (
     Rule(
         "5.1.1",
         "writing a snapshot does not delay commands: copy-on-write or immutable structures",
-        "kv.file.snapshot machine.Capture",
+        "server.kv.file.snapshot machine.Capture",
         (
             "server/kv/file/test_snapshot.py::test_a_copy_is_the_state_when_it_was_captured_whatever_is_written_meanwhile",
             "server/kv/file/test_snapshot.py::test_copying_in_a_thread_while_batches_are_applied",
@@ -770,7 +770,7 @@ CHAPTERS_8_TO_10 = (
     Rule(
         "9.6",
         "PreVote: a majority would vote, and has not heard a leader for an election timeout",
-        "raft.Raft.become_pre_candidate votes.judge",
+        "raft.Raft.become_pre_candidate votes.request_vote",
         raft(
             "test_9_6_a_pre_vote_changes_nothing_at_the_voter_and_is_not_stored",
             "test_9_6_without_a_quorum_of_pre_votes_the_term_stays",

@@ -32,16 +32,17 @@ HARMLESS = (
         "not stand in. Should the sender stand in that very term by now, the vote is as good as one it "
         "asked for: how up-to-date a log is never falls.",
         term_rule.handle_earlier_term,
-        "if isinstance(message, PreVote | RequestVote):",
-        "if isinstance(message, RequestVote):\n        return True\n    if isinstance(message, PreVote):",
+        "if isinstance(message, RequestVote | AppendEntries):",
+        "if isinstance(message, RequestVote):\n        return True\n    "
+        "if isinstance(message, AppendEntries):",
     ),
     Mutation(
         "read_index_of_earlier_term_taken",
         "A follower rejects its forwarded reads whenever its leader or term changes, so no read is left "
         "that a late answer could serve.",
         term_rule.handle_earlier_term,
-        "return isinstance(\n        message, ",
-        "return type(message).__name__ == 'ReadIndexReply' or isinstance(\n        message, ",
+        "return isinstance(",
+        "return type(message).__name__ == 'ReadIndexReply' or isinstance(",
     ),
     Mutation(
         "term_told_before_durable",
@@ -58,13 +59,13 @@ HARMLESS = (
         "A lower match_index claims less. It delays a commit until the next acknowledgement, and "
         "next_index stays where it is.",
         Progress.acknowledged,
-        "news = match_index > self.match_index",
-        "news = match_index != self.match_index",
+        "advanced = match_index > self.match_index",
+        "advanced = match_index != self.match_index",
     ),
     Mutation(
         "vote_does_not_restart_the_timeout",
         "Only elections collide more often; PreVote and the next random timeout settle them.",
-        votes.judge,
+        votes.request_vote,
         "raft.rearm_election()",
         "pass",
     ),
@@ -80,7 +81,7 @@ HARMLESS = (
         "held_commands_not_refused_in_the_end",
         "Whoever sent them applies an entry of a later term before long, and knows by that that they are "
         "lost. Being told is faster.",
-        transfer.refuse_held,
+        transfer.reject_held,
         "for message in transfer.held:",
         "for message in ():",
     ),
@@ -113,7 +114,7 @@ HARMLESS = (
         "The leader trims past the snapshot that a follower is fetching, and offers a newer one after it. "
         "Where writes are faster than snapshots this never ends; in calm weather it does.",
         snapshots._needed_after,
-        "needed = min(needed, max(progress.snapshot.snapshot.index, progress.early_index))",
+        "needed = min(needed, max(transfer.offered.snapshot.index, transfer.buffered_index))",
         "pass",
     ),
 )

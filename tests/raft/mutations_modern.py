@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from oarlock.machine.sessions import Sessions
 from oarlock.raft import (
-    follower,
+    buffered_entries,
     leader,
     log_changes,
     membership,
+    pre_vote,
     quorum,
     reads,
     reconfiguration,
     snapshot_sources,
     snapshots,
     transfer,
-    votes,
 )
 from oarlock.raft.cluster_clock import ClusterClock
 from oarlock.raft.election_timer import ElectionTimer
@@ -250,7 +250,7 @@ MODERN = (
     Mutation(
         "snapshot_state_never_left",
         "5.1: who has the snapshot gets entries again",
-        leader._matched,
+        leader._on_match,
         "progress.state is ProgressState.SNAPSHOT and",
         "False and",
         profile="snapshots",
@@ -266,7 +266,7 @@ MODERN = (
     Mutation(
         "snapshot_of_another_member_unchecked",
         "5.1: a snapshot is useless if the leader lacks the entries after it",
-        snapshot_sources.suits,
+        snapshot_sources.is_usable,
         "raft.log.term_at(index) == stored.snapshot.term",
         "True",
         profile="snapshots",
@@ -274,15 +274,15 @@ MODERN = (
     Mutation(
         "early_entries_count",
         "early entries are only in memory, so they do not count towards a commit",
-        leader._kept_early,
-        "progress.keeps_early(index)",
-        "_matched(raft, message.sender, progress, index)",
+        leader._handle_reply,
+        "buffered_entries.handle_rejection(raft, progress, message)",
+        "_on_match(raft, message.sender, progress, message.early_index)",
         profile="snapshots",
     ),
     Mutation(
         "early_entries_not_checked",
         "3.5: early entries, too, are only accepted after the entry before them",
-        follower.append_early_entries,
+        buffered_entries.drain,
         "and log.term_at(message.previous_index) == message.previous_term",
         "",
         profile="snapshots",
@@ -350,7 +350,7 @@ MODERN = (
     Mutation(
         "held_and_appended",
         "3.10: what comes during a transfer is held, and appended or refused after",
-        leader._propose_for_another,
+        leader._handle_forwarded_commands,
         "transfer.hold(raft, message)\n        return",
         "transfer.hold(raft, message)",
         profile="transfers",
@@ -375,14 +375,14 @@ MODERN = (
         "target_never_told",
         "3.10: the target is told to stand once it has all entries",
         transfer.advance,
-        "raft.send(TimeoutNow(raft.term, raft.id, transfer.target))",
+        "raft.send(TimeoutNow(term=raft.term, sender=raft.id, to=transfer.target))",
         "pass",
         profile="transfers",
     ),
     Mutation(
         "target_does_not_stand",
         "3.10: who is told to stand does so at once",
-        follower.step,
+        transfer.take_over,
         "raft.become_candidate(transfer=True)",
         "pass",
         profile="transfers",
@@ -390,7 +390,7 @@ MODERN = (
     Mutation(
         "transfer_refused_by_voters",
         "4.2.3, 3.10: a candidate that the leader asked to stand is no rival",
-        votes.reason_to_keep_leader,
+        pre_vote.reason_to_keep_leader,
         "if isinstance(message, RequestVote) and message.transfer:",
         "if False:",
         profile="transfers",
@@ -407,8 +407,8 @@ MODERN = (
     Mutation(
         "sick_member_stands",
         "who cannot store a vote does not ask for any",
-        Raft.timeout,
-        "elif self.durable.stalled(now):",
+        pre_vote.campaign,
+        "elif raft.durable.stalled(raft.now):",
         "elif False:",
         profile="transfers",
     ),

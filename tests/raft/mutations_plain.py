@@ -3,7 +3,18 @@ ReadIndex, forwarding, and the rules of durability."""
 
 from __future__ import annotations
 
-from oarlock.raft import candidate, follower, leader, log_changes, quorum, reads, term_rule, votes
+from oarlock.raft import (
+    candidate,
+    follower,
+    leader,
+    log_changes,
+    pre_vote,
+    quorum,
+    reads,
+    replication,
+    term_rule,
+    votes,
+)
 from oarlock.raft.durability import Durability
 from oarlock.raft.log import RaftLog
 from oarlock.raft.raft import Raft
@@ -14,46 +25,46 @@ PLAIN = (
     Mutation(
         "no_term_adoption",
         "F2 all servers: a message of a later term makes a follower of that term",
-        term_rule.handle_later_term,
+        term_rule.adopt_term,
         "raft.become_follower(message.term,",
         "(lambda *_: None)(message.term,",
     ),
     Mutation(
         "leader_survives_later_term",
         "F2 all servers: also a leader steps down for a later term",
-        term_rule.handle_later_term,
-        "leads = isinstance(",
-        "if raft.role.value == 'leader':\n        raft.term = message.term\n        return True\n    "
-        "leads = isinstance(",
+        term_rule.adopt_term,
+        "leader_id = ",
+        "if raft.role.value == 'leader':\n        raft.term = message.term\n        return\n    leader_id = ",
     ),
     Mutation(
         "append_entries_of_lower_term_accepted",
         "F2 AppendEntries 1: false if the term has passed",
         term_rule.handle_earlier_term,
-        "if isinstance(message, AppendEntries):",
-        "if isinstance(message, AppendEntries):\n        return True\n    if False:",
+        "if isinstance(message, RequestVote | AppendEntries):",
+        "if isinstance(message, AppendEntries):\n        return True\n    "
+        "if isinstance(message, RequestVote):",
     ),
     Mutation(
         "refusal_hides_later_term",
         "F2 AppendEntries 1: the answer to a leader of the past says so",
-        term_rule.handle_earlier_term,
-        "raft.send(AppendEntriesReply(raft.term,",
-        "raft.send(AppendEntriesReply(message.term,",
+        term_rule.reject_stale,
+        "term=raft.term",
+        "term=message.term",
     ),
     Mutation(
         "vote_of_earlier_term_counts",
         "F2 candidates: votes are of the candidate's own term",
         term_rule.handle_earlier_term,
-        "return isinstance(\n        message, ",
-        "return type(message).__name__ == 'RequestVoteReply' or isinstance(\n        message, ",
+        "return isinstance(",
+        "return type(message).__name__ == 'RequestVoteReply' or isinstance(",
         profile="elections",
     ),
     Mutation(
         "match_index_from_stale_reply",
         "F2 leaders: an acknowledgement counts in the term that asked for it",
         term_rule.handle_earlier_term,
-        "return isinstance(\n        message, ",
-        "return type(message).__name__ == 'AppendEntriesReply' or isinstance(\n        message, ",
+        "return isinstance(",
+        "return type(message).__name__ == 'AppendEntriesReply' or isinstance(",
         profile="elections",
     ),
     Mutation(
@@ -68,7 +79,7 @@ PLAIN = (
     Mutation(
         "vote_not_recorded",
         "F2 RequestVote 2: a granted vote is remembered",
-        votes.judge,
+        votes.request_vote,
         "raft.voted_for = message.sender",
         "pass",
     ),
@@ -120,15 +131,15 @@ PLAIN = (
     Mutation(
         "election_never_starts_again",
         "F2 candidates: an election timeout starts the next election",
-        Raft.timeout,
-        "elif not self.may_stand():",
-        "elif self.role is not Role.FOLLOWER or not self.may_stand():",
+        pre_vote.campaign,
+        "if not raft.may_stand():",
+        "if raft.role is not Role.FOLLOWER or not raft.may_stand():",
         profile="partitions",
     ),
     Mutation(
         "election_timer_ignores_leader",
         "F2 followers: AppendEntries from the leader restarts the election timeout",
-        follower._hear_leader,
+        follower.follow,
         "raft.rearm_election()",
         "pass",
     ),
@@ -137,14 +148,14 @@ PLAIN = (
     Mutation(
         "previous_entry_not_checked",
         "F2 AppendEntries 2: the previous entry has to exist",
-        follower._append_entries,
+        follower.append_entries,
         "if raft.log.term_at(message.previous_index) != message.previous_term:",
         "if False:",
     ),
     Mutation(
         "conflict_not_truncated",
         "F2 AppendEntries 3: a conflicting entry goes, and all after it",
-        follower._take_entries,
+        follower._store_entries,
         "log_changes.truncate(raft, entries[0].index)\n    log_changes.append(raft, entries)",
         "return\n    log_changes.append(raft, entries)",
     ),
@@ -158,14 +169,14 @@ PLAIN = (
     Mutation(
         "truncation_without_conflict",
         "F2 AppendEntries 3: without a conflict nothing goes",
-        follower._take_entries,
+        follower._store_entries,
         "if conflict:",
         "entries = message.entries\n    if message.entries[0].index <= raft.log.last_index:",
     ),
     Mutation(
         "late_message_cuts_the_tail",
         "F2 AppendEntries 3: a late message must not erase what a newer one brought",
-        follower._take_entries,
+        follower._store_entries,
         "if position == len(message.entries):\n        return",
         "if position == len(message.entries):\n        end = message.previous_index + position + 1\n        "
         "if message.entries and raft.commit_index < end <= raft.log.last_index:\n            "
@@ -174,21 +185,21 @@ PLAIN = (
     Mutation(
         "entries_not_appended",
         "F2 AppendEntries 4: append what is not in the log",
-        follower._take_entries,
+        follower._store_entries,
         "entries = message.entries[position:] if position else message.entries",
         "entries = message.entries[position : position + 1]",
     ),
     Mutation(
         "commit_beyond_last_new_entry",
         "F2 AppendEntries 5: commit at most the last new entry",
-        follower._accept,
+        follower.accept,
         "min(message.commit_index, match_index)",
         "min(message.commit_index, raft.log.last_index)",
     ),
     Mutation(
         "commit_not_learned",
         "F2 AppendEntries 5: followers learn the commit index",
-        follower._accept,
+        follower.accept,
         "log_changes.commit(raft, min(message.commit_index, match_index))",
         "pass",
     ),
@@ -202,7 +213,7 @@ PLAIN = (
     Mutation(
         "acknowledges_whole_log",
         "3.5: only what the leader is known to hold is acknowledged",
-        follower._accept,
+        follower.accept,
         "match_index = message.previous_index + len(message.entries)",
         "match_index = raft.log.last_index",
     ),
@@ -210,7 +221,7 @@ PLAIN = (
     Mutation(
         "no_heartbeats",
         "F2 leaders: heartbeats keep the others from elections",
-        leader.timeout,
+        leader.heartbeat,
         "leading.new_round(raft.now)",
         "pass",
     ),
@@ -219,15 +230,15 @@ PLAIN = (
     Mutation(
         "refusal_taken_for_success",
         "F2 leaders: only a successful AppendEntries raises match_index",
-        leader._answered,
+        leader._handle_reply,
         "if message.success:",
         "if True:",
     ),
     Mutation(
         "acknowledgements_do_not_commit",
         "F2 leaders: commit as soon as a majority acknowledged",
-        leader._matched,
-        "if news:",
+        leader._on_match,
+        "if advanced:",
         "if False:",
     ),
     Mutation(
@@ -240,21 +251,21 @@ PLAIN = (
     Mutation(
         "next_index_never_falls",
         "F2 leaders: after an inconsistency, retry with an earlier next_index",
-        leader._refused,
+        replication.back_off,
         "progress.become_probe(agreement + 1)",
         "pass",
     ),
     Mutation(
         "no_noop",
         "6.4, 3.6.2: a leader begins its term with an entry of it",
-        leader.start,
-        "log_changes.append(raft, (Entry(",
-        "(lambda *_: None)(raft, (Entry(",
+        leader._append_noop,
+        "log_changes.append(raft, (noop,))",
+        "pass",
     ),
     Mutation(
         "leader_overwrites_its_log",
         "3.5 leader append-only",
-        leader.propose,
+        leader._admit,
         "leading.uncommitted_bytes += size",
         "leading.uncommitted_bytes += size\n    if raft.log.last_index > raft.commit_index + 1:\n        "
         "raft.log.truncate(raft.log.last_index)\n        raft.durable._next_index = raft.log.last_index + 1",
@@ -279,7 +290,7 @@ PLAIN = (
     Mutation(
         "election_before_own_vote_durable",
         "F2 state: a candidate's own vote is durable before it asks for others",
-        candidate.ask_for_votes,
+        candidate.request_votes,
         "raft.send_after_stored(",
         "raft.outbox.messages.append(",
     ),
@@ -341,15 +352,15 @@ PLAIN = (
     Mutation(
         "pre_vote_against_live_leader",
         "9.6, 4.2.3: no pre-vote while a leader is heard",
-        votes._reason_to_refuse,
-        "if reason := reason_to_keep_leader(raft, message):",
-        "if False:",
+        pre_vote.handle_request,
+        "elif reason := reason_to_keep_leader(raft, message):",
+        "elif False:",
     ),
     Mutation(
         "no_stickiness",
         "4.2.3: voters of a live leader ignore rivals, whatever their term",
         term_rule.handle_later_term,
-        "if isinstance(message, RequestVote) and (reason := votes.reason_to_keep_leader(raft, message)):",
+        "if isinstance(message, RequestVote) and (reason := pre_vote.reason_to_keep_leader(raft, message)):",
         "if False:",
         profile="partitions",
     ),
@@ -412,10 +423,10 @@ PLAIN = (
     Mutation(
         "refused_batch_appended",
         "a refused batch is certainly not appended",
-        leader._propose_for_another,
-        "except Busy:\n        raft.send(ProposeReply(",
+        leader._handle_forwarded_commands,
+        "except Busy:",
         "except Busy:\n        noted = Entry(raft.log.last_index + 1, raft.term, EntryKind.COMMAND, "
-        "message.commands[0])\n        log_changes.append(raft, [noted])\n        raft.send(ProposeReply(",
+        "message.commands[0])\n        log_changes.append(raft, [noted])",
         profile="limits",
     ),
 )

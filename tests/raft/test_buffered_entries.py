@@ -105,7 +105,7 @@ def test_the_leader_keeps_no_entries_for_a_follower_that_fetches_a_snapshot():
     assert pair.caught_up
     assert pair.follower.applied_index == pair.leader.log.last_index
     assert not indexes(pair.beat())
-    assert (pair.follower.snapshots.early.bytes, len(pair.follower.snapshots.early.messages)) == (0, 0)
+    assert (pair.follower.snapshots.buffer.bytes, len(pair.follower.snapshots.buffer.messages)) == (0, 0)
 
 
 def test_a_snapshot_suits_although_the_leader_has_moved_on_while_it_was_written():
@@ -132,7 +132,7 @@ def test_early_entries_do_not_count_towards_a_commit():
         if message.to == 3:
             pair.follower.step(message, leader.now)
     pair.answer()
-    assert leader.progress[3].early_index == index > leader.commit_index
+    assert leader.progress[3].snapshot_transfer.buffered_index == index > leader.commit_index
     ready = pair.first_write_after(snapshot)
     assert ready.entries[-1].index == index
     assert not [message for message in ready.messages if getattr(message, "match_index", 0) >= index]
@@ -156,7 +156,7 @@ def test_lost_early_entries_are_sent_again():
 def test_an_answer_that_was_overtaken_does_not_end_the_transfer():
     pair = Pair()
     snapshot = pair.offered()
-    had = pair.follower.snapshots.early.last_index
+    had = pair.follower.snapshots.buffer.last_index
     beat = pair.beat(5)[0]
     grow(pair.leader, 5, 2)
     assert pair.leader.log.base_index > had
@@ -188,7 +188,7 @@ def test_a_follower_that_restarts_between_its_snapshot_and_the_early_entries_is_
     snapshot = pair.offered()
     pair.beat(5)
     pair.beat(5)
-    pair.follower.snapshots.early = BufferedEntries(PLENTY)
+    pair.follower.snapshots.buffer = BufferedEntries(PLENTY)
     pair.install(snapshot)
     pair.beat()
     pair.beat()
@@ -201,8 +201,8 @@ def test_the_leader_keeps_the_entries_for_which_the_follower_has_no_space():
     snapshot = pair.offered()
     sizes = [len(indexes(pair.beat(5))) for _ in range(10)]
     assert sizes[3:] == [0] * 7, "nothing is sent again and again"
-    assert pair.follower.snapshots.early.bytes < 3000
-    assert snapshot.snapshot.index < pair.leader.log.base_index <= pair.follower.snapshots.early.last_index
+    assert pair.follower.snapshots.buffer.bytes < 3000
+    assert snapshot.snapshot.index < pair.leader.log.base_index <= pair.follower.snapshots.buffer.last_index
     pair.install(snapshot)
     pair.beat()
     assert pair.caught_up
@@ -233,7 +233,7 @@ def test_early_entries_of_an_earlier_term_are_dropped():
     pair.follower.stored(one(pair.follower).number)
     pair.follower.ready()
     assert pair.follower.log.last_index == snapshot.snapshot.index
-    assert pair.follower.snapshots.early.bytes == 0
+    assert pair.follower.snapshots.buffer.bytes == 0
 
 
 def test_entries_that_arrive_while_the_log_restarts_wait_too():
@@ -267,7 +267,7 @@ def test_one_write_takes_only_some_early_entries():
 
 
 def test_one_write_takes_only_some_empty_entries(monkeypatch):
-    monkeypatch.setattr("oarlock.raft.follower.BATCH_ENTRIES_MAX", 10)
+    monkeypatch.setattr("oarlock.raft.buffered_entries.BATCH_ENTRIES_MAX", 10)
     pair = Pair()
     snapshot = pair.offered()
     for _ in range(10):
@@ -279,10 +279,10 @@ def test_one_write_takes_only_some_empty_entries(monkeypatch):
 def test_early_entries_wait_while_the_disk_is_full():
     pair = Pair()
     snapshot = pair.offered()
-    pair.follower.durable.out_of_space = True
+    pair.follower.set_disk_full(True)
     pair.install(snapshot)
     assert pair.follower.log.last_index == snapshot.snapshot.index
-    pair.follower.durable.out_of_space = False
+    pair.follower.set_disk_full(False)
     pair.answer()
     assert pair.caught_up
 
@@ -290,7 +290,7 @@ def test_early_entries_wait_while_the_disk_is_full():
 def test_early_entries_that_were_never_sent_are_refused():
     pair = Pair()
     pair.beat()
-    with pytest.raises(WireError, match="early entries up to 999"):
+    with pytest.raises(WireError, match="buffered entries up to 999"):
         pair.leader.step(AppendEntriesReply(2, 3, 1, False, 12, 1, 2, 2, 999, True), pair.leader.now)
     invariants.check(pair.leader)
 

@@ -8,9 +8,9 @@ import pytest
 
 from oarlock.errors import UsageError
 from oarlock.raft.config import Config
-from oarlock.raft.leader import LARGE_COMMIT
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, ChangeMembership, Propose, ReadIndex
 from oarlock.raft.raft import Raft
+from oarlock.raft.send_policy import LARGE_COMMIT
 from oarlock.raft.types import Change
 from tests.raft.alone import established, sent
 

@@ -806,7 +806,7 @@ def test_every_test_that_the_list_names_exists(test: str) -> None:
 def test_the_code_that_the_list_names_exists(code: str) -> None:
     """Find ``module.name`` of `oarlock.raft`, or ``package.module.name``. ``name`` may contain dots."""
     parts = code.split(".")
-    for take in (3, 2, 1):
+    for take in (4, 3, 2, 1):
         for root in ("oarlock.raft.", "oarlock."):
             try:
                 owner: object = importlib.import_module(root + ".".join(parts[:take]))

@@ -91,12 +91,12 @@ def test_a_follower_that_needs_a_snapshot_gets_no_entries() -> None:
 def test_after_the_snapshot_the_following_entries_are_sent() -> None:
     progress = Progress(5, 0.0)
     progress.become_snapshot()
-    progress.snapshot = StoredSnapshot(Snapshot(9, 2, Configuration(voters=(1,))), 100, 0)
-    progress.received = 70
+    progress.snapshot_transfer.offered = StoredSnapshot(Snapshot(9, 2, Configuration(voters=(1,))), 100, 0)
+    progress.snapshot_transfer.received = 70
     progress.acknowledged(9)
     progress.become_replicate()
     assert (progress.match_index, progress.next_index) == (9, 10)
-    assert (progress.snapshot, progress.received) == (None, 0)
+    assert (progress.snapshot_transfer.offered, progress.snapshot_transfer.received) == (None, 0)
     assert progress.may_send(CONFIG)
 
 

@@ -26,7 +26,7 @@ from tests.raft.test_snapshots import behind, offer, stored, take
 def waiting() -> Raft:
     """Return a leader of three members whose follower 3 needs a snapshot, while 2 is up to date."""
     raft = behind()
-    raft.progress[3].needs_leader = False
+    raft.progress[3].snapshot_transfer.needs_leader = False
     return raft
 
 
@@ -81,7 +81,7 @@ def test_the_leaders_regular_snapshot_waits_for_a_follower_that_needs_one_but_no
     own = SnapshotPermit(raft.term, 1, 1, False)
     heartbeat(raft)
     assert not snapshot_permits.decide(raft, own)
-    raft.progress[3].waits_since -= snapshot_permits.PERMIT_SECONDS
+    raft.progress[3].snapshot_transfer.waiting_since -= snapshot_permits.PERMIT_SECONDS
     assert snapshot_permits.decide(raft, own)
 
 
@@ -259,7 +259,7 @@ def test_a_follower_does_not_report_a_damaged_snapshot() -> None:
 def test_a_member_in_doubt_provides_no_snapshot() -> None:
     raft = follower()
     raft.snapshots.taken(stored(5), 0.0)
-    raft.snapshots.in_doubt = True
+    raft.set_unverified(True)
     raft.step(SnapshotPermitReply(2, 2, 1, False, 4), 0.0)
     assert sent(raft) == [SnapshotPermit(2, 1, 2, True, None, in_doubt=True)]
 
@@ -274,12 +274,12 @@ def test_the_leader_offers_no_snapshot_of_a_follower_in_doubt() -> None:
 def test_a_leader_in_doubt_waits_longer_for_another_members_snapshot() -> None:
     raft = waiting()
     take(raft)
-    raft.snapshots.in_doubt = True
+    raft.set_unverified(True)
     began = raft.now
     while raft.now - began < snapshot_permits.PERMIT_SECONDS - 5:
         messages, writes = heartbeat(raft)
         assert (offers(messages), writes) == ([], False)
-    raft.snapshots.in_doubt = False
+    raft.set_unverified(False)
     assert offers(heartbeat(raft)[0])
 
 
@@ -289,7 +289,7 @@ def test_a_leader_in_doubt_does_not_wait_if_its_quorum_needs_the_follower(
     """No doubt can end while nothing is committed."""
     raft = waiting()
     take(raft)
-    raft.snapshots.in_doubt = True
+    raft.set_unverified(True)
     without_2 = replace(raft.configuration, voters=(1, 3), learners=(2,))
     monkeypatch.setattr(Raft, "configuration", without_2)
     assert any(offers(heartbeat(raft)[0]) for _ in range(10))
@@ -349,7 +349,7 @@ def test_a_source_that_becomes_leader_is_asked_again() -> None:
 
 def test_the_leader_forgets_why_a_follower_needed_it_when_that_has_caught_up() -> None:
     raft = behind()
-    assert raft.progress[3].needs_leader
+    assert raft.progress[3].snapshot_transfer.needs_leader
     acknowledge(raft, 3)
     assert raft.progress[3].state is ProgressState.REPLICATE
-    assert not raft.progress[3].needs_leader
+    assert not raft.progress[3].snapshot_transfer.needs_leader

@@ -127,7 +127,7 @@ def behind(**settings: Any) -> Raft:
     raft.step(refused, raft.now)
     sent(raft)
     assert raft.progress[3].state is ProgressState.SNAPSHOT
-    raft.progress[3].needs_leader = True
+    raft.progress[3].snapshot_transfer.needs_leader = True
     return raft
 
 
@@ -227,7 +227,7 @@ def test_5_1_offers_are_repeated_like_heartbeats_and_their_answers_count() -> No
         (message,) = [message for message in sent(raft) if message.to == 3]
         raft.step(InstallSnapshotReply(2, 3, 1, 0, message.round, 500), raft.now)
     assert raft.role is Role.LEADER, "2 is silent; 3, which fetches, and the leader are a quorum"
-    assert raft.progress[3].received == 500
+    assert raft.progress[3].snapshot_transfer.received == 500
     raft.read(7, raft.now)
     (message,) = [message for message in sent(raft) if message.to == 3]
     raft.step(InstallSnapshotReply(2, 3, 1, 0, message.round, 600), raft.now)

@@ -15,7 +15,7 @@ from typing import get_args
 import pytest
 
 from oarlock.errors import OarlockError
-from oarlock.raft import invariants, votes
+from oarlock.raft import invariants, pre_vote
 from oarlock.raft.config import Config
 from oarlock.raft.membership import bootstrap
 from oarlock.raft.messages import (
@@ -333,7 +333,7 @@ def test_a_higher_term_is_adopted_except_for_pre_votes_and_refused_candidates(
 ) -> None:
     raft = state()
     rival = message in ("RequestVote", "RequestVote, log behind")
-    sticky = rival and votes.hears_leader(raft)
+    sticky = rival and pre_vote.has_live_leader(raft)
     stands = raft.may_stand()
     raft.step(MESSAGES[message](TERM + 1), raft.now)
     if message in ("PreVote", "PreVote, log behind") or sticky:

@@ -288,7 +288,7 @@ async def test_a_leader_replaces_a_damaged_snapshot_that_a_follower_needs() -> N
         refuse_help(leader)
         assert leader.runtime.raft.leading is not None
         for progress in leader.runtime.raft.progress.values():
-            progress.newest_snapshot = None
+            progress.snapshot_transfer.newest = None
         await until(lambda: not leader.runtime.status().snapshot.writing)
         rare = msgspec.structs.replace(SOON, entries=1_000_000)
         leader.runtime._snapshots._policy = rare  # nothing but the damage makes it write

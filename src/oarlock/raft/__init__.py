@@ -1,7 +1,6 @@
 """The consensus core: Raft as in Ongaro's dissertation, as a pure state machine.
 
-The core has no clock, disk, network or randomness of its own. The *driver*, the code that calls the core,
-provides them::
+The core has no clock, disk, network or randomness of its own. Its caller, the *driver*, provides them::
 
     hard_state, entries = bootstrap(configuration)        # or what storage recovered
     raft = Raft(config, hard_state, entries, random=Random(seed), now=clock())
@@ -9,12 +8,34 @@ provides them::
         wait for a message, a command, a completed write, or until raft.deadline
         raft.step(message, now) / raft.propose(commands, now) / raft.stored(number) / raft.timeout(now)
         while (ready := raft.ready()) is not None:
-            do what it contains, in the order that `oarlock.raft.ready` defines
+            process it, in the order that `oarlock.raft.ready` defines
 
-Start with `raft.py`: the state, the public methods and the role transitions. All roles share `term_rule.py`,
-`votes.py`, `log_changes.py` and `durability.py`. Each role has its own file: `follower.py`, `candidate.py`
-and `leader.py`. `quorum.py`, `progress.py`, `log.py` and `membership.py` are independent of the rest.
-`messages.py` lists the messages, and `invariants.py` the properties that must always hold.
+Figure 2 of the paper, rule by rule::
+
+    State          currentTerm, votedFor, log are persistent   durability.Durability.next_write
+                   nextIndex, matchIndex                       progress.Progress
+    AppendEntries  1. reject a stale term                      term_rule.reject_stale
+                   2. reject if the previous entry differs     follower.append_entries
+                   3. delete conflicts, 4. append new entries  follower._store_entries
+                   5. advance commitIndex                      follower.accept
+    RequestVote    1. reject a stale term                      term_rule.reject_stale
+                   2. vote once, for an up-to-date log         votes.request_vote
+    All servers    apply committed entries                     log.RaftLog.take_committed
+                   adopt a later term                          term_rule.adopt_term
+    Followers      restart the election timer on contact       follower.follow
+                   campaign when the timer expires             raft.Raft.timeout
+    Candidates     start an election                           raft.Raft.become_candidate
+                   become leader with a majority               candidate.count_vote
+                   yield to a new leader                       follower.follow
+    Leaders        send heartbeats                             leader.heartbeat
+                   append commands                             leader.propose
+                   send entries from nextIndex on              replication.replicate
+                   on success, advance matchIndex              progress.Progress.acknowledged
+                   on rejection, lower nextIndex               replication.back_off
+                   commit what a majority has stored           leader.advance_commit
+
+Each extension has its own module: `pre_vote`, `reads`, `transfer`, `reconfiguration`, `snapshots`,
+`buffered_entries` and `send_policy`. The `step` function of each role routes messages between them.
 """
 
 from oarlock.raft.config import Config

@@ -1,42 +1,115 @@
-"""Sends a follower the entries after a snapshot early, while it still waits for that snapshot.
+"""Buffered entries: a follower that waits for a snapshot already receives the entries after it.
 
-Otherwise the leader would have to keep them all until the snapshot is installed, and then send them on top of
-its usual work. Instead, the follower keeps the messages in memory, and handles them once its log reaches
-them::
+Otherwise the leader would have to retain those entries until the snapshot is installed, and then send them on
+top of its normal load. The follower buffers the messages in memory until its log reaches them::
 
     leader                                                    follower, whose log ends at 20
       AppendEntries(after 70, early_after=70) ──────────────▶ lacks 70
-      ◀────────── refused, early_index=70, wants_early
-      AppendEntries(after 70: 71…90, early_after=70) ───────▶ keeps the message
-      ◀────────── refused, early_index=90, wants_early
-    removes the entries up to 90 from its memory
+      ◀────────── rejected, early_index=70, wants_early
+      AppendEntries(after 70: 71…90, early_after=70) ───────▶ buffers the message
+      ◀────────── rejected, early_index=90, wants_early
+    compacts its in-memory log up to 90
       InstallSnapshot(75) ──────────────────────────────────▶ installs it, and appends 76…90
       ◀────────── matches up to 90
 
-Safety does not depend on any of this. To Raft, a message that the follower keeps is one that the network has
-delayed, and early entries never count towards a commit. If they are lost, for example by a restart, the next
-heartbeat reveals it, and the follower needs a newer snapshot. Older releases never ask for early entries.
+Safety is unaffected: to Raft, a buffered message is one that the network has delayed, and buffered entries
+never count towards a commit. If a restart loses them, the next heartbeat reveals the loss, and the follower
+needs a newer snapshot. Early builds of 0.1 never request buffered entries.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 import msgspec
 
-from oarlock.raft.messages import AppendEntries
-from oarlock.raft.types import Index, Term
+from oarlock.errors import WireError
+from oarlock.raft import replication
+from oarlock.raft.leader_state import leading_of
+from oarlock.raft.log import BATCH_ENTRIES_MAX
+from oarlock.raft.messages import AppendEntries, AppendEntriesReply
+from oarlock.raft.progress import Progress
+from oarlock.raft.types import NOBODY, Index, NodeId, Term
+
+if TYPE_CHECKING:
+    from oarlock.raft.raft import Raft
 
 _ENTRY_BYTES = 160
-"""Memory that an entry or a message takes in addition to its data, roughly."""
+"""Approximate memory overhead of an entry or a message."""
+
+# ---- Leader
+
+
+def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
+    """Send the entries that a follower can buffer, or a heartbeat whose reply shows whether it lost any."""
+    if progress.snapshot_transfer.buffered_index < raft.log.base_index:
+        _pause(progress, progress.snapshot_transfer.buffered_index, raft.log.base_index)
+    replication.replicate(raft, peer, progress)
+
+
+def handle_rejection(raft: Raft, progress: Progress, message: AppendEntriesReply) -> None:
+    """Record which entries a follower has buffered or lost."""
+    transfer, index = progress.snapshot_transfer, message.early_index
+    if index > raft.log.last_index:
+        raise WireError(
+            f"AppendEntriesReply from {message.sender:x}: buffered entries up to {index}, "
+            f"but the leader has only sent {raft.log.last_index}"
+        )
+    if index > transfer.buffered_index:
+        transfer.buffered_round = leading_of(raft).round
+    elif message.round <= transfer.buffered_round:
+        index = transfer.buffered_index  # reordered: only a reply to a later round proves a loss
+    if not message.wants_early:
+        _pause(progress, index, raft.log.base_index)
+        return
+    transfer.wants_entries = True
+    transfer.buffered_index = max(transfer.buffered_index, index)
+    progress.next_index = max(progress.next_index, index + 1)
+    progress.release(index)
+
+
+def _pause(progress: Progress, index: Index, base_index: Index) -> None:
+    """Stop sending until the follower requests the entries after `index` or `base_index`."""
+    transfer = progress.snapshot_transfer
+    if index < base_index:
+        index = transfer.buffer_after = base_index
+    transfer.wants_entries = False
+    transfer.buffered_index = index
+    progress.resend_from(index + 1)
+
+
+# ---- Follower
+
+
+def must_wait(raft: Raft, message: AppendEntries) -> bool:
+    """Whether the log cannot take a message's entries yet: see `drain`."""
+    return raft.log.term_at(message.previous_index) != message.previous_term or raft.durable.restarting
+
+
+def drain(raft: Raft) -> Iterator[AppendEntries]:
+    """Yield the buffered messages that the log has reached. The caller appends each one before the next.
+
+    Nothing is released until the log's restart is durable, because the disk may be full until the old log is
+    deleted. Each write takes a limited amount, so that it does not stall the member.
+    """
+    buffer, log = raft.snapshots.buffer, raft.log
+    buffer.forget_before(raft.term)
+    if raft.leader_id == NOBODY or raft.durable.out_of_space or raft.durable.restarting:
+        return
+    while (
+        log.last_index - log.stored_index < BATCH_ENTRIES_MAX
+        and log.bytes_between(log.stored_index + 1, log.last_index) < raft.config.committed_bytes_max
+        and (message := buffer.oldest(log.base_index)) is not None
+        and log.term_at(message.previous_index) == message.previous_term
+    ):
+        buffer.drop_oldest()
+        yield message
 
 
 class BufferedEntries:
-    """The messages that a follower keeps until its log reaches them: all of one term, and without a gap.
-
-    Args:
-        bytes_max: the size at which the follower keeps no more of them.
-    """
+    """A follower's buffer of AppendEntries: all from one term, without gaps, up to about `bytes_max`."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -44,15 +117,19 @@ class BufferedEntries:
         self.messages: deque[AppendEntries] = deque()
         """Oldest first. They may overlap."""
         self.last_index: Index = 0
-        """The follower lacks no early entry up to this index. 0: it has not begun to keep any."""
+        """The buffer is complete up to this index, or 0 if buffering has not started."""
         self.bytes = 0
-        """Memory that the messages take."""
+
+    def hold(self, message: AppendEntries, rejection: AppendEntriesReply) -> AppendEntriesReply:
+        """Buffer a message if possible, and return its rejection with the state of the buffer added."""
+        wants_more = self.keep(message)
+        return msgspec.structs.replace(rejection, early_index=self.last_index, wants_early=wants_more)
 
     def keep(self, message: AppendEntries) -> bool:
-        """Keep a message of the current term, if possible. Return whether the leader should send more."""
+        """Buffer a message of the current term if possible. Return whether the leader should send more."""
         self.forget_before(message.term)
         if self.last_index < message.previous_index == message.early_after:
-            self._begin(message.previous_index)  # the leader no longer has the entries in between
+            self._begin(message.previous_index)  # the leader has compacted the entries in between
         if self.last_index < message.previous_index or self.bytes >= self._bytes_max:
             return False
         last_index = message.previous_index + len(message.entries)
@@ -63,7 +140,7 @@ class BufferedEntries:
         return True
 
     def forget_before(self, term: Term) -> None:
-        """Drop the messages if they are of an earlier term, as the member does with those that arrive."""
+        """Drop the messages if they are from an earlier term, as the term rule would on arrival."""
         if self._term < term:
             self._term = term
             self._begin(0)
@@ -86,7 +163,7 @@ class BufferedEntries:
         return None
 
     def drop_oldest(self) -> None:
-        """Drop the oldest message, because the log has its entries."""
+        """Drop the oldest message."""
         self.bytes -= _size(self.messages.popleft())
 
     def _begin(self, after: Index) -> None:

@@ -1,7 +1,4 @@
-"""Elections: a pre-candidate asks whether it could win, and a candidate asks for votes.
-
-The dissertation describes candidates in section 3.4, and pre-candidates in section 9.6.
-"""
+"""The candidate role: request votes and count them (dissertation 3.4)."""
 
 from __future__ import annotations
 
@@ -13,8 +10,6 @@ from oarlock.raft.messages import (
     ChangeMembership,
     InstallSnapshot,
     Message,
-    PreVote,
-    PreVoteReply,
     Propose,
     ReadIndex,
     RequestVote,
@@ -30,59 +25,45 @@ if TYPE_CHECKING:
 
 
 def step(raft: Raft, message: Message) -> None:
-    """Handle a message of the current term, or one that is valid in any term."""
+    """Route a message that passed the term rule, for a candidate or a pre-candidate."""
     match message:
         case AppendEntries() | InstallSnapshot():
             follower.step(raft, message)  # another member was elected
-        case PreVoteReply() if raft.role is Role.PRE_CANDIDATE:
-            if message.term == raft.term + 1 or not message.granted:
-                _count(raft, message.sender, message.granted)
         case RequestVoteReply() if raft.role is Role.CANDIDATE:
-            _count(raft, message.sender, message.granted)
+            count_vote(raft, message.sender, message.granted)
         case Propose() | ReadIndex() | ChangeMembership():
-            follower.refuse(raft, message)
-        case _:
-            pass
+            follower.reject_request(raft, message)
 
 
-def ask_for_pre_votes(raft: Raft) -> None:
-    """Ask the other voters whether they would vote for this member in the next term."""
-    for peer in _other_voters(raft):
-        raft.send(PreVote(raft.term + 1, raft.id, peer, raft.log.last_index, raft.log.last_term))
-    _count(raft, raft.id, True)
+def request_votes(raft: Raft, transfer: bool) -> None:
+    """Send RequestVote to the other voters once this member's own vote is durable.
 
-
-def ask_for_votes(raft: Raft, transfer: bool) -> None:
-    """Ask the other voters for their votes, once this member's own vote is durable.
-
-    Otherwise a crash could make it forget its vote, and it could win the same term again with a shorter log.
+    Otherwise the member could forget its vote in a crash, and win the same term again with a shorter log.
     """
-    for peer in _other_voters(raft):
+    for peer in raft.other_voters:
         raft.send_after_stored(
-            RequestVote(raft.term, raft.id, peer, raft.log.last_index, raft.log.last_term, transfer)
+            RequestVote(
+                term=raft.term,
+                sender=raft.id,
+                to=peer,
+                last_log_index=raft.log.last_index,
+                last_log_term=raft.log.last_term,
+                transfer=transfer,
+            )
         )
 
 
 def count_own_vote(raft: Raft) -> None:
-    """Count this member's own vote if that is durable by now."""
+    """Count this member's own vote if it is durable."""
     if (raft.durable.term, raft.durable.voted_for) == (raft.term, raft.id) and raft.id not in raft.votes:
-        _count(raft, raft.id, True)
+        count_vote(raft, raft.id, True)
 
 
-def _other_voters(raft: Raft) -> list[NodeId]:
-    configuration = raft.configuration
-    return [peer for peer in configuration.ids if peer != raft.id and configuration.is_voter(peer)]
-
-
-def _count(raft: Raft, voter: NodeId, granted: bool) -> None:
-    """Count an answer, and act if it decides the election or the pre-vote."""
+def count_vote(raft: Raft, voter: NodeId, granted: bool) -> None:
+    """Count a vote. Become leader with a majority, and follower once a majority is out of reach."""
     raft.votes.setdefault(voter, granted)
-    match vote_result(raft.configuration, raft.votes):
-        case VoteResult.WON if raft.role is Role.PRE_CANDIDATE:
-            raft.become_candidate()
-        case VoteResult.WON if raft.votes.get(raft.id):
-            raft.become_leader()
-        case VoteResult.LOST:
-            raft.become_follower(raft.term, NOBODY, Reason.ELECTION_LOST)
-        case _:
-            pass
+    result = vote_result(raft.configuration, raft.votes)
+    if result is VoteResult.WON and raft.votes.get(raft.id):
+        raft.become_leader()
+    elif result is VoteResult.LOST:
+        raft.become_follower(raft.term, NOBODY, Reason.ELECTION_LOST)

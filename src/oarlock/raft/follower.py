@@ -1,12 +1,11 @@
-"""Followers store the leader's entries, and acknowledge what is durable (dissertation 3.5)."""
+"""The follower role: store the leader's entries and acknowledge what is durable (dissertation 3.5)."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from oarlock.errors import WireError
-from oarlock.raft import log_changes, reads, snapshots
-from oarlock.raft.log import BATCH_ENTRIES_MAX
+from oarlock.raft import buffered_entries, log_changes, reads, snapshots, transfer
 from oarlock.raft.membership import decode_configuration
 from oarlock.raft.messages import (
     AppendEntries,
@@ -22,128 +21,33 @@ from oarlock.raft.messages import (
     TimeoutNow,
 )
 from oarlock.raft.reasons import Reason
-from oarlock.raft.types import CONFIGURATION, NOBODY, Index
+from oarlock.raft.types import CONFIGURATION, NOBODY, Index, NodeId
 
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 
-def step(raft: Raft, message: Message) -> None:
-    """Handle a message of the current term, or one that is valid in any term."""
-    match message:
-        case AppendEntries():
-            _append_entries(raft, message)
-        case InstallSnapshot():
-            raft.log.check_committed(message.snapshot.index, message.snapshot.term)
-            _hear_leader(raft, message)
-            snapshots.install_snapshot(raft, message)
-        case TimeoutNow():
-            if (
-                raft.leader_id in (NOBODY, message.sender)
-                and raft.may_stand()
-                and not raft.durable.stalled(raft.now)
-            ):
-                raft.become_candidate(transfer=True)
-        case ReadIndexReply():
-            reads.leader_answered(raft, message)
-        case Propose() | ReadIndex() | ChangeMembership():
-            refuse(raft, message)
-        case _:
-            pass  # answers to an election that is over
+# ---- Figure 2
 
 
-def _hear_leader(raft: Raft, message: AppendEntries | InstallSnapshot) -> None:
-    """Follow the sender, because only the leader of the current term sends such a message."""
-    if raft.leader_id not in (NOBODY, message.sender):
-        raise WireError(
-            f"{message.sender:x} claims to lead term {raft.term}, in which {raft.leader_id:x} leads"
-        )
-    if raft.leader_id == NOBODY:
-        raft.become_follower(raft.term, message.sender, Reason.LEADER_FOUND)
-    raft.clock.led_at = raft.now
-    raft.timer.heard_leader(raft.now)
-    raft.rearm_election()
-    reads.reject_unanswered(raft)
-
-
-def _append_entries(raft: Raft, message: AppendEntries) -> None:
-    _check_entries(message)
-    if message.previous_index < raft.log.commit_index:
-        raft.log.check_committed(message.previous_index, message.previous_term)
-        for entry in message.entries:
-            raft.log.check_committed(entry.index, entry.term)
-    _hear_leader(raft, message)
-    if message.previous_index < raft.log.base_index or raft.durable.out_of_space:
-        # The message is about entries that are committed and no longer in memory, or the disk is full.
-        # Acknowledge the committed part, which equals the leader's log in any case: after a refusal, the
-        # leader would send everything again.
-        _acknowledge(raft, message, raft.commit_index)
-        return
+def append_entries(raft: Raft, message: AppendEntries) -> None:
+    """Accept the leader's entries if the log has the entry before them, and reject them otherwise."""
     if raft.log.term_at(message.previous_index) != message.previous_term:
-        raft.log.check_committed(message.previous_index, message.previous_term)
-        _refuse_entries(raft, message)
-    elif message.early_after and raft.durable.restarting:
-        _refuse_entries(raft, message)  # see `append_early_entries`
+        raft.send(_rejection(raft, message))
     else:
-        _accept(raft, message)
+        accept(raft, message)
 
 
-def append_early_entries(raft: Raft) -> None:
-    """Handle the messages that arrived before a snapshot, as far as the log has reached them.
-
-    They wait until the log's restart is durable, because the disk may have no space until the old log can be
-    deleted. One write takes only some of them, so that it does not block the member for long.
-    """
-    early, log = raft.snapshots.early, raft.log
-    early.forget_before(raft.term)
-    if raft.leader_id == NOBODY or raft.durable.out_of_space or raft.durable.restarting:
-        return
-    while (
-        log.last_index - log.stored_index < BATCH_ENTRIES_MAX
-        and log.bytes_between(log.stored_index + 1, log.last_index) < raft.config.committed_bytes_max
-        and (message := early.oldest(log.base_index)) is not None
-        and log.term_at(message.previous_index) == message.previous_term
-    ):
-        early.drop_oldest()
-        _accept(raft, message)
-
-
-def _refuse_entries(raft: Raft, message: AppendEntries) -> None:
-    """Say that the log cannot take the message's entries yet. Keep them if they were sent early."""
-    raft.answered_round = max(raft.answered_round, message.round)
-    refused, round_ = message.previous_index, message.round
-    hint = raft.log.agreement_hint(refused, message.previous_term)
-    kept = 0, False
-    if message.early_after:
-        wants_more = raft.snapshots.early.keep(message)
-        kept = raft.snapshots.early.last_index, wants_more
-    raft.send(AppendEntriesReply(raft.term, raft.id, message.sender, False, refused, round_, *hint, *kept))
-
-
-def _accept(raft: Raft, message: AppendEntries) -> None:
-    """Store and acknowledge the entries of a message. The log has the entry before them."""
-    _take_entries(raft, message)
+def accept(raft: Raft, message: AppendEntries) -> None:
+    """Store and acknowledge the entries, and commit up to the leader's commit index or the last of them."""
+    _store_entries(raft, message)
     match_index = message.previous_index + len(message.entries)
     log_changes.commit(raft, min(message.commit_index, match_index))
     _acknowledge(raft, message, match_index)
 
 
-def _check_entries(message: AppendEntries) -> None:
-    """Raise `WireError` if the entries cannot come from a correct leader."""
-    term = message.previous_term
-    for expected, entry in enumerate(message.entries, start=message.previous_index + 1):
-        if entry.index != expected or not term <= entry.term <= message.term:
-            raise WireError(
-                f"AppendEntries from {message.sender:x}: entry {entry.index} of term {entry.term}, "
-                f"where index {expected} and a term from {term} to {message.term} were expected"
-            )
-        if entry.kind is CONFIGURATION:
-            decode_configuration(entry.data)  # an invalid configuration must not get into the log
-        term = entry.term
-
-
-def _take_entries(raft: Raft, message: AppendEntries) -> None:
-    """Append the missing entries. Truncate only after a conflict, so that a late message removes nothing."""
+def _store_entries(raft: Raft, message: AppendEntries) -> None:
+    """Append the missing entries. Truncate only on a conflict, so that a delayed message removes nothing."""
     position, conflict = raft.log.first_conflict(message.entries)
     if position == len(message.entries):
         return
@@ -153,29 +57,120 @@ def _take_entries(raft: Raft, message: AppendEntries) -> None:
     log_changes.append(raft, entries)
 
 
-def _acknowledge(raft: Raft, message: AppendEntries, match_index: Index) -> None:
-    """Tell the leader which entries are durable here, unless it knows that already.
+def follow(raft: Raft, leader_id: NodeId) -> None:
+    """Recognize the leader of the current term, and restart the election timer."""
+    if raft.leader_id == NOBODY:
+        raft.become_follower(raft.term, leader_id, Reason.LEADER_FOUND)
+    elif raft.leader_id != leader_id:
+        raise WireError(f"{leader_id:x} claims to lead term {raft.term}, in which {raft.leader_id:x} leads")
+    raft.rearm_election()
 
-    Entries are acknowledged once they are stored. A new round is answered at once, for the entries that are
-    already durable, so that a slow disk neither looks like a dead member nor delays reads. A message that
-    only brings a new commit index needs no answer.
+
+# ---- Routing
+
+
+def step(raft: Raft, message: Message) -> None:
+    """Route a message that passed the term rule. Replies to a finished election are dropped."""
+    match message:
+        case AppendEntries():
+            _validate(raft, message)
+            _on_leader_contact(raft, message.sender)
+            if message.previous_index < raft.log.base_index or raft.durable.out_of_space:
+                # The entries were compacted, or the disk is full. Acknowledge the committed prefix, which
+                # always matches the leader's log: a rejection would make the leader resend everything.
+                _acknowledge(raft, message, raft.commit_index)
+            elif message.early_after and buffered_entries.must_wait(raft, message):
+                raft.send(raft.snapshots.buffer.hold(message, _rejection(raft, message)))
+            else:
+                append_entries(raft, message)
+        case InstallSnapshot():
+            raft.log.check_committed(message.snapshot.index, message.snapshot.term)
+            _on_leader_contact(raft, message.sender)
+            snapshots.install_snapshot(raft, message)
+        case TimeoutNow():
+            transfer.take_over(raft, message)
+        case ReadIndexReply():
+            reads.handle_reply(raft, message)
+        case Propose() | ReadIndex() | ChangeMembership():
+            reject_request(raft, message)
+
+
+def _on_leader_contact(raft: Raft, leader_id: NodeId) -> None:
+    follow(raft, leader_id)
+    raft.clock.led_at = raft.now
+    raft.timer.heard_leader(raft.now)
+    reads.reject_unanswered(raft)
+
+
+def _validate(raft: Raft, message: AppendEntries) -> None:
+    """Raise `WireError` if the entries are malformed, and `LogForked` if they contradict committed ones."""
+    term = message.previous_term
+    for expected, entry in enumerate(message.entries, start=message.previous_index + 1):
+        if entry.index != expected or not term <= entry.term <= message.term:
+            raise WireError(
+                f"AppendEntries from {message.sender:x}: entry {entry.index} of term {entry.term}, "
+                f"where index {expected} and a term from {term} to {message.term} were expected"
+            )
+        if entry.kind is CONFIGURATION:
+            decode_configuration(entry.data)  # an invalid configuration must not reach the log
+        term = entry.term
+    if message.previous_index < raft.log.commit_index:
+        raft.log.check_committed(message.previous_index, message.previous_term)
+        for entry in message.entries:
+            raft.log.check_committed(entry.index, entry.term)
+
+
+# ---- Replies
+
+
+def _acknowledge(raft: Raft, message: AppendEntries, match_index: Index) -> None:
+    """Report the durable match index to the leader.
+
+    Entries are acknowledged once they are stored. A new round is answered immediately, with the entries that
+    are already durable, so that a slow disk neither looks like a dead member nor delays reads. A message that
+    only advances the commit index needs no reply.
     """
-    new_round = message.round > raft.answered_round
-    raft.answered_round = max(raft.answered_round, message.round)
+    term, to, round_ = raft.term, message.sender, message.round
+    new_round = round_ > raft.answered_round
+    raft.answered_round = max(raft.answered_round, round_)
     stored = min(match_index, raft.log.stored_index)
     if new_round or (message.entries and stored == match_index):
-        raft.send(AppendEntriesReply(raft.term, raft.id, message.sender, True, stored, message.round))
+        raft.send(
+            AppendEntriesReply(
+                term=term, sender=raft.id, to=to, success=True, match_index=stored, round=round_
+            )
+        )
     if message.entries and stored < match_index:
         raft.send_after_stored(
-            AppendEntriesReply(raft.term, raft.id, message.sender, True, match_index, message.round)
+            AppendEntriesReply(
+                term=term, sender=raft.id, to=to, success=True, match_index=match_index, round=round_
+            )
         )
 
 
-def refuse(raft: Raft, message: Propose | ReadIndex | ChangeMembership) -> None:
-    """Refuse a request that only a leader can handle. The answer has the current term."""
+def _rejection(raft: Raft, message: AppendEntries) -> AppendEntriesReply:
+    """Return the reply that rejects `message`, with a hint at where the two logs may agree."""
+    raft.log.check_committed(message.previous_index, message.previous_term)
+    raft.answered_round = max(raft.answered_round, message.round)
+    hint_index, hint_term = raft.log.agreement_hint(message.previous_index, message.previous_term)
+    return AppendEntriesReply(
+        term=raft.term,
+        sender=raft.id,
+        to=message.sender,
+        success=False,
+        match_index=message.previous_index,
+        round=message.round,
+        hint_index=hint_index,
+        hint_term=hint_term,
+    )
+
+
+def reject_request(raft: Raft, message: Propose | ReadIndex | ChangeMembership) -> None:
+    """Reject a request that only a leader can handle."""
+    term, to = raft.term, message.sender
     if isinstance(message, ChangeMembership):
-        raft.send(ChangeMembershipReply(raft.term, raft.id, message.sender, message.number, 0))
+        raft.send(ChangeMembershipReply(term=term, sender=raft.id, to=to, number=message.number, index=0))
     elif isinstance(message, Propose):
-        raft.send(ProposeReply(raft.term, raft.id, message.sender, message.batch))
+        raft.send(ProposeReply(term=term, sender=raft.id, to=to, batch=message.batch))
     else:
-        raft.send(ReadIndexReply(raft.term, raft.id, message.sender, message.context, 0))
+        raft.send(ReadIndexReply(term=term, sender=raft.id, to=to, context=message.context, index=0))

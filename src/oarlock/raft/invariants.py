@@ -113,7 +113,8 @@ def _check_leader(raft: Raft) -> None:
         _broken(raft, "a leader hands over to another member")
     for peer, each in progress.items():
         if each.state is ProgressState.SNAPSHOT and (
-            each.match_index >= raft.log.base_index or (each.inflight_messages and not each.wants_early)
+            each.match_index >= raft.log.base_index
+            or (each.inflight_messages and not each.snapshot_transfer.wants_entries)
         ):
             _broken(raft, f"{peer:x} needs a snapshot: it lacks removed entries, and gets only early ones")
         if not 0 <= each.match_index < each.next_index <= last + 1:

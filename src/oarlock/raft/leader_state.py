@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from oarlock.errors import InvariantViolated
 from oarlock.raft.messages import Propose
 from oarlock.raft.progress import Progress
+from oarlock.raft.send_policy import SendPolicy
 from oarlock.raft.types import Index, Milliseconds, NodeId
 
 if TYPE_CHECKING:
@@ -27,9 +28,9 @@ class Transfer:
     target: NodeId
     deadline: float
     """When the transfer is cancelled."""
-    disk_hangs: bool
+    disk_stalled: bool
     """Whether the leader hands over because its disk hangs. Then it steps down even if the transfer fails."""
-    told: bool = False
+    timeout_now_sent: bool = False
     """Whether the target was told to stand for election since the last heartbeat."""
     held: deque[Propose] = field(default_factory=deque)
     """Forwarded commands that wait for the end of the transfer. They are appended if it fails, and refused
@@ -52,10 +53,7 @@ class LeaderState:
         """Index of the no-op entry that began this term. Reads and membership changes wait until it is
         committed (6.4, 4.1)."""
         self.heartbeat_due = heartbeat_due
-        self.spare_due = math.inf
-        """When a spare follower gets what is being held back for it."""
-        self.commit_due = math.inf
-        """When to send the commit index that waits for the next entries; infinite if none waits."""
+        self.send_policy = SendPolicy()
         self.round = 1
         """The latest confirmation round."""
         self.round_flushed = 0
@@ -84,7 +82,7 @@ class LeaderState:
     @property
     def deadline(self) -> float:
         """When the leader has to do something next."""
-        return min(self.work_due, self.commit_due, self.spare_due)
+        return min(self.work_due, self.send_policy.deadline)
 
     @property
     def work_due(self) -> float:
@@ -96,7 +94,7 @@ class LeaderState:
     def awaited_by(self, peer: NodeId, index: Index) -> None:
         """Let a follower know at once that `index` is committed, because its clients wait for that."""
         if peer in self.progress:
-            self.progress[peer].awaits = max(self.progress[peer].awaits, index)
+            self.progress[peer].awaited_index = max(self.progress[peer].awaited_index, index)
 
     def new_round(self, now: float) -> None:
         """Begin a confirmation round, which the next messages to the followers will carry."""
@@ -109,6 +107,11 @@ def leading_of(raft: Raft) -> LeaderState:
     if raft.leading is None:
         raise InvariantViolated("only a leader does this")
     return raft.leading
+
+
+def responsive(raft: Raft, progress: Progress) -> bool:
+    """Whether a follower has replied within the last election timeout."""
+    return raft.now - progress.heard_at < raft.config.election_timeout
 
 
 def stamp(raft: Raft) -> Milliseconds:

@@ -16,9 +16,11 @@ from collections.abc import Callable, Collection, Sequence
 
 from oarlock.errors import InvariantViolated, NotLeader, invariant
 from oarlock.raft import (
+    buffered_entries,
     candidate,
     follower,
     leader,
+    pre_vote,
     reads,
     reconfiguration,
     snapshot_sources,
@@ -40,6 +42,7 @@ from oarlock.raft.messages import (
     ChangeMembershipReply,
     Message,
     PreVote,
+    PreVoteReply,
     Propose,
     ProposeReply,
     RequestVote,
@@ -64,6 +67,8 @@ from oarlock.raft.types import (
     StoredSnapshot,
     Term,
 )
+
+_ANY_ROLE = (RequestVote, PreVote, PreVoteReply, ProposeReply, ChangeMembershipReply, SnapshotPermitReply)
 
 
 class Raft:
@@ -191,6 +196,13 @@ class Raft:
         return self.configuration.voters == (self.id,) and not self.configuration.joint
 
     @property
+    def other_voters(self) -> list[NodeId]:
+        """The IDs of all voters except this member, sorted."""
+        return [
+            peer for peer in self.configuration.ids if peer != self.id and self.configuration.is_voter(peer)
+        ]
+
+    @property
     def commit_index(self) -> Index:
         """Index of the last entry that is known to be committed."""
         return self.log.commit_index
@@ -233,22 +245,33 @@ class Raft:
                 return
         elif message.term < self.term and not term_rule.handle_earlier_term(self, message):
             return
-        if isinstance(message, (PreVote, RequestVote)):
-            votes.judge(self, message)
-        elif isinstance(message, ProposeReply):
-            self.outbox.rejected_batches.append(message)
-        elif isinstance(message, ChangeMembershipReply):
-            self.outbox.changes.append(message)
-        elif isinstance(message, SnapshotPermitReply):
-            self.outbox.take_snapshot |= message.granted
-            if message.needed:
-                snapshot_sources.asked(self, message.needed)
+        if isinstance(message, _ANY_ROLE):
+            self._step_in_any_role(message)
         elif self.leading is not None:
             leader.step(self, message)
         elif self.role is Role.FOLLOWER:
             follower.step(self, message)
         else:
             candidate.step(self, message)
+
+    def _step_in_any_role(self, message: Message) -> None:
+        match message:
+            case RequestVote() if pre_vote.lease_forbids_vote(self, message):
+                votes.reject(self, message, Reason.LEASE_HELD)
+            case RequestVote():
+                votes.request_vote(self, message)
+            case PreVote():
+                pre_vote.handle_request(self, message)
+            case PreVoteReply():
+                pre_vote.handle_reply(self, message)
+            case ProposeReply():
+                self.outbox.rejected_batches.append(message)
+            case ChangeMembershipReply():
+                self.outbox.changes.append(message)
+            case SnapshotPermitReply():
+                self.outbox.take_snapshot |= message.granted
+                if message.needed:
+                    snapshot_sources.provide(self, message.needed)
 
     def timeout(self, now: float) -> None:
         """Do what is due when the clock reaches `deadline`. An earlier call has no effect."""
@@ -257,12 +280,8 @@ class Raft:
             return
         if self.role is Role.LEADER:
             leader.timeout(self)
-        elif not self.may_stand():
-            self.timer.deadline = math.inf
-        elif self.durable.stalled(now):
-            self.rearm_election()  # this member's own vote would not become durable
         else:
-            self.become_pre_candidate()
+            pre_vote.campaign(self)
 
     def hold_back(self) -> None:
         """Do not stand for election until `begin` is called."""
@@ -331,7 +350,9 @@ class Raft:
         self.now = now
         if self.leader_id in (NOBODY, self.id):
             raise NotLeader(self.leader_id)
-        self.send(Propose(self.term, self.id, self.leader_id, batch, tuple(commands)))
+        self.send(
+            Propose(term=self.term, sender=self.id, to=self.leader_id, batch=batch, commands=tuple(commands))
+        )
 
     def change_membership(self, change: Change, now: float) -> Index:
         """Start a membership change (dissertation, chapter 4). Only a leader can do this.
@@ -364,7 +385,9 @@ class Raft:
         self.now = now
         if self.leader_id in (NOBODY, self.id):
             raise NotLeader(self.leader_id)
-        self.send(ChangeMembership(self.term, self.id, self.leader_id, number, change))
+        self.send(
+            ChangeMembership(term=self.term, sender=self.id, to=self.leader_id, number=number, change=change)
+        )
 
     def transfer_leadership(self, target: NodeId, now: float, gone: Collection[NodeId] = ()) -> NodeId:
         """Start to hand over to `target`, or to the most up-to-date member if that is `NOBODY` (3.10).
@@ -449,9 +472,10 @@ class Raft:
     def ready(self) -> Ready | None:
         """Return what the driver has to do now, or None. `oarlock.raft.ready` defines the order."""
         if self.leading is not None:
-            leader.flush(self)
-        if self.snapshots.early.messages:
-            follower.append_early_entries(self)
+            leader.flush(self, self.leading)
+        if self.snapshots.buffer.messages:
+            for message in buffered_entries.drain(self):
+                follower.accept(self, message)
         outbox = self.outbox
         hard_state, entries = self.durable.next_write(outbox.number + 1, self.term, self.voted_for, self.now)
         committed, size = self.log.take_committed(self.config.committed_bytes_max)
@@ -493,7 +517,7 @@ class Raft:
         self._set_leader(NOBODY)
         self.rearm_election()
         self._trace_role(self.timer.reason(self.now))
-        candidate.ask_for_pre_votes(self)
+        pre_vote.send_requests(self)
 
     def become_candidate(self, transfer: bool = False) -> None:
         """Start an election in a new term: vote for this member, and ask the others for their votes (3.4).
@@ -507,7 +531,7 @@ class Raft:
         self._set_leader(NOBODY)
         self.rearm_election()
         self._trace_role(Reason.TRANSFER_TARGET if transfer else Reason.PRE_VOTE_WON)
-        candidate.ask_for_votes(self, transfer)
+        candidate.request_votes(self, transfer)
 
     def become_leader(self) -> None:
         """Lead the term in which this member was elected."""
@@ -565,7 +589,7 @@ class Raft:
 
     def _trace_role(self, reason: str, detail: str = "") -> None:
         cause = reason if isinstance(reason, Reason) else None
-        text = reason if cause is None else cause.format(detail)
+        text = reason if cause is None else cause.value.format(detail)
         if self.leader_id == NOBODY and not self.leaderless_because:
             self.leaderless_because = text
         self.tell(trace.RoleChanged(self.id, self.role.value, self.term, self.leader_id, text, cause))

@@ -97,7 +97,7 @@ def answer(raft: Raft, context: int, asker: NodeId, index: Index) -> None:
     if asker != raft.id:
         if index:
             leading_of(raft).awaited_by(asker, index)
-        raft.send(ReadIndexReply(raft.term, raft.id, asker, context, index))
+        raft.send(ReadIndexReply(term=raft.term, sender=raft.id, to=asker, context=context, index=index))
     elif index:
         _confirmed(raft, context, index)
     else:
@@ -121,10 +121,10 @@ def forward(raft: Raft, context: int) -> None:
     if len(raft.forwarded_reads) >= raft.config.pending_reads_max:
         raise Busy(f"{len(raft.forwarded_reads)} reads are already waiting for the leader's answer")
     raft.forwarded_reads[context] = raft.now
-    raft.send(ReadIndex(raft.term, raft.id, raft.leader_id, context))
+    raft.send(ReadIndex(term=raft.term, sender=raft.id, to=raft.leader_id, context=context))
 
 
-def leader_answered(raft: Raft, message: ReadIndexReply) -> None:
+def handle_reply(raft: Raft, message: ReadIndexReply) -> None:
     """Permit the read that the leader has confirmed."""
     # Index 0 means that it could not. Asking the same member again at once would repeat the same answer, so
     # the read waits for the next leader, or until it is cancelled.

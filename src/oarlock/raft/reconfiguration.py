@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from oarlock.errors import ChangeReason, ChangeRefused
 from oarlock.raft import log_changes, transfer
-from oarlock.raft.leader_state import leading_of, stamp
+from oarlock.raft.leader_state import leading_of, responsive, stamp
 from oarlock.raft.membership import after_joint, encode_configuration, planned
 from oarlock.raft.messages import TimeoutNow
 from oarlock.raft.progress import Progress, ProgressState
@@ -24,12 +24,13 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 
-def change(raft: Raft, asked: Change) -> Index:
+def change(raft: Raft, requested: Change) -> Index:
     """Append the configuration that follows from a requested change, or raise `ChangeRefused`."""
-    if asked.expected_index not in (0, raft.configuration_index):
+    if requested.expected_index not in (0, raft.configuration_index):
         raise ChangeRefused(
             ChangeReason.OUTDATED,
-            f"the configuration changed at index {raft.configuration_index}, after {asked.expected_index}",
+            f"the configuration changed at index {raft.configuration_index}, "
+            f"after {requested.expected_index}",
         )
     leading = leading_of(raft)
     if leading.transfer is not None:  # the target would have to wait for another entry (3.10)
@@ -40,7 +41,7 @@ def change(raft: Raft, asked: Change) -> Index:
         raise ChangeRefused(ChangeReason.IN_PROGRESS, "the leader has not committed an entry of its term yet")
     if raft.configuration_index > raft.commit_index or raft.configuration.joint:
         raise ChangeRefused(ChangeReason.IN_PROGRESS, "another membership change is in progress")
-    configuration = planned(raft.configuration, asked, lambda learner: _keeps_up(raft, learner))
+    configuration = planned(raft.configuration, requested, lambda learner: _keeps_up(raft, learner))
     if raft.config.strict_reconfiguration and {*configuration.voters} != {*raft.configuration.voters}:
         _check_quorum(raft, configuration)
     return _append(raft, configuration)
@@ -139,17 +140,16 @@ def _keeps_up(raft: Raft, learner: NodeId) -> bool:
 def _check_quorum(raft: Raft, configuration: Configuration) -> None:
     """Refuse a change that would leave no responsive quorum, so that a mistake does not stop the cluster."""
     progress = leading_of(raft).progress
-    answering = [
+    responding = [
         voter
         for voter in configuration.voters
-        if voter == raft.id
-        or (voter in progress and raft.now - progress[voter].heard_at < raft.config.election_timeout)
+        if voter == raft.id or (voter in progress and responsive(raft, progress[voter]))
     ]
     needed = majority(len(configuration.voters))
-    if len(answering) < needed:
+    if len(responding) < needed:
         raise ChangeRefused(
             ChangeReason.NO_QUORUM,
-            f"only {len(answering)} of the {len(configuration.voters)} voters after this change respond, "
+            f"only {len(responding)} of the {len(configuration.voters)} voters after this change respond, "
             f"and {needed} are needed",
         )
 
@@ -159,5 +159,5 @@ def _step_down(raft: Raft) -> None:
     target = transfer.best_target(raft)
     if target != NOBODY:
         leading_of(raft).lease_given_up = True
-        raft.send(TimeoutNow(raft.term, raft.id, target))
+        raft.send(TimeoutNow(term=raft.term, sender=raft.id, to=target))
     raft.become_follower(raft.term, NOBODY, Reason.NOT_A_VOTER)

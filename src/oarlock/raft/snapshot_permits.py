@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from oarlock.raft.leader_state import leading_of
+from oarlock.raft.leader_state import leading_of, responsive
 from oarlock.raft.messages import SnapshotPermit, SnapshotPermitReply
 from oarlock.raft.progress import ProgressState
 from oarlock.raft.types import NOBODY
@@ -22,27 +22,35 @@ PERMIT_SECONDS = 120.0
 """Seconds after which a permit expires, because its holder has probably died."""
 
 
-def ask(raft: Raft, done: bool) -> None:
+def request(raft: Raft, done: bool) -> None:
     """Ask the leader for a permit, or return one. Without a leader, nothing happens: ask again later."""
     if raft.leading is not None:
-        if decide(raft, SnapshotPermit(raft.term, raft.id, raft.id, done)):
+        if decide(raft, SnapshotPermit(term=raft.term, sender=raft.id, to=raft.id, done=done)):
             raft.outbox.take_snapshot = True
     elif raft.leader_id != NOBODY:
-        in_doubt = raft.snapshots.in_doubt
-        newest = raft.snapshots.intact if done and not in_doubt else None
-        raft.send(SnapshotPermit(raft.term, raft.id, raft.leader_id, done, newest, in_doubt))
+        newest = raft.snapshots.intact if done and not raft.unverified else None
+        raft.send(
+            SnapshotPermit(
+                term=raft.term,
+                sender=raft.id,
+                to=raft.leader_id,
+                done=done,
+                newest=newest,
+                in_doubt=raft.unverified,
+            )
+        )
 
 
 def step(raft: Raft, message: SnapshotPermit) -> None:
     """Answer another member's request for a permit, or take the permit back."""
     progress = leading_of(raft).progress.get(message.sender)
     if progress is not None:
-        progress.in_doubt = message.in_doubt
+        progress.snapshot_transfer.unverified = message.in_doubt
         if message.newest is not None or message.in_doubt:
-            progress.newest_snapshot = message.newest
+            progress.snapshot_transfer.newest = message.newest
     granted = decide(raft, message)
     if not message.done:
-        raft.send(SnapshotPermitReply(raft.term, raft.id, message.sender, granted))
+        raft.send(SnapshotPermitReply(term=raft.term, sender=raft.id, to=message.sender, granted=granted))
 
 
 def decide(raft: Raft, message: SnapshotPermit) -> bool:
@@ -66,7 +74,7 @@ def _follower_needs_snapshot(raft: Raft) -> bool:
     """Whether a responsive follower has needed a snapshot for less time than a permit lasts."""
     return any(
         progress.state is ProgressState.SNAPSHOT
-        and raft.now - progress.heard_at < raft.config.election_timeout
-        and raft.now - progress.waits_since < PERMIT_SECONDS
+        and responsive(raft, progress)
+        and raft.now - progress.snapshot_transfer.waiting_since < PERMIT_SECONDS
         for progress in raft.progress.values()
     )

@@ -1,23 +1,21 @@
-"""Finds a snapshot for each follower that needs one, and spares the leader (dissertation 5.1).
+"""Finds and offers a snapshot for each follower that needs one, offloading the leader (dissertation 5.1).
 
-All clients wait for the leader. So another follower sends its snapshot, and writes one first if it has none
-that will do::
+All clients wait for the leader, so preferably another follower serves the snapshot, after writing one if
+necessary::
 
     leader                       follower 2                   follower 3, which needs a snapshot
       SnapshotPermitReply(needed) ──▶ gets a permit, and writes one
       ◀── SnapshotPermit(done, newest)
       InstallSnapshot(source=2) ────────────────────────────────▶ fetches it from follower 2
 
-The leader writes and sends one itself if no other follower does so in time, or if the follower that needs it
-cannot fetch it from another member. Members of older releases ignore the new fields, which has the same
-result.
+The leader falls back to its own snapshot if no follower provides one in time, or if the recipient cannot
+fetch it from there. The same happens with early builds of 0.1, which ignore these fields.
 
-A snapshot covers only committed entries. The leader offers it only if its own log contains the last of them,
-or did until it was applied. So both logs are equal up to there (3.5), and it does not matter which member
-wrote the snapshot.
+A snapshot covers only committed entries, and the leader offers it only if its own log contains the last of
+them, or did until compaction. So both logs match up to there (3.5), whichever member wrote the snapshot.
 
-That only holds for a state that is right. A damaged one would spread, and could become the majority's. So a
-member whose state is in doubt provides no snapshot, and a leader in doubt waits longer for another member.
+A corrupt state machine, however, could spread to a majority this way. So an unverified member provides no
+snapshot, and an unverified leader waits longer for another member's.
 """
 
 from __future__ import annotations
@@ -25,15 +23,44 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from oarlock.raft import snapshot_permits
-from oarlock.raft.leader_state import leading_of
-from oarlock.raft.messages import InstallSnapshotReply, SnapshotPermitReply
+from oarlock.raft import buffered_entries, replication, snapshot_permits
+from oarlock.raft.leader_state import leading_of, responsive
+from oarlock.raft.messages import InstallSnapshot, SnapshotPermitReply
 from oarlock.raft.progress import Progress, ProgressState
 from oarlock.raft.quorum import agreed
+from oarlock.raft.snapshot_transfer import SnapshotTransfer
 from oarlock.raft.types import NOBODY, Index, NodeId, StoredSnapshot
 
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
+
+
+def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
+    """Send a follower that needs a snapshot this round's messages: entries to buffer, and the offer."""
+    if progress.state is not ProgressState.SNAPSHOT:
+        progress.become_snapshot()
+    round_, transfer = leading_of(raft).round, progress.snapshot_transfer
+    if progress.round_sent >= round_:
+        return
+    if raft.config.early_bytes_max:
+        buffered_entries.send(raft, peer, progress)
+    stored = transfer.offered
+    if stored is not None and stored.snapshot.index >= transfer.continues_after(raft.log.base_index):
+        progress.round_sent = round_
+        raft.send(
+            InstallSnapshot(
+                term=raft.term,
+                sender=raft.id,
+                to=peer,
+                snapshot=stored.snapshot,
+                size=stored.size,
+                checksum=stored.checksum,
+                round=round_,
+                source=transfer.source,
+            )
+        )
+    elif progress.round_sent < round_:
+        replication.send_append(raft, peer, progress, ())
 
 
 def seek(raft: Raft) -> None:
@@ -41,88 +68,79 @@ def seek(raft: Raft) -> None:
     for peer, progress in leading_of(raft).progress.items():
         if progress.state is not ProgressState.SNAPSHOT:
             continue
-        answers = _answers(raft, progress)
-        if suits(raft, progress, progress.snapshot) and (answers or progress.received):
+        transfer, alive = progress.snapshot_transfer, responsive(raft, progress)
+        if is_usable(raft, transfer, transfer.offered) and (alive or transfer.received):
             continue
-        progress.offer(None)
-        if answers:
-            progress.waits_since = min(progress.waits_since, raft.now)
-            _seek_for(raft, peer, progress)
+        transfer.offer(None)
+        if alive:
+            transfer.waiting_since = min(transfer.waiting_since, raft.now)
+            _seek_for(raft, peer, transfer)
         else:
-            progress.waits_since = math.inf  # a snapshot would be outdated when the follower returns
+            transfer.waiting_since = math.inf  # a snapshot would be stale by the time the follower returns
 
 
-def _seek_for(raft: Raft, peer: NodeId, progress: Progress) -> None:
+def _seek_for(raft: Raft, peer: NodeId, transfer: SnapshotTransfer) -> None:
     leading = leading_of(raft)
-    leading.permits.pop(peer, None)  # a member that needs a snapshot writes none
+    leading.permits.pop(peer, None)  # a member that needs a snapshot does not write one
     others = {
-        other: its
-        for other, its in leading.progress.items()
-        if other != peer and its.state is ProgressState.REPLICATE and _answers(raft, its)
+        other: progress
+        for other, progress in leading.progress.items()
+        if other != peer and progress.state is ProgressState.REPLICATE and responsive(raft, progress)
     }
-    if others and not progress.needs_leader:
-        for source, its in others.items():
-            if suits(raft, progress, its.newest_snapshot):
-                _offer(raft, peer, progress, its.newest_snapshot, source)
+    if others and not transfer.needs_leader:
+        for source, progress in others.items():
+            if is_usable(raft, transfer, progress.snapshot_transfer.newest):
+                _offer(raft, peer, progress.snapshot_transfer.newest, source)
                 return
-        permits = leading.permits
-        writing = [holder for holder in (*others, raft.id) if permits.get(holder, 0) > raft.now]
+        writing = [holder for holder in (*others, raft.id) if leading.permits.get(holder, 0) > raft.now]
         if writing:
-            progress.hoped_at = raft.now  # if that fails, the member soon tries again
-        hopes = raft.now - max(progress.waits_since, progress.hoped_at) < raft.config.election_timeout
-        patient = raft.now - progress.waits_since < snapshot_permits.PERMIT_SECONDS
-        # Doubts only end while the cluster works, which may need this follower.
-        works = agreed(raft.configuration, dict.fromkeys((raft.id, *others), 1), 0)
-        if patient and (hopes or (raft.snapshots.in_doubt and works)):
-            # Rather one with a permit: if it was restarted, it does not know that it has one.
-            helper = max(
+            transfer.writer_seen_at = raft.now  # a writer that fails retries soon
+        since = max(transfer.waiting_since, transfer.writer_seen_at)
+        expected = raft.now - since < raft.config.election_timeout
+        timed_out = raft.now - transfer.waiting_since >= snapshot_permits.PERMIT_SECONDS
+        # The leader's state can only be verified while there is a quorum, which may need this follower.
+        has_quorum = agreed(raft.configuration, dict.fromkeys((raft.id, *others), 1), 0)
+        if not timed_out and (expected or (raft.unverified and has_quorum)):
+            # Prefer a follower that holds a permit: after a restart, it does not know that it has one.
+            writer = max(
                 others,
-                key=lambda other: (other in writing, not others[other].in_doubt, others[other].match_index),
+                key=lambda other: (
+                    other in writing,
+                    not others[other].snapshot_transfer.unverified,
+                    others[other].match_index,
+                ),
             )
-            needed = progress.continues_after(raft.log.base_index)
-            raft.send(SnapshotPermitReply(raft.term, raft.id, helper, False, needed))
+            needed = transfer.continues_after(raft.log.base_index)
+            raft.send(
+                SnapshotPermitReply(term=raft.term, sender=raft.id, to=writer, granted=False, needed=needed)
+            )
             return
-    own = raft.snapshots.intact
-    if suits(raft, progress, own):
-        _offer(raft, peer, progress, own, NOBODY)
+    if is_usable(raft, transfer, raft.snapshots.intact):
+        _offer(raft, peer, raft.snapshots.intact, NOBODY)
     else:
         raft.outbox.take_snapshot = True
 
 
-def _offer(
-    raft: Raft, peer: NodeId, progress: Progress, stored: StoredSnapshot | None, source: NodeId
-) -> None:
-    """Offer a snapshot. While the follower fetches it, that counts as if it wrote one: see `decide`."""
-    progress.offer(stored, source)
-    leading_of(raft).permits[peer] = raft.now + snapshot_permits.PERMIT_SECONDS
+def _offer(raft: Raft, peer: NodeId, stored: StoredSnapshot | None, source: NodeId) -> None:
+    """Offer a snapshot. The follower holds a permit while it fetches, as if it were writing one."""
+    leading = leading_of(raft)
+    leading.progress[peer].snapshot_transfer.offer(stored, source)
+    leading.permits[peer] = raft.now + snapshot_permits.PERMIT_SECONDS
 
 
-def fetches(progress: Progress, message: InstallSnapshotReply) -> None:
-    """Note how much of the offered snapshot a follower has, or that it cannot fetch it from its source."""
-    progress.received = message.received
-    if progress.source != NOBODY and message.source == NOBODY:
-        progress.offer(None)
-        progress.needs_leader = True
-
-
-def _answers(raft: Raft, progress: Progress) -> bool:
-    """Whether the leader has heard from a follower within the last election timeout."""
-    return raft.now - progress.heard_at < raft.config.election_timeout
-
-
-def suits(raft: Raft, progress: Progress, stored: StoredSnapshot | None) -> bool:
-    """Whether a follower can get all entries after a snapshot: from this log, or it keeps them already."""
+def is_usable(raft: Raft, transfer: SnapshotTransfer, stored: StoredSnapshot | None) -> bool:
+    """Whether all entries after a snapshot are in the leader's log or the follower's buffer."""
     if stored is None:
         return False
     index, base_index = stored.snapshot.index, raft.log.base_index
-    kept_early = progress.continues_after(base_index) <= index < base_index
-    return kept_early or raft.log.term_at(index) == stored.snapshot.term
+    buffered = transfer.continues_after(base_index) <= index < base_index
+    return buffered or raft.log.term_at(index) == stored.snapshot.term
 
 
-def asked(raft: Raft, needed: Index) -> None:
-    """Answer the leader, which needs a snapshot of at least this index for another follower."""
+def provide(raft: Raft, needed: Index) -> None:
+    """Respond to the leader's request for a snapshot of at least this index, for another follower."""
     newest = raft.snapshots.intact
-    if raft.snapshots.in_doubt or (newest is not None and newest.snapshot.index >= needed):
-        snapshot_permits.ask(raft, done=True)  # the message says which snapshot this member has for others
+    if raft.unverified or (newest is not None and newest.snapshot.index >= needed):
+        snapshot_permits.request(raft, done=True)  # reports which snapshot this member can serve
     elif raft.applied_index >= needed and not raft.snapshots.describing:
-        snapshot_permits.ask(raft, done=False)
+        snapshot_permits.request(raft, done=False)

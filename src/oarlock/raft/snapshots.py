@@ -23,7 +23,7 @@ from oarlock.raft import log_changes, snapshot_permits, trace
 from oarlock.raft.buffered_entries import BufferedEntries
 from oarlock.raft.leader_state import leading_of
 from oarlock.raft.messages import InstallSnapshot, InstallSnapshotReply
-from oarlock.raft.progress import Progress, ProgressState
+from oarlock.raft.progress import ProgressState
 from oarlock.raft.types import NOBODY, Index, NodeId, Snapshot, StoredSnapshot
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ class SnapshotState:
         """Number of bytes that the driver has fetched."""
         self.unavailable: tuple[NodeId, Index, int] | None = None
         """The last snapshot that the driver could not fetch from another follower: see `_origin`."""
-        self.early = BufferedEntries(raft.config.early_bytes_max)
+        self.buffer = BufferedEntries(raft.config.early_bytes_max)
         """The entries that have arrived before the snapshot that this member needs."""
         self.installing: Index = 0
         """Index of the snapshot that is replacing the state machine's state, or 0."""
@@ -83,7 +83,7 @@ class SnapshotState:
         If no permit is free, there is no answer: ask again after a while.
         """
         self._raft.now = now
-        snapshot_permits.ask(self._raft, done=False)
+        snapshot_permits.request(self._raft, done=False)
 
     def describe(self, index: Index) -> Snapshot:
         """Return the description of a snapshot of the state at `index`, one of the last applied entries."""
@@ -109,7 +109,7 @@ class SnapshotState:
         """Return the permit, because the snapshot was written or has failed."""
         self._raft.now = now
         self.describing = 0
-        snapshot_permits.ask(self._raft, done=True)
+        snapshot_permits.request(self._raft, done=True)
 
     def found_damaged(self, index: Index) -> None:
         """Stop offering the snapshot of `index`, which is damaged.
@@ -118,12 +118,9 @@ class SnapshotState:
         """
         self.damaged = index
         for progress in self._raft.progress.values():
-            if (
-                progress.source == NOBODY
-                and progress.snapshot is not None
-                and progress.snapshot.snapshot.index == index
-            ):
-                progress.offer(None)
+            transfer = progress.snapshot_transfer
+            if transfer.source == NOBODY and transfer.offered and transfer.offered.snapshot.index == index:
+                transfer.offer(None)
 
     # ── fetching a snapshot that the leader offers ─────────────────────────────────────────────────
 
@@ -147,7 +144,7 @@ class SnapshotState:
         raft.now = now
         self.fetching = None
         self._take_newer(stored)
-        snapshot_permits.ask(raft, done=True)
+        snapshot_permits.request(raft, done=True)
         if _covered(raft, snapshot):  # the log has reached that entry in the meantime
             log_changes.commit(raft, snapshot.index)
             return
@@ -157,7 +154,13 @@ class SnapshotState:
         log_changes.replace_by_snapshot(raft, snapshot)
         if raft.leader_id != NOBODY:
             raft.send_after_stored(
-                InstallSnapshotReply(raft.term, raft.id, raft.leader_id, snapshot.index, raft.answered_round)
+                InstallSnapshotReply(
+                    term=raft.term,
+                    sender=raft.id,
+                    to=raft.leader_id,
+                    match_index=snapshot.index,
+                    round=raft.answered_round,
+                )
             )
 
     def _take_newer(self, stored: StoredSnapshot) -> bool:
@@ -197,7 +200,7 @@ def _bytes_max(raft: Raft) -> int:
     need another one, and under constant load it might never catch up.
     """
     usual = raft.config.log_bytes_max
-    largest = max([progress.snapshot_bytes for progress in raft.progress.values()], default=0)
+    largest = max([each.snapshot_transfer.last_size for each in raft.progress.values()], default=0)
     return min(max(usual, largest), _SNAPSHOT_FACTOR * usual)
 
 
@@ -205,32 +208,20 @@ def _needed_after(raft: Raft) -> Index:
     """Return the index after which responsive followers still need entries. Silent followers do not count."""
     needed = raft.log.last_index
     for progress in leading_of(raft).progress.values():
-        fetches = progress.state is ProgressState.SNAPSHOT and progress.received
-        patience = _INSTALL_TIMEOUTS if fetches else 1
-        if raft.now - progress.heard_at >= patience * raft.config.election_timeout:
+        transfer = progress.snapshot_transfer
+        timeouts = _INSTALL_TIMEOUTS if progress.state is ProgressState.SNAPSHOT and transfer.received else 1
+        if raft.now - progress.heard_at >= timeouts * raft.config.election_timeout:
             continue
         if progress.state is not ProgressState.SNAPSHOT:
             needed = min(needed, max(progress.match_index, raft.log.base_index))
-        elif progress.snapshot is not None:
-            needed = min(needed, max(progress.snapshot.snapshot.index, progress.early_index))
+        elif transfer.offered is not None:
+            needed = min(needed, max(transfer.offered.snapshot.index, transfer.buffered_index))
         else:
             # A snapshot is useless without the entries after it, however long a member takes to write it.
-            needed = min(needed, max(raft.snapshots.describing or raft.log.base_index, progress.early_index))
+            needed = min(
+                needed, max(raft.snapshots.describing or raft.log.base_index, transfer.buffered_index)
+            )
     return needed
-
-
-# ── what a leader does ─────────────────────────────────────────────────────────────────────────────────
-
-
-def offer(raft: Raft, peer: NodeId, progress: Progress) -> bool:
-    """Offer the snapshot that was found for a follower. Return whether there is a suitable one."""
-    stored = progress.snapshot
-    if stored is None or stored.snapshot.index < progress.continues_after(raft.log.base_index):
-        return False  # `snapshot_sources.seek` looks for one with each heartbeat
-    round_ = progress.round_sent = leading_of(raft).round
-    snapshot, size, checksum = stored.snapshot, stored.size, stored.checksum
-    raft.send(InstallSnapshot(raft.term, raft.id, peer, snapshot, size, checksum, round_, progress.source))
-    return True
 
 
 # ── what a follower does ───────────────────────────────────────────────────────────────────────────────
@@ -253,8 +244,17 @@ def install_snapshot(raft: Raft, message: InstallSnapshot) -> None:
         snapshots.fetching = message
         snapshots.fetched_bytes = 0
         raft.outbox.fetch = message
-    received, round_ = snapshots.fetched_bytes, message.round
-    raft.send(InstallSnapshotReply(raft.term, raft.id, message.sender, match_index, round_, received, source))
+    raft.send(
+        InstallSnapshotReply(
+            term=raft.term,
+            sender=raft.id,
+            to=message.sender,
+            match_index=match_index,
+            round=message.round,
+            received=snapshots.fetched_bytes,
+            source=source,
+        )
+    )
 
 
 def _covered(raft: Raft, snapshot: Snapshot) -> bool:

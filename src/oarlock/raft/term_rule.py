@@ -1,17 +1,14 @@
-"""The term rule: what a message's term decides, whatever the role of the receiver (dissertation 3.3).
+"""The term rule: how a message's term is handled, whatever the receiver's role (dissertation 3.3).
 
-Terms are Raft's logical clock. A member adopts the later term of a message, and becomes a follower if it was
-leading or standing for election. Requests for votes are an exception: a member that hears a leader refuses
-them, and keeps its term. Otherwise, a member that does not hear the leader could depose it, although all
-others hear it. An earlier term means that the sender is outdated. If the sender waits for an answer, the
-answer tells it the current term.
+Terms are Raft's logical clock. A member that sees a later term adopts it and becomes a follower. A request
+with an earlier term is rejected, and the reply carries the current term.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from oarlock.raft import votes
+from oarlock.raft import pre_vote, votes
 from oarlock.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -36,41 +33,57 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 
-def handle_later_term(raft: Raft, message: Message) -> bool:
-    """Adopt the later term of a message, with two exceptions. Return whether the role has to handle it."""
-    if isinstance(message, PreVote) or (isinstance(message, PreVoteReply) and message.granted):
-        return True  # the term is the one that an election would have, and no election has begun
-    if isinstance(message, RequestVote) and (reason := votes.reason_to_keep_leader(raft, message)):
-        votes.refuse(raft, message, reason)
-        return False
-    leads = isinstance(message, AppendEntries | InstallSnapshot | TimeoutNow)
-    leader_id = message.sender if leads else NOBODY
-    reason = Reason.LATER_TERM
+_FROM_LEADER = (AppendEntries, InstallSnapshot, TimeoutNow)
+_VALID_IN_ANY_TERM = (ProposeReply, ReadIndex, ChangeMembership, ChangeMembershipReply, SnapshotPermit)
+
+
+def adopt_term(raft: Raft, message: Message) -> None:
+    """Become a follower in the later term of a message."""
+    leader_id = message.sender if isinstance(message, _FROM_LEADER) else NOBODY
+    raft.become_follower(message.term, leader_id, _reason(message), type(message).__name__)
+
+
+def reject_stale(raft: Raft, message: RequestVote | AppendEntries) -> None:
+    """Reject a request from an earlier term."""
     if isinstance(message, RequestVote):
-        reason = Reason.LEADERSHIP_TRANSFER if message.transfer else Reason.OTHER_CANDIDATE
-    raft.become_follower(message.term, leader_id, reason, type(message).__name__)
+        votes.reject(raft, message, Reason.STALE_TERM)
+    else:
+        # Index 0: the sender may lead the current term by the time the reply arrives, and must not mistake it
+        # for information about this member's log.
+        raft.send(
+            AppendEntriesReply(
+                term=raft.term, sender=raft.id, to=message.sender, success=False, match_index=0
+            )
+        )
+
+
+def handle_later_term(raft: Raft, message: Message) -> bool:
+    """Adopt a later term, except where `pre_vote` forbids it. Return whether to process the message."""
+    if isinstance(message, PreVote) or (isinstance(message, PreVoteReply) and message.granted):
+        return True  # the term of an election that has not started
+    if isinstance(message, RequestVote) and (reason := pre_vote.reason_to_keep_leader(raft, message)):
+        votes.reject(raft, message, reason)
+        return False
+    adopt_term(raft, message)
     return True
 
 
 def handle_earlier_term(raft: Raft, message: Message) -> bool:
-    """Answer a message of an earlier term with the current one. Return whether the role has to handle it."""
-    if isinstance(message, PreVote | RequestVote):
-        votes.refuse(raft, message, Reason.STALE_TERM)
-        return False
-    if isinstance(message, AppendEntries):
-        # Index 0, because the sender may lead the current term by the time that it gets this answer. It must
-        # not mistake the answer for news about this member's log.
-        raft.send(AppendEntriesReply(raft.term, raft.id, message.sender, False, 0))
-        return False
-    if isinstance(message, InstallSnapshot):
-        raft.send(InstallSnapshotReply(raft.term, raft.id, message.sender, 0))
-        return False
-    if isinstance(message, Propose):
+    """Reject a request from an earlier term, or drop a reply. Return whether to process it anyway."""
+    if isinstance(message, RequestVote | AppendEntries):
+        reject_stale(raft, message)
+    elif isinstance(message, PreVote):
+        votes.reject(raft, message, Reason.STALE_TERM)
+    elif isinstance(message, InstallSnapshot):
+        raft.send(InstallSnapshotReply(term=raft.term, sender=raft.id, to=message.sender, match_index=0))
+    elif isinstance(message, Propose):
         # Commands are appended in the term in which they were sent, or never. So once the sender applies an
-        # entry of a later term, it knows that they are lost and may send them again.
-        raft.send(ProposeReply(raft.term, raft.id, message.sender, message.batch))
-        return False
-    # These are valid in any term. Other answers from an earlier term mean nothing.
-    return isinstance(
-        message, ProposeReply | ReadIndex | ChangeMembership | ChangeMembershipReply | SnapshotPermit
-    )
+        # entry of a later term, it knows that they are lost and can retry them.
+        raft.send(ProposeReply(term=raft.term, sender=raft.id, to=message.sender, batch=message.batch))
+    return isinstance(message, _VALID_IN_ANY_TERM)
+
+
+def _reason(message: Message) -> Reason:
+    if not isinstance(message, RequestVote):
+        return Reason.LATER_TERM
+    return Reason.LEADERSHIP_TRANSFER if message.transfer else Reason.OTHER_CANDIDATE

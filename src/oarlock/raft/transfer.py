@@ -25,9 +25,9 @@ from typing import TYPE_CHECKING
 
 from oarlock.errors import ChangeReason, ChangeRefused
 from oarlock.raft import trace
-from oarlock.raft.leader_state import Transfer, leading_of
+from oarlock.raft.leader_state import Transfer, leading_of, responsive
 from oarlock.raft.messages import Propose, ProposeReply, TimeoutNow
-from oarlock.raft.progress import Progress, ProgressState
+from oarlock.raft.progress import ProgressState
 from oarlock.raft.reasons import Reason
 from oarlock.raft.types import NOBODY, NodeId
 
@@ -39,7 +39,7 @@ _PREFERENCE_TIMEOUTS = 4
 a preferred member."""
 
 
-def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_hangs: bool = False) -> NodeId:
+def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_stalled: bool = False) -> NodeId:
     """Start a transfer and return the target. `NOBODY` chooses the best one that is not `gone`.
 
     Raises:
@@ -60,9 +60,9 @@ def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_han
         raise ChangeRefused(ChangeReason.NO_TARGET, f"{target:x} is already the leader")
     elif target not in raft.configuration.voters:
         raise ChangeRefused(ChangeReason.NO_TARGET, f"{target:x} is not a voter")
-    elif not _in_touch(raft, leading.progress[target]):
+    elif not responsive(raft, leading.progress[target]):
         raise ChangeRefused(ChangeReason.NO_TARGET, f"{target:x} is not in touch with the leader")
-    leading.transfer = Transfer(target, raft.now + raft.config.election_timeout, disk_hangs)
+    leading.transfer = Transfer(target, raft.now + raft.config.election_timeout, disk_stalled)
     raft.tell(trace.TransferBegan(raft.id, target))
     advance(raft)
     return target
@@ -77,10 +77,16 @@ def advance(raft: Raft) -> None:
     progress = leading.progress.get(transfer.target)
     if progress is None or transfer.target not in raft.configuration.voters:
         cancel(raft, Reason.TARGET_REMOVED)
-    elif progress.match_index == raft.log.last_index and not transfer.told:
-        transfer.told = True
+    elif progress.match_index == raft.log.last_index and not transfer.timeout_now_sent:
+        transfer.timeout_now_sent = True
         leading.lease_given_up = True
-        raft.send(TimeoutNow(raft.term, raft.id, transfer.target))
+        raft.send(TimeoutNow(term=raft.term, sender=raft.id, to=transfer.target))
+
+
+def take_over(raft: Raft, message: TimeoutNow) -> None:
+    """Campaign immediately at the leader's request, if this follower is able to lead."""
+    if raft.leader_id in (NOBODY, message.sender) and raft.may_stand() and not raft.durable.stalled(raft.now):
+        raft.become_candidate(transfer=True)
 
 
 def timeout(raft: Raft) -> None:
@@ -88,10 +94,10 @@ def timeout(raft: Raft) -> None:
     leading = leading_of(raft)
     if leading.transfer is not None:
         if raft.now < leading.transfer.deadline:
-            leading.transfer.told = False
+            leading.transfer.timeout_now_sent = False
             advance(raft)
             return
-        if leading.transfer.disk_hangs and not raft.alone:
+        if leading.transfer.disk_stalled and not raft.alone:
             raft.become_follower(raft.term, NOBODY, Reason.DISK_STALLED)
         else:
             cancel(raft, Reason.TARGET_TIMED_OUT)
@@ -99,7 +105,7 @@ def timeout(raft: Raft) -> None:
     if raft.durable.stalled(raft.now):
         target = best_target(raft)
         if target != NOBODY:
-            begin(raft, target, disk_hangs=True)
+            begin(raft, target, disk_stalled=True)
     elif raft.now - leading.preferred_at >= _PREFERENCE_TIMEOUTS * raft.config.election_timeout:
         target = _preferred(raft)
         if target != NOBODY:
@@ -112,7 +118,9 @@ def hold(raft: Raft, message: Propose) -> None:
     transfer = leading_of(raft).transfer
     size = sum(map(len, message.commands))
     if transfer is None or transfer.held_bytes + size > raft.config.uncommitted_bytes_max:
-        raft.send(ProposeReply(raft.term, raft.id, message.sender, message.batch, True))
+        raft.send(
+            ProposeReply(term=raft.term, sender=raft.id, to=message.sender, batch=message.batch, busy=True)
+        )
         return
     # A refusal would promise that they are not appended in this term.
     transfer.held.append(message)
@@ -137,12 +145,12 @@ def peer_lost(raft: Raft, peer: NodeId) -> None:
         cancel(raft, Reason.TARGET_DOWN)
 
 
-def refuse_held(raft: Raft) -> None:
+def reject_held(raft: Raft) -> None:
     """Refuse the commands that were held, because this member stops leading."""
     transfer = leading_of(raft).transfer
     if transfer is not None:
         for message in transfer.held:
-            raft.send(ProposeReply(raft.term, raft.id, message.sender, message.batch))
+            raft.send(ProposeReply(term=raft.term, sender=raft.id, to=message.sender, batch=message.batch))
 
 
 def best_target(raft: Raft, gone: Collection[NodeId] = ()) -> NodeId:
@@ -150,7 +158,7 @@ def best_target(raft: Raft, gone: Collection[NodeId] = ()) -> NodeId:
     candidates = [
         (progress.match_index, _priority(raft, peer), -peer)  # the lowest ID, if all else is equal
         for peer, progress in leading_of(raft).progress.items()
-        if peer in raft.configuration.voters and peer not in gone and _in_touch(raft, progress)
+        if peer in raft.configuration.voters and peer not in gone and responsive(raft, progress)
     ]
     return -max(candidates)[2] if candidates else NOBODY
 
@@ -165,16 +173,11 @@ def _preferred(raft: Raft) -> NodeId:
         for peer, progress in leading_of(raft).progress.items()
         if peer in raft.configuration.voters
         and _priority(raft, peer) > own
-        and _in_touch(raft, progress)
+        and responsive(raft, progress)
         and progress.state is ProgressState.REPLICATE
         and progress.match_index >= raft.commit_index  # as a leader, a slow disk would delay all writes
     ]
     return -max(candidates)[2] if candidates else NOBODY
-
-
-def _in_touch(raft: Raft, progress: Progress) -> bool:
-    """Whether a follower answered within the last election timeout."""
-    return raft.now - progress.heard_at < raft.config.election_timeout
 
 
 def _priority(raft: Raft, node_id: NodeId) -> int:

@@ -313,11 +313,8 @@ class SnapshotWriter:
 
     async def _tidy(self, storage: SnapshotStorage) -> None:
         """Delete the snapshots that neither this member nor a follower needs."""
-        wanted = [
-            progress.snapshot.snapshot.index
-            for progress in self._raft.progress.values()
-            if progress.snapshot is not None
-        ]
+        offers = [progress.snapshot_transfer.offered for progress in self._raft.progress.values()]
+        wanted = [offered.snapshot.index for offered in offers if offered is not None]
         if self._raft.snapshots.fetching is not None:
             wanted.append(self._raft.snapshots.fetching.snapshot.index)
         if self.newest is not None:

@@ -541,7 +541,7 @@ def _peer_report(
             progress,
             state=progress.state.value,
             heard_age=now - progress.heard_at,
-            snapshot_received=progress.received,
-            snapshot_size=0 if progress.snapshot is None else progress.snapshot.size,
+            snapshot_received=progress.snapshot_transfer.received,
+            snapshot_size=offered.size if (offered := progress.snapshot_transfer.offered) else 0,
         ),
     )

@@ -11,7 +11,7 @@ import enum
 import inspect
 from collections.abc import Awaitable, Callable
 from functools import cache
-from types import MethodType
+from types import MethodType, SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -129,6 +129,8 @@ class View:
         return _TODAY.get(type(self._inner).__name__, View)
 
     def __getattr__(self, name: str) -> Any:
+        if name == "snapshot_transfer":  # the previous release keeps these fields in `Progress`
+            return SimpleNamespace(wants_entries=getattr(self._inner, "wants_early", False))
         return today(getattr(self._inner, name))
 
     def __setattr__(self, name: str, value: Any) -> None:

@@ -1,0 +1,66 @@
+"""The leader's side of AppendEntries: send entries, and back off after a rejection (dissertation 3.5)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from oarlock.errors import InvariantViolated
+from oarlock.raft.leader_state import leading_of
+from oarlock.raft.messages import AppendEntries, AppendEntriesReply
+from oarlock.raft.progress import Progress, ProgressState
+from oarlock.raft.types import Entry, NodeId
+
+if TYPE_CHECKING:
+    from oarlock.raft.raft import Raft
+
+
+def replicate(raft: Raft, peer: NodeId, progress: Progress) -> None:
+    """Send a follower the entries from its `next_index` on, or an empty message if a heartbeat is due."""
+    log = raft.log
+    while progress.next_index <= log.last_index and progress.may_send(raft.config):
+        entries, size = log.batch(progress.next_index, log.last_index, raft.config.append_bytes_max)
+        send_append(raft, peer, progress, entries)
+        progress.sent(entries[-1].index, size)
+        progress.entries_sent_at = raft.now
+    if progress.round_sent < leading_of(raft).round:
+        send_append(raft, peer, progress, ())
+
+
+def back_off(raft: Raft, progress: Progress, rejection: AppendEntriesReply) -> None:
+    """Lower `next_index` to where the logs may agree, because the follower lacks the previous entry."""
+    rejected = rejection.match_index
+    if progress.state is ProgressState.REPLICATE:
+        stale = rejected <= progress.match_index  # acknowledged since
+    else:
+        stale = rejected != progress.next_index - 1  # not the reply to the current probe
+    if stale:
+        return
+    # The follower has `hint_term` at `hint_index`, the last index at which it could agree. If the leader has
+    # a later term there, the logs can only agree before it.
+    agreement, _ = raft.log.agreement_hint(min(rejection.hint_index, rejected - 1), rejection.hint_term)
+    progress.become_probe(agreement + 1)
+
+
+def send_append(raft: Raft, peer: NodeId, progress: Progress, entries: tuple[Entry, ...]) -> None:
+    """Build and send one AppendEntries."""
+    log = raft.log
+    # A follower that waits for a snapshot gets heartbeats that refer to the log's base, and rejects them.
+    previous_index = max(progress.next_index - 1, log.base_index)
+    previous_term = log.term_at(previous_index)
+    if previous_term is None:
+        raise InvariantViolated("a leader's log has the entry before those that it sends")
+    progress.round_sent, progress.commit_sent = leading_of(raft).round, log.commit_index
+    raft.send(
+        AppendEntries(
+            term=raft.term,
+            sender=raft.id,
+            to=peer,
+            previous_index=previous_index,
+            previous_term=previous_term,
+            commit_index=log.commit_index,
+            entries=entries,
+            round=progress.round_sent,
+            stored_index=log.stored_index,
+            early_after=progress.snapshot_transfer.buffer_after,
+        )
+    )

@@ -1,0 +1,75 @@
+"""Decides which AppendEntries a leader may delay, to save messages and writes under load.
+
+- A new commit index can wait to be piggybacked on the next entries (`Config.commit_delay`).
+- An *off-quorum* follower, one that the latest commit did not need, can get several batches of entries in one
+  message (`Config.spare_interval`).
+
+Neither is delayed while the follower's own clients are waiting. Safety does not depend on this module.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from oarlock.raft.progress import Progress, ProgressState
+
+if TYPE_CHECKING:
+    from oarlock.raft.leader_state import LeaderState
+    from oarlock.raft.raft import Raft
+
+LARGE_COMMIT = 200
+"""A commit of this many entries is announced immediately, so that followers apply them in parallel with the
+leader instead of delaying their next acknowledgement."""
+
+
+class SendPolicy:
+    """One leader's delayed sends. `leader.flush` consults it for each follower, and then calls `flushed`."""
+
+    def __init__(self) -> None:
+        self.deadline = math.inf
+        """When the earliest delayed message is due."""
+        self._commit_due = math.inf
+        self._commit_delayed = False
+        """Whether the current flush has delayed a commit index."""
+        self._entries_due = math.inf
+        """When the entries that the current flush has delayed are due."""
+
+    def delays_entries(self, raft: Raft, leading: LeaderState, progress: Progress) -> bool:
+        """Whether to skip a follower in this flush, because nothing is waiting for it."""
+        if not progress.off_quorum or progress.next_index > raft.log.last_index:
+            return False
+        due = progress.entries_sent_at + raft.config.spare_interval
+        delays = (
+            raft.now < due
+            and progress.state is ProgressState.REPLICATE
+            and progress.commit_sent >= progress.awaited_index
+            and progress.round_sent == leading.round
+            and leading.transfer is None
+            and not leading.reconfiguring
+        )
+        if delays:
+            self._entries_due = min(self._entries_due, due)
+        return delays
+
+    def delays_commit(self, raft: Raft, progress: Progress) -> bool:
+        """Whether a commit index that a follower lacks can wait for the next entries."""
+        if progress.state is not ProgressState.REPLICATE:
+            return True  # the next probe carries it
+        delays = (
+            raft.config.commit_delay > 0
+            and raft.now < self._commit_due
+            and raft.log.commit_index - progress.commit_sent < LARGE_COMMIT
+            and progress.commit_sent >= progress.awaited_index
+        )
+        self._commit_delayed |= delays
+        return delays
+
+    def flushed(self, raft: Raft) -> None:
+        """Set `deadline` from what the flush has delayed."""
+        if not self._commit_delayed:
+            self._commit_due = math.inf
+        elif self._commit_due == math.inf:
+            self._commit_due = raft.now + raft.config.commit_delay
+        self.deadline = min(self._commit_due, self._entries_due)
+        self._commit_delayed, self._entries_due = False, math.inf

@@ -1,0 +1,63 @@
+"""A leader's state for bringing one follower up to date with a snapshot."""
+
+from __future__ import annotations
+
+import math
+
+from oarlock.raft.messages import InstallSnapshotReply
+from oarlock.raft.types import NOBODY, Index, NodeId, StoredSnapshot
+
+
+class SnapshotTransfer:
+    """The snapshot offered to one follower, and the entries that the follower buffers in the meantime.
+
+    `snapshot_sources` chooses the snapshot, and `buffered_entries` sends the entries.
+    """
+
+    def __init__(self) -> None:
+        self.newest: StoredSnapshot | None = None
+        """The follower's own newest snapshot, as last reported. Other followers can fetch it."""
+        self.unverified = False
+        """Whether the follower has reported that its state machine may be corrupt."""
+        self.last_size = 0
+        """Size of the last snapshot that was offered, even after it is installed."""
+        self.buffered_round = 0
+        """The leader's round when `buffered_index` last rose. Only a reply to a later round can lower it."""
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget the current transfer, because the follower's `ProgressState` has changed."""
+        self.offer(None)
+        self.needs_leader = False
+        """Whether the follower cannot fetch a snapshot from another follower."""
+        self.waiting_since = math.inf
+        """Since when the follower has been responsive and waiting for a snapshot."""
+        self.writer_seen_at = -math.inf
+        """When another member last held a permit to write a snapshot for the follower."""
+        self.buffer_after: Index = 0
+        """The follower is asked to buffer the entries after this index."""
+        self.buffered_index: Index = 0
+        """The last entry that the follower has reported as buffered."""
+        self.wants_entries = False
+        """Whether the follower has reported that it can buffer more."""
+
+    def offer(self, snapshot: StoredSnapshot | None, source: NodeId = NOBODY) -> None:
+        """Offer this snapshot from now on, or none until a suitable one is found."""
+        self.offered = snapshot
+        self.source = source
+        """The follower that holds the snapshot, or `NOBODY` for the leader."""
+        self.received = 0
+        """Bytes of the snapshot that the follower has received."""
+        if snapshot is not None:
+            self.last_size = snapshot.size
+
+    def record_reply(self, message: InstallSnapshotReply) -> None:
+        """Record how much the follower has fetched, or that it cannot fetch from the source."""
+        self.received = message.received
+        if self.source != NOBODY and message.source == NOBODY:
+            self.offer(None)
+            self.needs_leader = True
+
+    def continues_after(self, base_index: Index) -> Index:
+        """Return the index after which every entry is available: buffered, or still in the leader's log."""
+        return self.buffer_after if self.buffered_index >= base_index else base_index
