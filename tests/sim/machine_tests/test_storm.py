@@ -162,10 +162,10 @@ def test_a_check_that_raises_is_reported_with_its_line() -> None:
 
     with pytest.raises(StormFailed) as caught:
         storm(machines.Counter, check=check, **ONE)
-    told = str(caught.value)
-    assert "after command 0, and a client opened its session, at log index" in told
-    assert "ValueError: never" in told
-    assert re.search(r'test_storm\.py, line \d+: raise ValueError\("never"\)', told)
+    response = str(caught.value)
+    assert "after command 0, and a client opened its session, at log index" in response
+    assert "ValueError: never" in response
+    assert re.search(r'test_storm\.py, line \d+: raise ValueError\("never"\)', response)
 
 
 def test_a_seed_repeats_its_run_even_if_the_machine_uses_the_clock() -> None:

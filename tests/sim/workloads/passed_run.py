@@ -33,9 +33,9 @@ class PassedRun:
         )
 
     @contextmanager
-    def restoring(self, looks: list[Any]) -> Iterator[None]:
-        """Restore the calls and the recorded reads, `looks`, after a test has changed them."""
-        records = (self.calls, looks)
+    def restoring(self, reads: list[Any]) -> Iterator[None]:
+        """Restore the calls and the recorded `reads` after a test has changed them."""
+        records = (self.calls, reads)
         before = [[msgspec.structs.replace(each) for each in record] for record in records]
         yield
         for record, each in zip(records, before, strict=True):

@@ -41,7 +41,7 @@ def run(finished: PassedRun) -> Iterator[PassedRun]:
     """Yield a run that a test may change; everything is restored afterwards."""
     known = finished.simulation.checkers.machines._results
     values = {index: each.value for index, each in known.items()}
-    with finished.restoring(finished.workload.looks):
+    with finished.restoring(finished.workload.reads):
         yield finished
     for index, value in values.items():
         known[index].value = value
@@ -76,23 +76,25 @@ def test_a_wrong_previous_pair_is_noticed(run: PassedRun) -> None:
 
 
 def test_a_stale_read_of_a_state_that_never_existed_is_noticed(run: PassedRun) -> None:
-    number, look = next((n, look) for n, look in enumerate(run.workload.looks) if look.told.pair is not None)
-    run.workload.looks[number] = changed(look, pair=None)
+    number, served = next(
+        (n, served) for n, served in enumerate(run.workload.reads) if served.response.pair is not None
+    )
+    run.workload.reads[number] = changed(served, pair=None)
     problem = run.judge().problem
     assert problem is not None
     assert problem.startswith(
-        f"{look.member} answered a get of {look.key} at revision {look.told.revision} with"
+        f"{served.member} answered a get of {served.key} at revision {served.response.revision} with"
     )
 
 
 def test_a_read_of_the_future_is_noticed(run: PassedRun) -> None:
-    look = run.workload.looks[-1]
-    run.workload.looks.append(changed(look, revision=10**6))
-    assert run.judge().problem == f"{look.member} answered a get at revision 1000000, which never existed"
+    served = run.workload.reads[-1]
+    run.workload.reads.append(changed(served, revision=10**6))
+    assert run.judge().problem == f"{served.member} answered a get at revision 1000000, which never existed"
 
 
-def changed(look: ServedRead, **fields: object) -> ServedRead:
-    return msgspec.structs.replace(look, told=msgspec.structs.replace(look.told, **fields))
+def changed(served: ServedRead, **fields: object) -> ServedRead:
+    return msgspec.structs.replace(served, response=msgspec.structs.replace(served.response, **fields))
 
 
 def test_results_of_the_store_are_compared_with_the_model(run: PassedRun) -> None:
@@ -103,7 +105,7 @@ def test_results_of_the_store_are_compared_with_the_model(run: PassedRun) -> Non
     known.value = msgspec.structs.replace(known.value, revision=known.value.revision + 1)
     problem = run.judge().problem
     assert problem is not None
-    assert problem.startswith(f"the command at {index} returned Told(")
+    assert problem.startswith(f"the command at {index} returned Response(")
 
 
 def test_a_history_too_hard_for_the_budget_is_undecided_and_does_not_pass(

@@ -45,7 +45,7 @@ class Request(msgspec.Struct, eq=False):
     arguments: tuple[Any, ...]
     called: float
     returned: float
-    told: Response
+    response: Response
     place: int = 0
     """For a command, its position among the executed commands, starting at 1."""
     lowest: int = 0
@@ -86,13 +86,13 @@ def _check_commands(ledger: Ledger, done: Sequence[ExecutedCommand], commands: S
     """Check each command's result, and the order of the commands in real time."""
     places = {each.index: number for number, each in enumerate(done, 1)}
     for command in commands:
-        index = ledger.executed(command.told.tag)
+        index = ledger.executed(command.response.tag)
         command.place = places[index]
-        if digest(done[command.place - 1].result) != digest(command.told.value):
+        if digest(done[command.place - 1].result) != digest(command.response.value):
             raise Finding(
                 f"a client received a different result than command {ledger.place(index)} returned",
                 [
-                    f"told: {show(command.told.value)}",
+                    f"response: {show(command.response.value)}",
                     f"the command returned: {show(done[command.place - 1].result)}",
                 ],
             )
@@ -118,7 +118,7 @@ def _place_queries(replica: ReplicaUnderTest, waiting: Sequence[Request], place:
     for query in waiting:
         # A query that returned before this one was called must be placed first.
         may = query.lowest <= place and first_return >= query.called
-        if not may or digest(_ask(replica, query)) != digest(query.told.value):
+        if not may or digest(_ask(replica, query)) != digest(query.response.value):
             left.append(query)
             first_return = min(first_return, query.returned)
     return left
@@ -135,8 +135,9 @@ def _unexplained(
         return f"command {ledger.place(done[place - 1].index)}" if place else "the beginning"
 
     return Finding(
-        f"the query {query.text} was answered on {query.told.member} with {show(query.told.value)}, which "
-        "the machine does not return at any moment when it may have been executed",
+        f"the query {query.text} was answered on {query.response.member} with "
+        f"{show(query.response.value)}, which the machine does not return at any moment when it may "
+        "have been executed",
         [
             f"called after {name(query.lowest)}, and answered before anything after {name(query.highest)}",
             f"at that moment, the query returns {show(_ask(replica, query))}",

@@ -129,10 +129,10 @@ class ReplicaUnderTest:
         """Return the result, and the canonical forms of the result and of the resulting state."""
         self.environment.forget()
         # Only the proposer needs the result, but all replicas must return it for the comparison.
-        told = msgspec.structs.replace(command, request=True)
+        requested = msgspec.structs.replace(command, request=True)
         try:
             with self.environment.entered():
-                (result,) = self.adapter.apply([told], command.index)
+                (result,) = self.adapter.apply([requested], command.index)
         except (MemoryError, RecursionError, SystemExit) as error:
             advice = "Members run out of memory or stack at different points: limit what a command may do."
             if isinstance(error, SystemExit):

@@ -217,8 +217,8 @@ class MachineWorkload:
     async def _open(self, client: Client) -> int:
         while True:
             try:
-                told: Response = await client.ask(self._submit(encode_open(_SESSION_MS)))
-                return int(told.value)
+                response: Response = await client.ask(self._submit(encode_open(_SESSION_MS)))
+                return int(response.value)
             except Unanswered:
                 await asyncio.sleep(_PAUSE)
 
@@ -242,7 +242,7 @@ class MachineWorkload:
         with client.calling(text, method.__name__, arguments, reads=isinstance(request, Query)) as call:
             while True:
                 try:
-                    told: Response = await client.ask(request, target=target)
+                    response: Response = await client.ask(request, target=target)
                     break
                 except Unanswered as error:
                     unknown = unknown or error.unknown
@@ -252,12 +252,12 @@ class MachineWorkload:
                         raise
                     client.log("fail", f"{text}: {error}")
                 await asyncio.sleep(_PAUSE)
-            if told.unfit:
-                self._report(UsageError(told.unfit))
+            if response.unfit:
+                self._report(UsageError(response.unfit))
                 return
-            client.returned(call, told.value, f"{text}: {show(told.value)}")
+            client.returned(call, response.value, f"{text}: {show(response.value)}")
             asked = self._commands if isinstance(request, Submit) else self._queries
-            asked.append(Request(method, arguments, call.called, client.now, told))
+            asked.append(Request(method, arguments, call.called, client.now, response))
 
     async def final(self, client: Client) -> None:
         for member in client.cluster.participants():

@@ -95,7 +95,7 @@ class ServedRead(msgspec.Struct, frozen=True):
 
     member: str
     key: str
-    told: Response
+    response: Response
 
 
 class KvWorkload:
@@ -105,7 +105,7 @@ class KvWorkload:
     """
 
     def __init__(self) -> None:
-        self.looks: list[ServedRead] = []
+        self.reads: list[ServedRead] = []
         self._serial = 0
         self._asked: dict[bytes, Change] = {}
         """The request behind each encoded command."""
@@ -128,26 +128,26 @@ class KvWorkload:
             self._asked[command] = request
             runtime.propose(command, lambda result, error: answer(_answer(result, error)))
         elif request.how == "serializable":
-            told = self._serve_read(member, request.key)
+            response = self._serve_read(member, request.key)
             process = f"process {member.starts} of {member.name}"
             latest = self._latest.get(process, 0)
-            if told.revision < latest:
+            if response.revision < latest:
                 self._went_back = (
-                    f"serializable reads at {process} go back from revision {latest} to {told.revision}"
+                    f"serializable reads at {process} go back from revision {latest} to {response.revision}"
                 )
-            self._latest[process] = told.revision
-            answer(Answer(told))
+            self._latest[process] = response.revision
+            answer(Answer(response))
         else:
             staleness = member.parameters.election_timeout if request.how == "stale" else 0.0
-            look = partial(self._serve_read, member, request.key)
-            read(member, runtime, look, answer, max_staleness=staleness)
+            serve_read = partial(self._serve_read, member, request.key)
+            read(member, runtime, serve_read, answer, max_staleness=staleness)
 
     def _serve_read(self, member: SimMember, key: str) -> Response:
         watched: Any = member.machine
         store: Store = watched.machine
-        told = Response(store.revision, _pair(store.get(key.encode())))
-        self.looks.append(ServedRead(member.name, key, told))
-        return told
+        response = Response(store.revision, _pair(store.get(key.encode())))
+        self.reads.append(ServedRead(member.name, key, response))
+        return response
 
     # ---- Client side
 
@@ -189,14 +189,18 @@ class KvWorkload:
             arguments = (request.target, request.expected, request.value)
         text = " ".join(map(str, (name, request.key, *arguments)))
         with client.calling(text, name, arguments, key=request.key, reads=reads) as call:
-            told: Response = await client.ask(request, target=target)
-            if isinstance(request, Get | Cas) and told.pair is not None:
-                self._seen[client.number, request.key] = told.pair
-            pair = f"{told.pair.value} of revision {told.pair.mod_revision}" if told.pair else "nothing"
-            shown = "done" if isinstance(request, Cas) and told.done else pair
+            response: Response = await client.ask(request, target=target)
+            if isinstance(request, Get | Cas) and response.pair is not None:
+                self._seen[client.number, request.key] = response.pair
+            pair = (
+                f"{response.pair.value} of revision {response.pair.mod_revision}"
+                if response.pair
+                else "nothing"
+            )
+            shown = "done" if isinstance(request, Cas) and response.done else pair
             alone = name in ("serializable", "stale")
-            text = f"{text}: {shown}, at revision {told.revision}"
-            client.returned(call, _recorded(request, told), text, alone=alone)
+            text = f"{text}: {shown}, at revision {response.revision}"
+            client.returned(call, _recorded(request, response), text, alone=alone)
         return call.returned is not None
 
     # ---- Verdict
@@ -213,17 +217,17 @@ class KvWorkload:
         """Compare all results and reads with the model."""
         model = KvModel()
         for command, result in cluster.observer.applied_commands():
-            expected, given = _execute(model, self._asked[command.data]), _told(result)
+            expected, given = _execute(model, self._asked[command.data]), _response_of(result)
             if given != expected:
                 return f"the command at {command.index} returned {given!r} instead of {expected!r}"
-        for look in self.looks:
-            revision, pair = look.told.revision, look.told.pair
+        for served in self.reads:
+            revision, pair = served.response.revision, served.response.pair
             if revision > model.revision:
-                return f"{look.member} answered a get at revision {revision}, which never existed"
-            expected_pair = model.states[revision].get(look.key)
+                return f"{served.member} answered a get at revision {revision}, which never existed"
+            expected_pair = model.states[revision].get(served.key)
             if pair != expected_pair:
                 return (
-                    f"{look.member} answered a get of {look.key} at revision {revision} with {pair!r} "
+                    f"{served.member} answered a get of {served.key} at revision {revision} with {pair!r} "
                     f"instead of {expected_pair!r}"
                 )
         return None
@@ -266,10 +270,10 @@ def _execute(model: KvModel, request: Change) -> Response:
 
 
 def _answer(result: Any, error: BaseException | None) -> Answer:
-    return Answer(_told(result)) if error is None else failed(error)
+    return Answer(_response_of(result)) if error is None else failed(error)
 
 
-def _told(result: Any) -> Any:
+def _response_of(result: Any) -> Any:
     """Convert the store's result to a `Response`, passing errors through."""
     match result:
         case TxnResult():
@@ -289,15 +293,15 @@ def _pair(record: bytes | None) -> Pair | None:
     return Pair(pair.value.decode(), pair.create_revision, pair.mod_revision, pair.version)
 
 
-def _recorded(request: Get | Change, told: Response) -> dict[str, Any]:
+def _recorded(request: Get | Change, response: Response) -> dict[str, Any]:
     """Convert a response to the format of `oarlock.linearizability.KV`."""
-    pair = msgspec.to_builtins(told.pair)
+    pair = msgspec.to_builtins(response.pair)
     match request:
         case Get():
-            return {"revision": told.revision, "kv": pair}
+            return {"revision": response.revision, "kv": pair}
         case Cas():
-            return {"revision": told.revision, "succeeded": bool(told.done), "kv": pair}
-    found = {"revision": told.revision}
+            return {"revision": response.revision, "succeeded": bool(response.done), "kv": pair}
+    found = {"revision": response.revision}
     if isinstance(request, Delete):
-        found["deleted"] = told.done
+        found["deleted"] = response.done
     return {**found, "prev": pair} if request.previous else found

@@ -205,7 +205,7 @@ def failed(error: BaseException) -> Answer:
 def read(
     member: SimMember,
     runtime: Runtime,
-    look: Callable[[], Any],
+    serve_read: Callable[[], Any],
     answer: Callable[[Answer], None],
     *,
     max_staleness: float = 0.0,
@@ -213,7 +213,7 @@ def read(
     """Serve a read at a member, as `Runtime.read_barrier` does, and check that it is fresh enough.
 
     Args:
-        look: called when the local state may be read; returns the answer.
+        serve_read: called when the local state may be read; returns the answer.
         max_staleness: as in `read_barrier`.
     """
     served = member.observer.reading(member, max_staleness)
@@ -223,6 +223,6 @@ def read(
             answer(msgspec.structs.replace(failed(error), unknown=False))  # a read changes nothing
             return
         served()
-        answer(Answer(look()))
+        answer(Answer(serve_read()))
 
     runtime.read_barrier(on_ready, max_staleness=max_staleness)

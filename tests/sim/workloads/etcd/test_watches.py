@@ -31,7 +31,7 @@ THIRD = [put(3, "k0", "c"), put(3, "k1", "")]
 FOURTH = [put(4, "k1", "d")]
 
 
-def told(revision: int, *batches: list[Change]) -> Watch:
+def response_of(revision: int, *batches: list[Change]) -> Watch:
     watch = Watch("process 1 of n1", revision, pause=0.0)
     for changes in batches:
         watch.tell(Batch(changes[-1].revision, changes))
@@ -40,7 +40,13 @@ def told(revision: int, *batches: list[Change]) -> Watch:
 
 @pytest.mark.parametrize(
     "watch",
-    [told(1), told(2, SECOND, THIRD, FOURTH), told(2, SECOND + THIRD), told(3, THIRD), told(5)],
+    [
+        response_of(1),
+        response_of(2, SECOND, THIRD, FOURTH),
+        response_of(2, SECOND + THIRD),
+        response_of(3, THIRD),
+        response_of(5),
+    ],
 )
 def test_receiving_every_revision_once_is_correct(watch: Watch, model: EtcdModel) -> None:
     assert watch.wrong(model) is None
@@ -50,12 +56,12 @@ def test_receiving_every_revision_once_is_correct(watch: Watch, model: EtcdModel
     ("watch", "problem"),
     [
         (
-            told(2, SECOND, FOURTH),
+            response_of(2, SECOND, FOURTH),
             "up to revision 4, these events are missing or wrong: [(3, 'k0', 'c'), (3, 'k1', '')]",
         ),
-        (told(3, THIRD[:1], THIRD[1:]), "receives revision 3 after 3"),
-        (told(2, THIRD + SECOND), "receives revisions out of order"),
-        (told(4, FOURTH + FOURTH), "receives an event twice"),
+        (response_of(3, THIRD[:1], THIRD[1:]), "receives revision 3 after 3"),
+        (response_of(2, THIRD + SECOND), "receives revisions out of order"),
+        (response_of(4, FOURTH + FOURTH), "receives an event twice"),
     ],
 )
 def test_missing_incomplete_and_repeated_events_are_found(
@@ -66,11 +72,11 @@ def test_missing_incomplete_and_repeated_events_are_found(
 
 def test_only_compacted_revisions_may_be_refused(model: EtcdModel) -> None:
     model.change(Compact(3), 0)
-    watch = told(2)
+    watch = response_of(2)
     watch.compacted(3)
     assert watch.wrong(model) is None
     watch.compacted(4)
     assert watch.wrong(model) is not None
-    watch = told(3)
+    watch = response_of(3)
     watch.compacted(3)
     assert watch.wrong(model) is not None

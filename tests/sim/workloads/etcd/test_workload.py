@@ -38,7 +38,7 @@ def finished() -> PassedRun:
 @pytest.fixture
 def run(finished: PassedRun) -> Iterator[PassedRun]:
     """Yield a run that a test may change; everything is restored afterwards."""
-    with finished.restoring(finished.workload._evidence.looks):
+    with finished.restoring(finished.workload._evidence.reads):
         yield finished
 
 
@@ -57,8 +57,8 @@ def test_all_kinds_of_etcd_requests_are_made(run: PassedRun) -> None:
         "SetAuthEnabled",
         "Alarm",
     } <= names
-    told = [look.told for look in run.workload._evidence.looks if look.read.revision]
-    assert {"", "Compacted"} <= {each.error for each in told}
+    response = [served.response for served in run.workload._evidence.reads if served.read.revision]
+    assert {"", "Compacted"} <= {each.error for each in response}
 
 
 def test_an_answer_that_differs_from_the_log_is_noticed(run: PassedRun) -> None:
@@ -86,37 +86,41 @@ def test_a_transaction_that_takes_effect_before_its_request_is_noticed(run: Pass
 
 
 def test_a_lease_that_a_member_lacks_is_noticed(run: PassedRun) -> None:
-    number, look = next((n, look) for n, look in enumerate(run.workload._evidence.looks) if look.leases)
-    run.workload._evidence.looks[number] = msgspec.structs.replace(look, leases=look.leases[1:])
+    number, served = next(
+        (n, served) for n, served in enumerate(run.workload._evidence.reads) if served.leases
+    )
+    run.workload._evidence.reads[number] = msgspec.structs.replace(served, leases=served.leases[1:])
     problem = run.judge().problem
     assert problem is not None
-    assert problem.startswith(f"{look.member} has the leases (")
+    assert problem.startswith(f"{served.member} has the leases (")
 
 
 def test_a_wrong_answer_about_the_past_is_noticed(run: PassedRun) -> None:
-    number, look = next((n, look) for n, look in enumerate(run.workload._evidence.looks) if look.told.error)
-    run.workload._evidence.looks[number] = msgspec.structs.replace(
-        look, told=msgspec.structs.replace(look.told, error="", revision=5)
+    number, served = next(
+        (n, served) for n, served in enumerate(run.workload._evidence.reads) if served.response.error
+    )
+    run.workload._evidence.reads[number] = msgspec.structs.replace(
+        served, response=msgspec.structs.replace(served.response, error="", revision=5)
     )
     problem = run.judge().problem
     assert problem is not None
-    assert problem.startswith(f"{look.member} answered Read(")
+    assert problem.startswith(f"{served.member} answered Read(")
 
 
 def test_a_read_that_was_not_permitted_is_noticed(run: PassedRun) -> None:
-    looks = run.workload._evidence.looks
-    number, look = next((n, look) for n, look in enumerate(looks) if look.told.error == "DENIED")
-    told = msgspec.structs.replace(look.told, error="", revision=2)
-    looks[number] = msgspec.structs.replace(look, told=told)
+    reads = run.workload._evidence.reads
+    number, served = next((n, served) for n, served in enumerate(reads) if served.response.error == "DENIED")
+    response = msgspec.structs.replace(served.response, error="", revision=2)
+    reads[number] = msgspec.structs.replace(served, response=response)
     problem = run.judge().problem
     assert problem is not None
-    assert problem.startswith(f"{look.member} answered Read(")
+    assert problem.startswith(f"{served.member} answered Read(")
     assert "error='DENIED'" in problem
 
 
 def test_an_alarm_that_a_member_lacks_is_noticed(run: PassedRun) -> None:
-    looks = run.workload._evidence.looks
-    looks[-1] = msgspec.structs.replace(looks[-1], alarms=(("NOSPACE", 1),))
+    reads = run.workload._evidence.reads
+    reads[-1] = msgspec.structs.replace(reads[-1], alarms=(("NOSPACE", 1),))
     problem = run.judge().problem
     assert problem is not None
     assert "has the alarms" in problem

@@ -22,7 +22,7 @@ from oarlock.sim.workloads.etcd.requests import (
     Revoke,
     Txn,
     WatchAll,
-    told,
+    response_of,
 )
 from oarlock.sim.workloads.etcd.service import Evidence, ServedRead, store_of
 
@@ -39,10 +39,10 @@ def problem_of(evidence: Evidence, recorder: Recorder, cluster: Cluster) -> str 
 def _replay(evidence: Evidence, cluster: Cluster, logged: Logged) -> str | None:
     """Compare all results and reads with the model, and fill `logged`."""
     model, index, lives = EtcdModel(), 0, LeaseLifetimes()
-    looks = deque(sorted(evidence.looks, key=lambda look: look.index))
+    reads = deque(sorted(evidence.reads, key=lambda served: served.index))
     for command, result in cluster.observer.applied_commands():
-        while looks and looks[0].index < command.index:
-            if problem := _wrong(looks.popleft(), model):
+        while reads and reads[0].index < command.index:
+            if problem := _wrong(reads.popleft(), model):
                 return problem
         index = command.index
         change, who = evidence.change(command.data)
@@ -50,7 +50,7 @@ def _replay(evidence: Evidence, cluster: Cluster, logged: Logged) -> str | None:
             continue
         if isinstance(change, Alarm) and change.kind == "CORRUPT" and change.member not in STRANGERS:
             return f"member {change.member:x} found at {index} that its data differs from the leader's"
-        given, expected = told(result), model.change(change, command.time, who)
+        given, expected = response_of(result), model.change(change, command.time, who)
         if given != expected:
             asked = f"{change} of {who.user or 'nobody'}"
             return f"{asked} at {index} returned {given} instead of {expected}"
@@ -58,7 +58,7 @@ def _replay(evidence: Evidence, cluster: Cluster, logged: Logged) -> str | None:
         if evidence.renewals:
             lives.note(index, command.time, model.leases, revoked=isinstance(change, Revoke))
     problems = chain(
-        (_wrong(look, model) for look in looks),
+        (_wrong(served, model) for served in reads),
         map(lives.wrong, evidence.renewals),
         (watch.wrong(model) for watch in evidence.watches),
         (_not_removed(member, model, index) for member in cluster.participants()),
@@ -99,20 +99,20 @@ def _compare_answers(recorder: Recorder, logged: Logged) -> str | None:
     )
 
 
-def _wrong(look: ServedRead, model: EtcdModel) -> str | None:
+def _wrong(served: ServedRead, model: EtcdModel) -> str | None:
     """Describe how a read differs from the model at its log index, or return None."""
-    expected = model.read(look.read, look.user)
-    if look.told != expected:
+    expected = model.read(served.read, served.user)
+    if served.response != expected:
         return (
-            f"{look.member} answered {look.read} of {look.user} at index {look.index} with {look.told} "
-            f"instead of {expected}"
+            f"{served.member} answered {served.read} of {served.user} at index {served.index} "
+            f"with {served.response} instead of {expected}"
         )
     leases = sorted(model.leases.values(), key=lambda lease: (lease.deadline, lease.id))
-    if list(look.leases) != leases:
-        return f"{look.member} has the leases {look.leases} at index {look.index} instead of {leases}"
-    if set(look.alarms) != model.alarms:
+    if list(served.leases) != leases:
+        return f"{served.member} has the leases {served.leases} at index {served.index} instead of {leases}"
+    if set(served.alarms) != model.alarms:
         return (
-            f"{look.member} has the alarms {look.alarms} at index {look.index} "
+            f"{served.member} has the alarms {served.alarms} at index {served.index} "
             f"instead of {sorted(model.alarms)}"
         )
     return None

@@ -20,7 +20,7 @@ class Renewal(msgspec.Struct, frozen=True):
     """Index that the leader had applied when the request arrived."""
     index: int
     """Index that the leader had applied when it responded."""
-    told: Response
+    response: Response
 
 
 class LeaseLifetimes:
@@ -52,17 +52,17 @@ class LeaseLifetimes:
 
     def wrong(self, renewal: Renewal) -> str | None:
         """Describe what is wrong with a renewal in one line, or return None."""
-        lease, told = renewal.lease, renewal.told
+        lease, response = renewal.lease, renewal.response
         ended, ended_at = self._ended.get(lease, (_NEVER, _NEVER))
         existed = self._begun.get(lease, _NEVER) <= renewal.index < ended
-        if existed != bool(told.ttl):
-            return f"a leader answered the renewal of lease {lease} at index {renewal.index} with {told}"
+        if existed != bool(response.ttl):
+            return f"a leader answered the renewal of lease {lease} at index {renewal.index} with {response}"
         # The renewal arrived no earlier than the timestamp of the last command applied by then.
         place = bisect_right(self._stamps, (renewal.began, _NEVER))
         arrived = self._stamps[place - 1][1] if place else 0
-        if not told.ttl or lease in self._revoked or ended_at >= arrived + 1000 * told.ttl:
+        if not response.ttl or lease in self._revoked or ended_at >= arrived + 1000 * response.ttl:
             return None
         return (
             f"lease {lease} ended at index {ended}, {ended_at - arrived} ms after a renewal that was "
-            f"answered with {told}"
+            f"answered with {response}"
         )

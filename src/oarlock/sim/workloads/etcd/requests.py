@@ -171,7 +171,7 @@ def _transaction(txn: Txn) -> rpc_pb2.TxnRequest:
     return request
 
 
-def told(result: Any) -> Response:
+def response_of(result: Any) -> Response:
     """Convert the store's result to a `Response`."""
     if isinstance(result, AuthRefused):
         return Response(error=result.reason.name)

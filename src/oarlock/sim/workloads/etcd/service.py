@@ -47,7 +47,7 @@ from oarlock.sim.workloads.etcd.requests import (
     Txn,
     WatchAll,
     command_of,
-    told,
+    response_of,
 )
 from oarlock.sim.workloads.etcd.users import NOBODY, Signature
 from oarlock.sim.workloads.etcd.watches import Watch
@@ -79,7 +79,7 @@ class ServedRead(msgspec.Struct, frozen=True):
     """Index that the member had applied."""
     user: str
     read: Read
-    told: Response
+    response: Response
     leases: tuple[Lease, ...]
     """All leases, ordered by expiry."""
     alarms: tuple[tuple[str, int], ...]
@@ -91,14 +91,14 @@ class Evidence:
 
     Attributes:
         asked: for each command that a member proposed for a client, the client's request and its user.
-        looks: all reads that members have answered.
+        reads: all reads that members have answered.
         watches: all watches that clients have opened.
         renewals: all lease renewals that leaders served without the log.
     """
 
     def __init__(self) -> None:
         self.asked: dict[bytes, tuple[Change, Signature]] = {}
-        self.looks: list[ServedRead] = []
+        self.reads: list[ServedRead] = []
         self.watches: list[Watch] = []
         self.renewals: list[Renewal] = []
 
@@ -140,11 +140,11 @@ class Service:
     def serve(self, asked: SignedRequest, answer: Callable[[Answer], None]) -> None:
         request, store = asked.request, self._store
         if isinstance(request, Read):
-            look = partial(self._serve_read, asked.user, request)
+            serve_read = partial(self._serve_read, asked.user, request)
             if request.linearizable:
-                read(self._member, self._runtime, look, answer)
+                read(self._member, self._runtime, serve_read, answer)
             else:
-                answer(Answer(look()))
+                answer(Answer(serve_read()))
             return
         if isinstance(request, WatchAll):
             answer(Answer(self._listen(request)))
@@ -183,8 +183,8 @@ class Service:
             if error is not None:
                 return answer(failed(error))
             if ttls[0] is not None:
-                told = Response(store.revision, ttl=ttls[0])
-                renewal = Renewal(request.lease, began, store.applied_index, told)
+                response = Response(store.revision, ttl=ttls[0])
+                renewal = Renewal(request.lease, began, store.applied_index, response)
                 self._evidence.renewals.append(renewal)
                 return answer(Answer(renewal))
             self._propose(user, request, answer)
@@ -208,14 +208,14 @@ class Service:
         try:
             if store.auth is not None:
                 store.access(store.auth, Caller(user, store.auth.revision)).range(request)
-            found = told(store.range(request))
+            found = response_of(store.range(request))
         except KvError as error:
-            found = told(error)
+            found = response_of(error)
         leases = tuple(Lease(lease.id, lease.ttl, lease.deadline) for lease in store.leases.all())
         alarms = tuple((_KINDS[kind], member) for kind, member in store.alarms)
-        look = ServedRead(self._member.name, store.applied_index, user, wanted, found, leases, alarms)
-        self._evidence.looks.append(look)
-        return look
+        served = ServedRead(self._member.name, store.applied_index, user, wanted, found, leases, alarms)
+        self._evidence.reads.append(served)
+        return served
 
     def _listen(self, request: WatchAll) -> Watch:
         self._evidence.watches.append(watch := Watch(self.name, request.revision, request.pause))
@@ -237,5 +237,5 @@ def store_of(member: SimMember) -> Store:
 def _answer(result: Any, error: BaseException | None) -> Answer:
     """Convert a result or error to an `Answer`. A store error counts as a valid response."""
     if error is None or isinstance(error, KvError):
-        return Answer(told(error or result))
+        return Answer(response_of(error or result))
     return failed(error)

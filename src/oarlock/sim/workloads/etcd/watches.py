@@ -26,7 +26,7 @@ class Watch(Watcher):
         pause: seconds that the client needs for each batch of events, before it accepts the next one.
 
     Attributes:
-        told: the revision that the client has reached.
+        delivered: the revision that the client has reached.
         history_begins: the oldest remaining revision if a compaction deleted events that this watch still
             needed, else None.
         writable: whether the client accepts more events now.
@@ -36,7 +36,7 @@ class Watch(Watcher):
         super().__init__(ALL_KEYS, revision, self)
         self.process = process
         self.begins = revision
-        self.told = revision - 1
+        self.delivered = revision - 1
         self.history_begins: int | None = None
         self._pause = pause
         self.writable = True
@@ -47,12 +47,12 @@ class Watch(Watcher):
     # ---- The WatchHub's interface
 
     def tell(self, batch: Batch) -> None:
-        if batch.changes[0].revision <= self.told:
-            self._problem = f"receives revision {batch.changes[0].revision} after {self.told}"
+        if batch.changes[0].revision <= self.delivered:
+            self._problem = f"receives revision {batch.changes[0].revision} after {self.delivered}"
         for change in batch.changes:
             value = kv_pb2.KeyValue.FromString(change.record).value.decode().rstrip()
             self._received.append((change.revision, change.key.decode(), value))
-        self.told = batch.revision
+        self.delivered = batch.revision
         self.writable = not self._pause
 
     def compacted(self, revision: int) -> None:
@@ -73,17 +73,20 @@ class Watch(Watcher):
     def wrong(self, model: EtcdModel) -> str | None:
         """Return what is wrong with the received events; `model` has executed the whole log."""
         problem = self._problem
-        if self.history_begins is not None and not self.told + 1 < self.history_begins <= model.compacted:
-            problem = f"was told that history begins at {self.history_begins}, but needs {self.told + 1}"
+        if (
+            self.history_begins is not None
+            and not self.delivered + 1 < self.history_begins <= model.compacted
+        ):
+            problem = f"was told that history begins at {self.history_begins}, but needs {self.delivered + 1}"
         if any(after[0] < before[0] for before, after in pairwise(self._received)):
             problem = "receives revisions out of order"
         expected = [
             (revision, key, value)
-            for revision in range(self.begins, self.told + 1)
+            for revision in range(self.begins, self.delivered + 1)
             for key, value in model.changes(revision)
         ]
         if problem is None and (lost := set(expected) ^ set(self._received)):
-            problem = f"up to revision {self.told}, these events are missing or wrong: {sorted(lost)}"
+            problem = f"up to revision {self.delivered}, these events are missing or wrong: {sorted(lost)}"
         if problem is None and len(expected) != len(self._received):
             problem = "receives an event twice"
         return problem and f"a watch from revision {self.begins} on, at {self.process}, {problem}"

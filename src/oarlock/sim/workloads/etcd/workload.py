@@ -201,7 +201,7 @@ class EtcdWorkload:
         if before is None or before.history_begins is not None:
             revision = max(self._revision - client.random.randrange(60), 1)
         else:
-            revision = before.told + 1
+            revision = before.delivered + 1
         return WatchAll(revision, client.random.choice((0.0, 0.0, 0.3)))
 
     def _value(self) -> str:
@@ -233,7 +233,7 @@ class EtcdWorkload:
                     member.runtime is not None
                     and watch.process == name_of(member)
                     and watch.history_begins is None
-                    and max(watch.told, 1) < store_of(member).revision  # revision 1 is the empty store
+                    and max(watch.delivered, 1) < store_of(member).revision  # revision 1 is the empty store
                 ):
                     await client.think()
 
@@ -252,7 +252,7 @@ class EtcdWorkload:
                 self._watching[client.number] = result
                 client.returned(call, result, "watches", alone=True)
                 return result
-            answer = result.told if isinstance(result, ServedRead | Renewal) else result
+            answer = result.response if isinstance(result, ServedRead | Renewal) else result
             alone = isinstance(request, Read) and not request.linearizable
             client.returned(call, result, f"{answer}", alone=alone)
             self._learn(client, request, answer)
