@@ -36,7 +36,7 @@ PURE_FILES = (
     "node/rules.py",
     "lab/network.py",
     "lab/play.py",
-    "lab/promises.py",
+    "lab/safety.py",
     "lab/recorder.py",
     "lab/rules.py",
     "lab/run.py",

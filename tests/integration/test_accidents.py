@@ -18,8 +18,8 @@ import pytest
 
 from oarlock.errors import OarlockError
 from oarlock.raft.membership import decode_configuration, encode_configuration, planned
-from oarlock.raft.succession import succession
 from oarlock.raft.types import Entry, EntryKind, HardState, Recovered
+from oarlock.runtime.replacement import add_replacement
 from oarlock.server.processes import OARLOCK, MemberProcess, http_get, http_status
 from oarlock.storage import DiskStorage
 from tests.integration import poisoned_member
@@ -249,7 +249,7 @@ async def test_a_member_whose_volume_came_just_after_it_asked_takes_its_seat_bac
         before = decode_configuration(
             [e for e in stored.entries if e.kind == EntryKind.CONFIGURATION][-1].data
         )
-        after = planned(before, succession(before, before.member(late), 99), lambda learner: False)
+        after = planned(before, add_replacement(before, before.member(late), 99), lambda learner: False)
         entry = Entry(
             last.index + 1, last.term, EntryKind.CONFIGURATION, encode_configuration(after), last.time
         )

@@ -11,9 +11,9 @@ import oarlock.lab.advance as advance_module
 from oarlock.errors import UsageError
 from oarlock.lab.advance import advance
 from oarlock.lab.examples import EXAMPLES
-from oarlock.lab.promises import PROPERTIES
 from oarlock.lab.rules import RULES
 from oarlock.lab.run import Run
+from oarlock.lab.safety import PROPERTIES
 
 
 def broken(run: Run) -> set[str]:

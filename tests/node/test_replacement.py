@@ -12,8 +12,8 @@ from oarlock.errors import UsageError
 from oarlock.node import replacement
 from oarlock.node.replacement import JoinHandler, keep_asking
 from oarlock.raft.membership import after_joint, planned
-from oarlock.raft.succession import succession, taking_seats
 from oarlock.raft.types import Change, Configuration, Member
+from oarlock.runtime.replacement import add_replacement, complete_replacement
 from oarlock.transport.addresses import Address
 from oarlock.transport.joining import ask_to_join
 from oarlock.wire.handshake import HelloRejected, Join, JoinResponse, RejectionCode
@@ -119,7 +119,7 @@ def test_a_member_returns_although_another_one_has_its_name() -> None:
     """Servers without `--name` all have the same one, and only the first of them can publish it."""
     members = (Member(1, "default"), Member(2, "n2"), Member(3, "", THREE.peer_urls))
     before = Configuration(voters=(1, 2, 3), members=members)
-    added = planned(before, succession(before, members[2], 4, "default"), lambda learner: True)
-    step = taking_seats(added, 4)
+    added = planned(before, add_replacement(before, members[2], 4, "default"), lambda learner: True)
+    step = complete_replacement(added, 4)
     assert step is not None
     assert after_joint(planned(added, step, lambda learner: True)).voters == (1, 2, 4)

@@ -35,15 +35,15 @@ async def started(cluster_id: int, node_id: int) -> TcpTransport:
 async def begin(transport: TcpTransport, *, has_leader: bool) -> asyncio.Future[BaseException]:
     """Let a member with data take part, unless it has lost them. Return how it fails later."""
     loop = asyncio.get_running_loop()
-    took_part, failure = loop.create_future(), loop.create_future()
+    participated, failure = loop.create_future(), loop.create_future()
     await guard(transport, OLD).begin(
         lambda: Configuration(voters=(1, 2, 3)),
         position=lambda: (5, 50),
         has_leader=lambda: has_leader,
-        take_part=lambda: took_part.set_result(None),
+        take_part=lambda: participated.set_result(None),
         fail=failure.set_result,
     )
-    assert took_part.done()
+    assert participated.done()
     return failure
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from oarlock.raft.succession import succession, taking_seats
 from oarlock.raft.types import Change, Configuration, Member
+from oarlock.runtime.replacement import add_replacement, complete_replacement
 
 MEMBERS = tuple(Member(number, f"n{number}", (f"http://n{number}:2380",)) for number in (1, 2, 3))
 
@@ -18,7 +18,7 @@ MEMBERS = tuple(Member(number, f"n{number}", (f"http://n{number}:2380",)) for nu
 def test_a_successor_takes_the_place_that_its_predecessor_has_now(
     voters: tuple[int, ...], learners: tuple[int, ...], expected: Change
 ) -> None:
-    change = succession(Configuration((1, 2, 3), members=MEMBERS), MEMBERS[2], 4)
+    change = add_replacement(Configuration((1, 2, 3), members=MEMBERS), MEMBERS[2], 4)
     now = Configuration(voters, learners=learners, members=(*MEMBERS[:2], *change.update, *change.add))
-    assert taking_seats(now, 4) == expected
-    assert taking_seats(now, 1) is None
+    assert complete_replacement(now, 4) == expected
+    assert complete_replacement(now, 1) is None

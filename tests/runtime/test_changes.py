@@ -10,10 +10,10 @@ import pytest
 from oarlock.errors import ChangeReason, ChangeRefused, DiskFailure, NotLeader, RequestTimeout, Stopped
 from oarlock.raft import Configuration, Member, Message, Role
 from oarlock.raft.messages import AppendEntries, ChangeMembership, ChangeMembershipReply, TimeoutNow
-from oarlock.raft.succession import succession
 from oarlock.raft.types import Change
 from oarlock.runtime import MemberAttributes, SnapshotPolicy
 from oarlock.runtime.changes import is_made
+from oarlock.runtime.replacement import add_replacement
 from oarlock.storage import LoopWorker
 from oarlock.storage.disk import Append
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster, Node
@@ -75,7 +75,7 @@ class TestMembership:
             if moved:
                 lost = Member(lost.id, lost.name, ("http://new:1",))
                 await leader.runtime.change_membership(Change(update=(lost,)))
-            change = succession(leader.runtime.committed_configuration, lost, 4)
+            change = add_replacement(leader.runtime.committed_configuration, lost, 4)
             replaced = (await leader.runtime.change_membership(change)).members
             await node.start()
             await asyncio.sleep(40 * ELECTION_TIMEOUT)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from oarlock.errors import InvariantViolated, WireError
-from oarlock.lab.promises import INVARIANTS
+from oarlock.lab.safety import INVARIANTS
 from oarlock.raft.config import Config
 from oarlock.raft.messages import InstallSnapshot, Message
 from oarlock.raft.raft import Raft

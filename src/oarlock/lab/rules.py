@@ -10,7 +10,7 @@ from __future__ import annotations
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.lab.promises import (
+from oarlock.lab.safety import (
     ELECTION_SAFETY,
     LEADER_COMPLETENESS,
     LEADERS_IN_TOUCH,

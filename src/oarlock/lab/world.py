@@ -12,9 +12,9 @@ from hashlib import blake2b
 from typing import Any
 
 from oarlock.lab import story
-from oarlock.lab.promises import SafetyChecker
 from oarlock.lab.recorder import Recorder, entry_text
 from oarlock.lab.run import EVENTS_MAX
+from oarlock.lab.safety import SafetyChecker
 from oarlock.raft import trace
 from oarlock.raft.quorum import agreed
 from oarlock.raft.raft import Raft

@@ -20,8 +20,8 @@ from oarlock.monitoring.health import catch_up
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.raft import Config
-from oarlock.raft.succession import is_vacant
 from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits, SnapshotPolicy
+from oarlock.runtime.replacement import is_lost_voter
 from oarlock.storage import DataDir
 from oarlock.tls import Certificates, client_context, server_context
 from oarlock.transport import Address, TcpTransport
@@ -147,7 +147,7 @@ class _Embedded(Application):
         """Raise `DataDirError` if the data directory belongs to another member."""
         origin, data_dir = self._assembly.origin, self._assembly.data_dir
         member = runtime.configuration.member(runtime.node_id)
-        if member is not None and member.name not in ("", origin.name) and not is_vacant(member):
+        if member is not None and member.name not in ("", origin.name) and not is_lost_voter(member):
             raise DataDirError(
                 f"{data_dir}: belongs to member {member.name!r}, not to {origin.name!r}: "
                 "give this member its own data directory, or the name with which it was created"

@@ -79,7 +79,7 @@ class Repair:
             runtime.halt(OarlockError(f"{why}. {advice}"))
             return
         runtime.halt(OarlockError(f"{why}. Fetching the majority's state"))
-        runtime.raft.snapshots.in_doubt = True
+        runtime.raft.set_unverified(True)
         self._offers.clear()
         while runtime.halted is not None:
             try:
@@ -92,7 +92,7 @@ class Repair:
             if runtime.halted is None:
                 break
             await self._fetch_from(source)
-        runtime.raft.snapshots.in_doubt = False
+        runtime.raft.set_unverified(False)
 
     async def _quarantine(self) -> None:
         if self._directory is None:
@@ -124,7 +124,7 @@ class Repair:
             await self._requested.wait()
             self._requested.clear()
             wanted, self._wanted = self._wanted, {}
-            if not wanted or runtime.raft.snapshots.in_doubt:
+            if not wanted or runtime.raft.unverified:
                 continue
             after, stored = max(wanted.values()), runtime.raft.snapshots.intact
             with suppress(OarlockError):  # the requester retries

@@ -11,7 +11,7 @@ import traceback
 
 from oarlock.host.threads import start_thread, unpatched
 from oarlock.machine import MachineAdapter
-from oarlock.machine.adapter import way_past
+from oarlock.machine.adapter import skip_advice
 from oarlock.machine.calls import decode_call
 
 _log = logging.getLogger("oarlock.library")
@@ -47,6 +47,6 @@ class Watchdog:
                 frame = sys._current_frames().get(self._watched)
                 _log.error(
                     "the command %r at index %d has run for %g s, and is blocking this member. %s\n%s",
-                    *(decode_call(command.data).name, command.index, seconds, way_past(command)),
+                    *(decode_call(command.data).name, command.index, seconds, skip_advice(command)),
                     "".join(traceback.format_stack(frame, _FRAMES_MAX) if frame else ()).rstrip(),
                 )

@@ -277,7 +277,7 @@ class MachineAdapter:
         except (MemoryError, RecursionError, SystemExit) as error:
             # A local failure, not a deterministic result: the member must stop.
             error.add_note(
-                f"The command {name} at index {index} has stopped this member. {way_past(command)}"
+                f"The command {name} at index {index} has stopped this member. {skip_advice(command)}"
             )
             raise
         except Exception as error:
@@ -383,7 +383,7 @@ class MachineAdapter:
         return self.commands.find(call.name).spec.decode_result(outcome.exact or outcome.data)
 
 
-def way_past(command: Command) -> str:
+def skip_advice(command: Command) -> str:
     """Return advice on getting past a log entry that crashes every member."""
     return (
         "If it does so on every member, correct the command, or add "

@@ -36,9 +36,9 @@ from oarlock.node.ports import GROUP, Application, Environment, NodeSettings, No
 from oarlock.node.replacement import JoinHandler
 from oarlock.node.suspicion import PEERS, PeersFileContent, remembered_peers
 from oarlock.raft import Configuration, Member, NodeId, Role
-from oarlock.raft.succession import is_vacant
 from oarlock.raft.types import Change
 from oarlock.runtime import LogStorage, Runtime, SnapshotStorage
+from oarlock.runtime.replacement import is_lost_voter
 from oarlock.storage import (
     DataDir,
     DiskSnapshots,
@@ -263,7 +263,7 @@ class MemberInstance:
             if runtime.role is Role.LEADER and all(
                 runtime.is_connected(member.id) and history.of(member.id) is not None
                 for member in runtime.configuration.members
-                if member.id != runtime.node_id and not is_vacant(member)
+                if member.id != runtime.node_id and not is_lost_voter(member)
             ):
                 history_id = history.id or self._environment.random.getrandbits(64) or 1
                 with suppress(RequestError):

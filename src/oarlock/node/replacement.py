@@ -1,6 +1,6 @@
 """Gives new members their IDs, and replaces members that cannot use their data.
 
-`oarlock.raft.succession` explains how a member returns with a new ID. It chooses this ID itself, and asks
+`oarlock.runtime.replacement` explains how a member returns with a new ID. It chooses this ID itself, and asks
 until the cluster has accepted it. So it does not matter which members answer, or how often it asks.
 """
 
@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from oarlock.errors import ChangeRefused, RequestError, Stopped, UsageError
 from oarlock.node import rules
-from oarlock.raft.succession import succession
 from oarlock.raft.types import Change, Configuration, Member, NodeId
+from oarlock.runtime.replacement import add_replacement
 from oarlock.transport.joining import STARTING, AddressTaken, RetryLater, invitation_for, member_for
 from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, RejectionCode
 
@@ -190,7 +190,7 @@ class JoinHandler:
     def _begin(self, configuration: Configuration, lost: Member, join: Join) -> None:
         if self._replacing:
             return  # one after the other
-        change = succession(configuration, lost, join.successor, join.name)
+        change = add_replacement(configuration, lost, join.successor, join.name)
         task = asyncio.get_running_loop().create_task(self._replace(lost, change))
         self._replacing[lost.id] = task
         task.add_done_callback(lambda _: self._replacing.pop(lost.id))

@@ -16,9 +16,9 @@ from msgspec.structs import replace
 
 from oarlock.errors import UsageError
 from oarlock.raft import Member, NodeId, Raft
-from oarlock.raft.succession import is_vacant
 from oarlock.runtime.out_of_band import notes_group
 from oarlock.runtime.ports import Transport
+from oarlock.runtime.replacement import is_lost_voter
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -77,7 +77,7 @@ class Addresses:
     def _with_given_urls(self, member: Member) -> Member:
         """Add the addresses that were given at the start, unless another member has them now."""
         given = self._peers.get(member.id)
-        if given is None or is_vacant(member):
+        if given is None or is_lost_voter(member):
             return member
         others = tuple(url for url in given.peer_urls if url not in member.peer_urls)
         return replace(member, peer_urls=member.peer_urls + others)

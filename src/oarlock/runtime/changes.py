@@ -23,9 +23,9 @@ import msgspec
 from oarlock.errors import ChangeReason, ChangeRefused, NotLeader, RequestError, RequestTimeout, Stopped
 from oarlock.raft import Configuration, Index, NodeId, Raft, Role, Term
 from oarlock.raft.messages import ChangeMembershipReply
-from oarlock.raft.succession import taking_seats
 from oarlock.raft.types import NOBODY, Change, Member
 from oarlock.runtime.conditions import Conditions
+from oarlock.runtime.replacement import complete_replacement
 from oarlock.runtime.settings import Host, MemberAttributes
 
 _log = logging.getLogger("oarlock.runtime")
@@ -306,7 +306,7 @@ class ChangeRequests:
 
     def seats_to_take(self) -> Change | None:
         """Return the change that `take_seats` would make now."""
-        return taking_seats(self._raft.configuration, self._raft.id, self._peer_urls)
+        return complete_replacement(self._raft.configuration, self._raft.id, self._peer_urls)
 
     async def take_seats(self) -> None:
         """Take the seat of this member's lost predecessor after catching up, or its own one back, if any."""

@@ -186,7 +186,7 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
     name: str
     successor: int = 0
     """The ID under which the server returns if the member at these URLs has lost its data: see
-    `oarlock.raft.succession`. 0 in older releases, which cannot do that."""
+    `oarlock.runtime.replacement`. 0 in older releases, which cannot do that."""
     lost: bool = False
     """Whether the server knows that it has lost its data. The other members need not know."""
     history: History | None = None

@@ -19,7 +19,7 @@ from weakref import WeakKeyDictionary
 from oarlock.errors import DataDirError
 from oarlock.node.ports import GROUP
 from oarlock.node.rules import State
-from oarlock.raft.succession import taking_seats
+from oarlock.runtime.replacement import complete_replacement
 from oarlock.sim.engine.disk import DiskWorker
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.member import CLUSTER_ID, SimMember
@@ -59,7 +59,7 @@ class MixedMember(SimMember):
 
     def _runs_earlier_release(self) -> bool:
         """Whether the current process runs the previous release."""
-        founds = self.founding is not None and not self.took_part and self.id == self.number
+        founds = self.founding is not None and not self.participated and self.id == self.number
         if not (founds or self.settled_as == self.id) or self.damaged or self.upgraded:
             return False
         if any(each.damaged for each in self._cluster) and all(each.earlier for each in self._helpers()):
@@ -70,7 +70,7 @@ class MixedMember(SimMember):
     def _clean_up(self) -> None:
         if self.runtime is not None:
             known = today(self.runtime.committed_configuration)
-            seated = self.id in known.ids and taking_seats(known, self.id) is None
+            seated = self.id in known.ids and complete_replacement(known, self.id) is None
             self.settled_as = self.id if seated and self.runtime.raft.log.stored_index > 0 else 0
         super()._clean_up()
 

@@ -51,7 +51,7 @@ class Cluster:
     @property
     def bootstrapped(self) -> bool:
         """Whether bootstrap is complete. Until then, losing one initial member would block the others."""
-        return all(member.took_part for member in list(self.members.values())[: self.parameters.members])
+        return all(member.participated for member in list(self.members.values())[: self.parameters.members])
 
     def configuration(self) -> Configuration | None:
         """Return the latest committed configuration that any running member knows."""

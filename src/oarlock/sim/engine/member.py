@@ -59,7 +59,7 @@ class SimMember(Application):
     Attributes:
         name: the name of the machine, and of the member.
         runtime: the runtime of the current process, or None if there is no process or it is still recovering.
-        took_part: whether the member has ever participated in its cluster.
+        participated: whether the member has ever participated in its cluster.
         lost: whether the member's data is lost or stale. Cleared when it rejoins with a new ID.
         force_flag: whether its processes get `--force-new-cluster`.
         expected: the errors that an accident explains.
@@ -89,7 +89,7 @@ class SimMember(Application):
         self.lost = False
         self.force_flag = False
         self.expected: tuple[type[Exception], ...] = ()
-        self.took_part = False
+        self.participated = False
         self.removed = False
         self.starts = 0
         self.openings = 0
@@ -372,7 +372,7 @@ class SimMember(Application):
         self._check_staleness(runtime)
         self._check_corruption()
         self.runtime = runtime
-        self.took_part = True
+        self.participated = True
         self.observer.started(self)
         self.log(
             "ready",

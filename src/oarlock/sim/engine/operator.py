@@ -23,9 +23,9 @@ from msgspec.structs import replace
 
 from oarlock.errors import OarlockError
 from oarlock.raft import Configuration, Member, NodeId
-from oarlock.raft.succession import vacant_seats
 from oarlock.raft.types import NOBODY, Change
 from oarlock.runtime import Runtime
+from oarlock.runtime.replacement import replaced_voters
 from oarlock.sim.plan import LEADER, Fault
 
 if TYPE_CHECKING:
@@ -199,7 +199,7 @@ class ChangePicker:
     def _returning(self) -> set[NodeId]:
         """Return the lost voters and their replacements, which the cluster swaps without the operator."""
         configuration = self._configuration
-        slots = {member.id: vacant_seats(configuration, member.id) for member in configuration.members}
+        slots = {member.id: replaced_voters(configuration, member.id) for member in configuration.members}
         return {node_id for replacement, lost in slots.items() if lost for node_id in (replacement, *lost)}
 
     def _replace(self) -> Change | None:

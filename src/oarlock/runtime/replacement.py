@@ -20,7 +20,7 @@ from __future__ import annotations
 from oarlock.raft.types import Change, Configuration, Member, NodeId
 
 
-def succession(configuration: Configuration, lost: Member, successor: NodeId, name: str = "") -> Change:
+def add_replacement(configuration: Configuration, lost: Member, successor: NodeId, name: str = "") -> Change:
     """Return the change that adds the successor of a member that has lost its data.
 
     Args:
@@ -39,7 +39,7 @@ def succession(configuration: Configuration, lost: Member, successor: NodeId, na
     return Change(add=(heir,), learners=stays_learner, update=(Member(lost.id, ""),), remove=(lost.id,))
 
 
-def vacant_seats(configuration: Configuration, member_id: NodeId) -> tuple[NodeId, ...]:
+def replaced_voters(configuration: Configuration, member_id: NodeId) -> tuple[NodeId, ...]:
     """Return the voters whose seats this member takes when it has caught up, as their successor."""
     return tuple(seat for seat in _predecessors(configuration, member_id) if seat in configuration.voters)
 
@@ -49,16 +49,16 @@ def _predecessors(configuration: Configuration, member_id: NodeId) -> list[NodeI
     return [
         seat.id
         for seat in configuration.members
-        if member is not None and is_vacant(seat) and seat.name == _seat_name(member.name, seat.id)
+        if member is not None and is_lost_voter(seat) and seat.name == _seat_name(member.name, seat.id)
     ]
 
 
-def is_vacant(seat: Member) -> bool:
+def is_lost_voter(seat: Member) -> bool:
     """Whether this is the entry of a voter that has lost its data, and never answers again."""
     return not seat.peer_urls and seat.name.endswith(_seat_name("", seat.id))
 
 
-def taking_seats(
+def complete_replacement(
     configuration: Configuration, member_id: NodeId, peer_urls: tuple[str, ...] = ()
 ) -> Change | None:
     """Return the change by which a member takes its predecessors' seats, or its own one back.
@@ -71,13 +71,13 @@ def taking_seats(
         None if the member has nothing to take.
     """
     own = configuration.member(member_id)
-    if own is not None and is_vacant(own):
+    if own is not None and is_lost_voter(own):
         heirs = [heir for heir in configuration.members if own.name == _seat_name(heir.name, own.id)]
         if not heirs or configuration.is_voter(heirs[0].id) or heirs[0].peer_urls != peer_urls:
             return None
         back = Member(own.id, heirs[0].name, heirs[0].peer_urls, own.client_urls, heirs[0].priority)
         return Change(remove=(heirs[0].id,), update=(Member(heirs[0].id, ""), back))
-    seats = vacant_seats(configuration, member_id)
+    seats = replaced_voters(configuration, member_id)
     if not seats:
         # If the predecessor was demoted meanwhile, it only has to leave, and its successor stays a learner.
         demoted = [seat for seat in _predecessors(configuration, member_id) if seat in configuration.learners]
