@@ -506,7 +506,7 @@ class Replica(Requests[M]):
             id_,
             next_serial,
             timeout=timeout,
-            request_timeout=self._timeout,
+            patience=self._timeout,
             alive=self._sessions,
         )
 

@@ -71,14 +71,14 @@ class Session(Generic[M]):
         next_serial: int,
         *,
         timeout: float,
-        request_timeout: float,
+        patience: float,
         alive: dict[Session[M], None],
     ) -> None:
         """Called by `Replica`.
 
         Args:
             send: Submits an encoded command with a timeout in seconds, and returns the result.
-            request_timeout: The timeout in seconds for a command, including all retries.
+            patience: The timeout in seconds for a command, including all retries.
             alive: The replica's open sessions, from which this one removes itself.
         """
         self._own_loop = OwnLoop("this session", "session.submit(…)", _RESUME)
@@ -88,7 +88,7 @@ class Session(Generic[M]):
         self._send = send
         self._alive = alive
         alive[self] = None
-        self._request_timeout = request_timeout
+        self._request_timeout = patience
         self._outstanding: dict[int, None] = {}
         """The serial numbers of the commands in flight, oldest first."""
         self._capacity = asyncio.Semaphore(OUTSTANDING_MAX - 1)

@@ -182,7 +182,7 @@ class SharedAccess(Access):
                             former.id if former else id_,
                             former.next_serial if former else 1,
                             timeout=_SESSION_SECONDS,
-                            request_timeout=self._timeout,
+                            patience=self._timeout,
                             alive={},
                         )
                 return link.session
