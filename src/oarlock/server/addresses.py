@@ -1,4 +1,4 @@
-"""Resolves the addresses that a member listens on, and explains in one line why an address cannot be used."""
+"""Resolves a member's listen addresses, and reports in one line why an address cannot be used."""
 
 from __future__ import annotations
 
@@ -21,9 +21,10 @@ _WILDCARDS = ("0.0.0.0", "::")
 
 
 def with_both_families(settings: Settings) -> Settings:
-    """Return settings in which `0.0.0.0` and `[::]` each stand for both, as in etcd.
+    """Return settings in which `0.0.0.0` and `[::]` each listen on both IPv4 and IPv6, as in etcd.
 
-    A family that the machine lacks is left out. A wildcard stays as it is if another address has its port.
+    An address family that the machine lacks is skipped. A wildcard is not expanded if another address uses
+    the same port.
     """
     ports = Counter(address.port for addresses in settings.listening.values() for address in addresses)
 
@@ -54,10 +55,10 @@ def _has_family_of(host: str) -> bool:
 
 
 async def places_of(address: Address) -> list[tuple[str, int]]:
-    """The numeric addresses to listen on for an address with a host name.
+    """Resolve a listen address to numeric socket addresses.
 
-    Addresses that this machine does not have are left out, so that they do not prevent listening on the
-    others: in a container, "localhost" usually includes ::1 although IPv6 is disabled.
+    Addresses that this machine does not have are skipped rather than treated as errors: in a container,
+    "localhost" usually includes ::1 although IPv6 is disabled.
     """
     as_given = [(address.host, address.port)]
     if address.path:
@@ -67,7 +68,7 @@ async def places_of(address: Address) -> list[tuple[str, int]]:
             address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )
     except OSError:
-        return as_given  # listening there will report the error
+        return as_given  # listen() will report the error
     places: dict[tuple[str, int], None] = {}
     for family, kind, protocol, _, place in found:
         try:
@@ -81,10 +82,10 @@ async def places_of(address: Address) -> list[tuple[str, int]]:
 
 
 async def check_free(flag: str, addresses: Sequence[Address]) -> None:
-    """Check that the addresses can be listened on, by binding them briefly.
+    """Check that the addresses are available, by binding them briefly.
 
     Raises:
-        UsageError: One of them cannot be listened on.
+        UsageError: An address cannot be bound.
     """
     for address in addresses:
         await listen(flag, [address], _take(await places_of(address)))
@@ -107,7 +108,7 @@ async def listen(flag: str, addresses: Sequence[Address], start: Awaitable[objec
         where = ", ".join(
             address.path or f"{format_host(address.host)}:{address.port}" for address in addresses
         )
-        # The system's message is shorter than asyncio's, and says as much.
+        # strerror is shorter than asyncio's message, and just as informative.
         system = error.errno and not isinstance(error, socket.gaierror)
         why = os.strerror(error.errno) if system and error.errno else error.strerror or error
         raise UsageError(f"--{flag}: cannot listen on {where}: {why}") from None

@@ -1,4 +1,4 @@
-"""The addresses that a member advertises: never 0.0.0.0 or ::, which others cannot connect to."""
+"""Chooses the addresses that a member advertises, replacing the unreachable 0.0.0.0 and ::."""
 
 from __future__ import annotations
 
@@ -14,17 +14,16 @@ def unspecified(url: str) -> bool:
     """Whether a URL has an unspecified address (0.0.0.0 or ::), which means all addresses of a machine."""
     try:
         return ip_address(urlsplit(url).hostname or "").is_unspecified
-    except ValueError:  # a name
+    except ValueError:  # a host name
         return False
 
 
 def reachable(flag: str, urls: Sequence[str], given: bool) -> tuple[tuple[str, ...], list[str]]:
-    """Replace unspecified addresses in URLs with this machine's, and return warnings about doubtful ones.
+    """Replace unspecified addresses in URLs with this machine's address. Return the URLs and any warnings.
 
     Args:
         flag: The flag that sets the URLs, for the warnings.
-        given: Whether the operator set the URLs, rather than the member deriving them from those it listens
-            on.
+        given: Whether the operator set the URLs, as opposed to their being derived from the listen URLs.
     """
     found: dict[str, None] = {}
     warnings = []

@@ -30,7 +30,7 @@ class Contexts(NamedTuple):
 
 
 def contexts(settings: Settings) -> Contexts:
-    """Load the certificates, or create self-signed ones if the settings say so.
+    """Load the certificates, or create self-signed ones for `--auto-tls` and `--peer-auto-tls`.
 
     Raises:
         UsageError: A file cannot be used.

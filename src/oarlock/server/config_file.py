@@ -1,7 +1,7 @@
 """Reads the file given by ``--config-file``: TOML with flags as keys, or etcd's YAML.
 
-The result has the form of flags and their values, so the same checks apply to it. etcd's file groups the
-certificates in sections and writes durations as numbers of nanoseconds.
+The result maps flags to values, and is validated like the command line. etcd's file groups the certificates
+in sections and writes durations as numbers of nanoseconds.
 """
 
 from __future__ import annotations
@@ -46,14 +46,14 @@ _NUMBERS = frozenset(
     option.flag for option in flag_table.OBEYED if option.default.isdigit() or option.metavar == "N"
 )
 _DIRECTORIES = {"data-dir": "{}", "name": "{}.oarlock"}
-"""The flags that determine the data directory, and how."""
+"""The flags that determine the data directory → the template for its path."""
 
 
 def read_config_file(name: str) -> dict[str, str]:
-    """Read the settings in a file, as texts in the form of flag values.
+    """Read the settings in a file, as flag → value string.
 
     Raises:
-        UsageError: The file cannot be read, or a setting in it does not exist.
+        UsageError: The file cannot be read, or contains an unknown setting.
     """
     try:
         content = read_text(name)
@@ -68,7 +68,7 @@ def read_config_file(name: str) -> dict[str, str]:
 
 
 def _hint(content: str, complaint: str) -> str:
-    """Point to a character that may be the cause of an error, and that an editor does not show."""
+    """Return a hint about an invisible character that may have caused a parse error."""
     for number, line in enumerate(content.split("\n"), 1):
         if (odd := odd_character(line.partition("#")[0])) and odd not in complaint:
             return f"; line {number} has {odd}: replace it"
@@ -76,12 +76,12 @@ def _hint(content: str, complaint: str) -> str:
 
 
 def _parse(content: str, suffix: str) -> dict[str, str]:
-    """Return the settings in TOML or YAML. Only the suffixes .toml and .yaml are binding.
+    """Parse TOML or YAML. The suffixes .toml and .yaml force the format; otherwise it is detected.
 
     Raises:
-        ValueError: The content is neither, or a setting is wrong.
+        ValueError: The content is neither TOML nor YAML, or a setting is invalid.
     """
-    import tomllib  # here, because most members start without such a file, and this takes a while
+    import tomllib  # imported lazily: slow, and most members have no config file
 
     from oarlock.server.yaml_settings import read_yaml
 
@@ -132,7 +132,7 @@ def _flag(key: str, flag: str) -> str:
 
 
 def _from_toml(key: str, value: Any) -> str:
-    """Return what the flag would be given on the command line."""
+    """Convert a TOML value to its command-line form."""
     if isinstance(value, list) and all(isinstance(item, str) for item in value):
         value = ",".join(value)
     if isinstance(value, bool):
@@ -147,7 +147,7 @@ def _from_toml(key: str, value: Any) -> str:
 
 
 def _from_yaml(flag: str, node: Node) -> str:
-    """Return what the flag would be given on the command line."""
+    """Convert a YAML node to its command-line form."""
     from oarlock.server.yaml_settings import guessed, text_of
 
     text = text_of(node)
@@ -160,7 +160,7 @@ def _from_yaml(flag: str, node: Node) -> str:
     if flag in _DURATIONS and not getattr(node, "style", None) and _whole(text).isdigit():
         return f"{_whole(text)}ns"
     if flag in _DIRECTORIES and guessed(node) != text:
-        # Otherwise, a member that was started with the other reading would now start without its data.
+        # A member that used YAML's typed value for this path would otherwise start without its data.
         other = Path(_DIRECTORIES[flag].format(guessed(node)))
         if other.exists():
             raise ValueError(
@@ -171,7 +171,7 @@ def _from_yaml(flag: str, node: Node) -> str:
 
 
 def _whole(text: str) -> str:
-    """Return the digits of a whole number such as 8.589934592e+09, 100_000 or 0x10; other text unchanged."""
+    """Normalize an integer such as 8.589934592e+09, 100_000 or 0x10. Other text is returned unchanged."""
     from decimal import Decimal
 
     with suppress(ValueError, ArithmeticError):

@@ -1,4 +1,4 @@
-"""Certificates for a test cluster on this machine, issued by an authority that is created for them.
+"""Certificates for a local test cluster, issued by a throwaway CA.
 
 They are for demos, benchmarks and tests. The members may run Oarlock or etcd, which take the same flags.
 """
@@ -17,11 +17,11 @@ class DemoCertificates:
 
     Attributes:
         authority: Issues further certificates: ``authority.issue("alice", hosts=())``.
-        server: The certificate that members show to clients.
-        peer: The certificate that members show to each other.
-        client: The certificate that clients show to members, with the common name ``client``.
-        server_flags: Flags with which a member uses `server` and `peer`, and refuses clients and members
-            without a certificate.
+        server: The certificate that members present to clients.
+        peer: The certificate that members present to each other.
+        client: The certificate that clients present to members, with the common name ``client``.
+        server_flags: Flags with which a member uses `server` and `peer`, and requires certificates from
+            clients and peers.
         client_flags: Flags with which `oarlock` and `etcdctl` use `client`.
     """
 

@@ -1,8 +1,8 @@
 """Finds the members of a new cluster in DNS, for `--discovery-srv`.
 
-The records of ``_etcd-server-ssl._tcp.DOMAIN`` name members with https, and those of
-``_etcd-server._tcp.DOMAIN`` members with http. They take the place of `--initial-cluster`. A member only
-looks for those with the scheme of its own peer URLs.
+The SRV records of ``_etcd-server-ssl._tcp.DOMAIN`` list https members, and those of
+``_etcd-server._tcp.DOMAIN`` list http members. They replace `--initial-cluster`. A member only queries the
+service that matches the scheme of its own peer URLs.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ SERVICES = {"https": "etcd-server-ssl", "http": "etcd-server"}
 
 
 async def with_members(settings: Settings) -> Settings:
-    """Return the settings with the members that DNS names, if `--discovery-srv` asks for them.
+    """Return the settings with the members found in DNS, if `--discovery-srv` is set.
 
-    A member with data knows its cluster and asks nobody.
+    A member that has data already knows its cluster, and skips discovery.
 
     Raises:
-        UsageError: The members are unknown, or this one is not among them.
+        UsageError: Discovery failed, or this member is not in the result.
     """
     directory = settings.data_dir
     is_lost = stored_suspicion(directory) is not None
@@ -43,13 +43,13 @@ async def with_members(settings: Settings) -> Settings:
     except UsageError as error:
         if is_lost or DataDir.identity(directory) is None:
             raise UsageError(f"--discovery-srv {settings.discovery_srv}: {error}") from None
-        _log.warning("--discovery-srv %s: %s. The data has the members", settings.discovery_srv, error)
+        _log.warning("--discovery-srv %s: %s. Using the members in the data directory", settings.discovery_srv, error)
         return settings
 
 
 async def _discovered(settings: Settings) -> Settings:
     suffix = settings.discovery_srv_name and f"-{settings.discovery_srv_name}"
-    # Only members like this one: a forged record must not lead a member with TLS to servers without.
+    # Only this member's schemes: a forged record must not downgrade a TLS member to plain text.
     schemes = {urlsplit(url).scheme for url in settings.advertise_peer_urls}
     services = {scheme: f"{name}{suffix}" for scheme, name in SERVICES.items() if scheme in schemes}
     found = await asyncio.gather(
@@ -88,7 +88,7 @@ async def _discovered(settings: Settings) -> Settings:
 
 
 async def _is_one_of(url: str, others: tuple[str, ...]) -> bool:
-    """Whether a URL has the scheme, the port and an address of one of the others."""
+    """Whether `url` matches one of `others` in scheme, port and resolved address."""
     parts = urlsplit(url)
     for other in map(urlsplit, others):
         same = (parts.scheme, parts.port) == (other.scheme, other.port)

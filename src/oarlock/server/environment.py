@@ -1,8 +1,8 @@
-"""Reads settings from environment variables, as shells, container engines and env-files set them.
+"""Reads settings from environment variables.
 
 The flag ``--data-dir``, for example, is set by ``OARLOCK_DATA_DIR``, or else by ``ETCD_DATA_DIR``. An empty
-variable counts as not set, as in etcd. If a value from an env-file still has quotation marks around it, or a
-carriage return at its end, they are removed.
+variable counts as unset, as in etcd. Surrounding quotes and a trailing carriage return, as left by some
+env-files, are stripped.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ _OTHERS = re.compile(
     r"|ETCD_(VERSION|UNSUPPORTED_ARCH|OPTS|OPTIONS|ARGS|WATCH_.*|LOCK_.*)"
     r"|.*_SERVICE_(HOST|PORT(_.*)?)|.*_PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?"
 )
-"""Variables that are not settings of a server: those of clients, unit files and images, and those that
-Kubernetes and Docker set for a service of this name."""
+"""Variables that are not server settings: those for clients, unit files and images, and the service
+variables that Kubernetes and Docker inject."""
 
 
 def read_environment(environment: Mapping[str, str]) -> dict[str, str]:
@@ -33,7 +33,7 @@ def read_environment(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def unknown_variables(environment: Mapping[str, str]) -> list[str]:
-    """A warning for each variable that looks like a setting but is not one, because it may be misspelt."""
+    """Return a warning for each unknown variable that may be a misspelled setting."""
     known = {name for flag in flag_table.KNOWN for name in flag_table.environment_names(flag)}
     warnings = []
     for name in sorted(set(environment) - known):

@@ -1,11 +1,11 @@
-"""The flags of etcd 3.5 to 3.7 that Oarlock does not support: ignored with a warning, or refused.
+"""The flags of etcd 3.5 to 3.7 that Oarlock does not support: ignored with a warning, or rejected.
 
-A unit file or a Helm chart that was written for etcd has to start a member. So most of these flags are
-accepted, with a warning that says why they have no effect: they tune a part that Oarlock does not have, or
-request what Oarlock always does.
+A unit file or a Helm chart written for etcd must be able to start a member, so most of these flags are
+accepted, with a warning that says why they have no effect: they tune a component that Oarlock does not have,
+or request what Oarlock always does.
 
 The other flags have effects that operators rely on, such as access control. For these flags, any value but
-the default is refused.
+the default is rejected.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ _REASONS: dict[str, str] = {
     "obsolete files are removed automatically": "max-snapshots max-wals",
     "the length of the log follows --snapshot-count": """
         snapshot-catchup-entries experimental-snapshot-catchup-entries""",
-    "a starting member stands for election early, except with --lease-reads": "initial-election-tick-advance",
-    "an election always begins with a pre-vote": "pre-vote",
+    "a starting member campaigns early, except with --lease-reads": "initial-election-tick-advance",
+    "PreVote is always enabled": "pre-vote",
     "the store is not bbolt, and needs no tuning": """
         backend-bbolt-freelist-type backend-batch-interval backend-batch-limit memory-mlock
         experimental-memory-mlock experimental-txn-mode-write-with-shared-buffer
@@ -29,7 +29,7 @@ _REASONS: dict[str, str] = {
     "--corrupt-check-time makes members compare their data": """
         compact-hash-check-time experimental-compact-hash-check-time
         experimental-compact-hash-check-enabled""",
-    "a lease keeps its remaining time when the leader changes, except with --unlogged-renewals": """
+    "a lease keeps its remaining TTL when the leader changes, except with --unlogged-renewals": """
         experimental-enable-lease-checkpoint experimental-enable-lease-checkpoint-persist""",
     "clients may ping as often as a healthy client does": "grpc-keepalive-min-time",
     "connections between members have their own timeouts": "raft-read-timeout raft-write-timeout",
@@ -85,7 +85,7 @@ RENAMED: dict[str, str] = {
     "experimental-corrupt-check-time": "corrupt-check-time",
     "experimental-watch-progress-notify-interval": "watch-progress-notify-interval",
 }
-"""Name of a flag up to etcd 3.5 → its name since then. Both work."""
+"""Deprecated flag name → current name. Both work."""
 
 _BOOLEANS = """
 initial-election-tick-advance pre-vote memory-mlock experimental-memory-mlock

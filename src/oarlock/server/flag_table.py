@@ -1,4 +1,4 @@
-"""The table of the supported flags, from which the settings and the help are built.
+"""The table of supported flags, from which the settings and the help are built.
 
 Names and defaults are etcd's, so that a unit file or a Helm chart written for etcd starts Oarlock.
 `oarlock.server.etcd_flags` lists etcd's other flags.
@@ -38,7 +38,7 @@ from oarlock.server.values import (
 from oarlock.tls.contexts import VERSIONS
 
 REQUEST_BYTES_MAX = 32 * 1024 * 1024
-"""A frame between members holds 64 MiB, so the largest log entry and its overhead fit into one."""
+"""The largest log entry, with its overhead, must fit into one 64 MiB peer frame."""
 
 
 class Option(msgspec.Struct, frozen=True):
@@ -57,7 +57,7 @@ class Option(msgspec.Struct, frozen=True):
     zero_is_default: bool = False
 
     def read(self, given: str) -> Any:
-        """Return the value of the flag. An empty text selects the default.
+        """Return the value of the flag. An empty string selects the default.
 
         Raises:
             UsageError: The text is not a valid value.
@@ -67,7 +67,7 @@ class Option(msgspec.Struct, frozen=True):
 
 
 def switch(flag: str, help: str, default: str = "false") -> Option:
-    """A flag that is true or false."""
+    """A boolean flag."""
     return Option(flag, help, default, parse_bool)
 
 
@@ -88,39 +88,41 @@ OBEYED: tuple[Option, ...] = (
     ),
     Option(
         "advertise-client-urls",
-        "Client addresses to advertise. Default: those listened on, with this machine's address for 0.0.0.0.",
+        "Client addresses to advertise. Default: the listen addresses, with this machine's address for "
+"0.0.0.0.",
         "",
         client_urls,
     ),
     Option(
         "listen-peer-urls",
-        "Addresses to listen on for other members.",
+        "Addresses to listen on for peers.",
         "http://localhost:2380",
         at_least_one(urls),
     ),
     Option(
         "initial-advertise-peer-urls",
-        "Peer addresses to advertise. Default: this member's in --initial-cluster, or those listened on.",
+        "Peer addresses to advertise. Default: this member's in --initial-cluster, or the listen "
+"addresses.",
         "",
         urls,
     ),
     Option("initial-cluster", "All members, as NAME=PEER-URL,… Default: only this member.", "", members),
     Option(
         "initial-cluster-state",
-        "new: found the cluster; existing: join it, after `oarlock member add`.",
+        "new: bootstrap the cluster; existing: join it, after `oarlock member add`.",
         "new",
         one_of("new", "existing"),
         metavar="STATE",
     ),
     Option(
         "discovery-srv",
-        "Domain whose DNS records name the members, instead of --initial-cluster: SRV records for "
-        "_etcd-server-ssl._tcp (https) and _etcd-server._tcp (http).",
+        "Domain whose SRV records list the members, instead of --initial-cluster: "
+"_etcd-server-ssl._tcp (https) and _etcd-server._tcp (http).",
         metavar="DOMAIN",
     ),
     Option(
         "discovery-srv-name",
-        "Suffix of these services: with the suffix x, the records are for _etcd-server-x._tcp.",
+        "Suffix of the SRV service names: x selects _etcd-server-x._tcp.",
         metavar="NAME",
     ),
     Option(
@@ -153,36 +155,36 @@ OBEYED: tuple[Option, ...] = (
     ),
     Option(
         "member-priority",
-        "Preference for this member as leader, from 0 to 1000000. A leader hands over to a voting member "
-        "that has caught up and has a higher priority. Default: unchanged, so 0 or the value that `oarlock "
-        "member update --priority` has set.",
+        "Leadership priority of this member, from 0 to 1000000. The leader transfers leadership to an "
+"up-to-date voter with a higher priority. Default: unchanged, so 0 or the value that `oarlock "
+"member update --priority` has set.",
         "",
         optional(whole_number(0, PRIORITY_MAX)),
         metavar="N",
     ),
     switch(
         "strict-reconfig-check",
-        "Refuse a membership change that would leave the cluster without a quorum of connected members.",
+        "Reject a membership change that would leave the cluster without a quorum of connected members.",
         "true",
     ),
     Option(
-        "max-learners", "Maximum number of learners. Every new member begins as one.", "5", whole_number()
+        "max-learners", "Maximum number of learners. Every new member starts as a learner.", "5", whole_number()
     ),
     switch(
         "lease-reads",
-        "Let the leader answer linearizable reads without contacting a quorum each time. Their correctness "
-        "then depends on the clocks: none may run more than 10 % faster or slower than another. All "
-        "members need the same setting and the same --election-timeout.",
+        "Let the leader serve linearizable reads without contacting a quorum each time. Correctness "
+"then depends on the clocks: no clock may run more than 10 % faster or slower than another. "
+"All members need the same setting and the same --election-timeout.",
     ),
     switch(
         "unlogged-renewals",
-        "Let the leader renew leases without writing to the log, which makes renewals cheaper. After a "
-        "change of leader, each lease then has its full time again. This has an effect only while all "
-        "members have this setting and are connected.",
+        "Let the leader renew leases without writing to the log, which makes renewals cheaper. Each "
+"lease then gets its full TTL again after a leader change. Takes effect only while all members "
+"have this setting and are connected.",
     ),
     Option(
         "quota-backend-bytes",
-        "Size of the store in bytes at which it accepts no new data. 0: 2 GiB; negative: no limit.",
+        "Store size in bytes at which new data is rejected. 0: 2 GiB; negative: no limit.",
         "0",
         quota,
     ),
@@ -195,32 +197,32 @@ OBEYED: tuple[Option, ...] = (
     ),
     Option(
         "auto-compaction-retention",
-        "History to keep when the cluster compacts automatically: a time such as 10m, 1h or 24 (hours), or "
-        "a number of revisions. 0: no automatic compaction.",
+        "History that auto-compaction retains: a duration such as 10m, 1h or 24 (hours), or a number "
+"of revisions. 0 disables auto-compaction.",
         "0",
         metavar="LENGTH",
     ),
     switch(
         "unsafe-no-fsync",
-        "Do not wait for the disk. For testing only: a power failure may lose acknowledged writes, or the "
-        "whole data directory.",
+        "Disable fsync. For testing only: a power failure may lose acknowledged writes, or the whole "
+"data directory.",
     ),
     switch(
         "unsafe-skip-founding-check",
-        "Found the cluster without waiting for the other founding members to confirm that this one never "
-        "had data. If it had data, acknowledged writes may be lost.",
+        "Bootstrap the cluster without waiting for the other initial members to confirm that this "
+"member never had data. If it did, acknowledged writes may be lost.",
     ),
     switch(
         "auto-replace",
-        "If this member's data is lost, damaged or stale, ask the cluster for a new ID, and keep that data "
-        "in quarantine. If false, the member waits for `oarlock member replace`.",
+        "If this member's data is lost, damaged or stale, quarantine the data and rejoin with a new "
+"ID. If false, the member waits for `oarlock member replace`.",
         "true",
     ),
     switch(
         "force-new-cluster",
-        "After a majority was lost for good: make this member the only one of a new cluster, with its data. "
-        "This happens only at the first start with the flag, and only if no other member answers. "
-        "`oarlock member recover` does the same.",
+        "After permanently losing a majority: start a new one-member cluster from this member's data. "
+"Applies only to the first start with the flag, and only if no other member responds. `oarlock "
+"member recover` does the same.",
     ),
     Option(
         "max-request-bytes",
@@ -233,7 +235,7 @@ OBEYED: tuple[Option, ...] = (
     ),
     Option(
         "auth-token",
-        "Tokens of clients that log in: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m.",
+        "Auth token type: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m.",
         "simple",
         token_kind,
         metavar="KIND",
@@ -253,7 +255,7 @@ OBEYED: tuple[Option, ...] = (
     ),
     Option(
         "listen-metrics-urls",
-        "Additional addresses for /metrics and the health pages, without the API.",
+        "Additional addresses for /metrics and the health endpoints, without the API.",
         "",
         client_urls,
     ),
@@ -269,8 +271,8 @@ OBEYED: tuple[Option, ...] = (
     ),
     Option(
         "host-whitelist",
-        "Names of this server that HTTP requests may use without TLS. This protects it from web pages that "
-        "make their own name point here.",
+        "Host names that HTTP requests without TLS may use for this server. Protects against DNS "
+"rebinding.",
         "*",
         items,
         metavar="HOST,…",
@@ -286,7 +288,7 @@ OBEYED: tuple[Option, ...] = (
     ),
     switch(
         "client-cert-auth",
-        "Require client certificates. Clients that do not log in are the user named in their certificate.",
+        "Require client certificates. A client without a token is authenticated by its common name.",
     ),
     Option("client-crl-file", "List of revoked client certificates, in PEM or DER.", metavar="FILE"),
     Option(
@@ -297,22 +299,22 @@ OBEYED: tuple[Option, ...] = (
     switch("auto-tls", "Use a self-signed certificate for clients. For testing only."),
     Option(
         "peer-cert-file",
-        "This member's certificate for connections with other members, in both directions.",
+        "Certificate for incoming and outgoing peer connections.",
         metavar="FILE",
     ),
     Option("peer-key-file", "Private key of --peer-cert-file.", metavar="FILE"),
     Option(
         "peer-client-cert-file",
-        "Certificate for connections that this member opens to others, instead of --peer-cert-file.",
+        "Certificate for outgoing peer connections, instead of --peer-cert-file.",
         metavar="FILE",
     ),
     Option("peer-client-key-file", "Private key of --peer-client-cert-file.", metavar="FILE"),
     Option(
         "peer-trusted-ca-file",
-        "CA certificates for verifying other members. With this flag, members need a certificate.",
+        "CA certificates for verifying peers. With this flag, peers need a certificate.",
         metavar="FILE",
     ),
-    switch("peer-client-cert-auth", "Require certificates from other members."),
+    switch("peer-client-cert-auth", "Require certificates from peers."),
     Option("peer-crl-file", "List of revoked member certificates, in PEM or DER.", metavar="FILE"),
     Option("peer-cert-allowed-cn", "Common name that members' certificates must have.", metavar="NAME"),
     Option(
@@ -322,12 +324,12 @@ OBEYED: tuple[Option, ...] = (
     ),
     switch(
         "peer-auto-tls",
-        "Encrypt connections between members with self-signed certificates. For testing only: anyone can "
-        "pose as a member.",
+        "Encrypt peer connections with self-signed certificates. For testing only: anyone can "
+"impersonate a member.",
     ),
     Option(
         "cipher-suites",
-        "Ciphers to accept with TLS 1.2, in order of preference. Default: those that Python chooses.",
+        "Ciphers to accept with TLS 1.2, in order of preference. Default: Python's defaults.",
         "",
         ciphers,
         metavar="NAME,…",
@@ -355,19 +357,19 @@ OBEYED: tuple[Option, ...] = (
     ),
     Option(
         "corrupt-check-time",
-        "Interval at which the members compare their whole history at once. 0s: never. They always compare "
-        "small parts.",
+        "Interval of the full corruption check, which hashes the whole history. 0s: never. The "
+"incremental check always runs.",
         "0s",
         period,
     ),
     switch(
         "experimental-initial-corrupt-check",
-        "Compare this member's data with the others' before it serves clients. If a majority has different "
-        "data, it first rebuilds its store.",
+        "Check for corruption before serving clients. If this member's data differs from the "
+"majority's, it first rebuilds its store.",
     ),
     Option(
         "watch-progress-notify-interval",
-        "Interval of progress notifications to watches that request them and have no events; at least 100ms.",
+        "Interval of progress notifications to idle watches that request them; at least 100ms.",
         "10m",
         progress_interval,
         zero_is_default=True,
@@ -380,13 +382,13 @@ OBEYED: tuple[Option, ...] = (
     ),
     Option(
         "grpc-keepalive-interval",
-        "Time without data after which the server pings a client. 0s: never.",
+        "Idle time after which the server pings a client. 0s: never.",
         "30s",
         duration_or_never,
     ),
     Option(
         "grpc-keepalive-timeout",
-        "Time to wait for the answer to a ping before the connection is closed. 0s: no limit.",
+        "Time to wait for a ping response before closing the connection. 0s: no limit.",
         "15s",
         duration_or_never,
     ),

@@ -6,8 +6,7 @@
 others          the pages of the member (`oarlock.monitoring.pages`)
 ==============  =========================================================
 
-The flag ``--cors`` says which web pages from other servers may use the API. The answers to their
-requests have the headers that browsers require for this.
+``--cors`` lists the origins that may use the API from a browser. Their responses get CORS headers.
 """
 
 from __future__ import annotations
@@ -26,11 +25,11 @@ _TEXT = [("Content-Type", "text/plain; charset=utf-8")]
 class HttpRouter:
     """Routes requests to the JSON gateway, the metrics or the member's pages.
 
-    It is a handler for `oarlock.rpc.grpc.Server.http`.
+    A handler for `oarlock.rpc.grpc.Server.http`.
 
     Args:
         origins: Origins of web pages that may use the API; "*" allows all.
-        hosts: Names of this server that requests without TLS may use. All may with "*" or without any.
+        hosts: Host names that requests without TLS may use. Empty or "*" allows all.
     """
 
     def __init__(
@@ -50,7 +49,7 @@ class HttpRouter:
 
     def __call__(self, exchange: Exchange) -> None:
         if self._hosts and not exchange.encrypted and exchange.peer != "unix:":
-            # A page can make its own name point to this server, and then use it as its own (DNS rebinding).
+            # Protect against DNS rebinding, which makes this server look same-origin to a foreign page.
             host = _without_port(exchange.header("host"))
             if host not in self._hosts:
                 text = f"this server is not {host!r}: add that name to --host-whitelist, or use TLS\n"
@@ -60,7 +59,7 @@ class HttpRouter:
         elif (origin := exchange.header("origin")) in self._origins:
             exchange.always = _permission(origin)
         elif (exchange.method == "POST" or exchange.header("upgrade")) and _is_foreign(exchange, origin):
-            # Browsers open WebSockets and send simple POSTs without asking first.
+            # Browsers open WebSockets and send simple POSTs without a CORS preflight.
             return exchange.respond(403, _TEXT, b"this page's origin is not in --cors\n")
         if exchange.method == "OPTIONS":
             exchange.respond(200)
@@ -73,7 +72,7 @@ class HttpRouter:
 
 
 def _is_foreign(exchange: Exchange, origin: str) -> bool:
-    """Whether a web page that another server has sent makes this request."""
+    """Whether this is a cross-origin request from a browser."""
     if exchange.header("sec-fetch-site") == "same-origin":  # a proxy may have changed the host
         return False
     return bool(origin) and origin.partition("://")[2] != exchange.header("host")

@@ -1,6 +1,7 @@
 """Derives the IDs of a server's initial cluster from its flags, as etcd does.
 
-They only count at the first start. After that, the data directory has the IDs, and the log has the members.
+The flags only matter at the first start. After that, the IDs come from the data directory, and the membership
+from the log.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ _log = logging.getLogger("oarlock.server")
 
 
 def initial_configuration(settings: Settings) -> Configuration:
-    """The members that the settings name, with the IDs that etcd would derive for them."""
+    """The initial members, with the IDs that etcd would derive for them."""
     members = []
     for name, peer_urls in settings.initial_cluster:
-        # Without client URLs: this becomes the log's first entry, so it has to be the same on all members,
-        # but each knows only its own. They are published through the log later.
+        # No client URLs: this becomes the first log entry and must be identical on all members, but each
+        # member knows only its own. They are published through the log later.
         member_id = api.member_id(peer_urls, settings.initial_cluster_token)
         members.append(Member(member_id, name, tuple(sorted(peer_urls))))
     members.sort(key=lambda member: member.id)
@@ -29,7 +30,7 @@ def initial_configuration(settings: Settings) -> Configuration:
 
 
 def bootstrap_of(settings: Settings) -> Bootstrap | None:
-    """The cluster that this server begins if it has no data; None if it joins one."""
+    """The cluster that this server bootstraps if it has no data; None if it joins one."""
     if settings.join:
         return None
     configuration = initial_configuration(settings)
@@ -42,7 +43,7 @@ def _sole_cluster_id(member_id: int) -> int:
 
 
 def warn_of_others(settings: Settings, runtime: Runtime, token: str) -> None:
-    """Log a warning if the flags name another cluster than the data, which takes precedence.
+    """Log a warning if the flags describe a different cluster than the data, which takes precedence.
 
     Args:
         token: the token with which the data directory was created, or "".
@@ -53,13 +54,13 @@ def warn_of_others(settings: Settings, runtime: Runtime, token: str) -> None:
     whose = f"{settings.data_dir} belongs to member {runtime.node_id:x} of cluster {runtime.cluster_id:x}"
     if token and token != settings.initial_cluster_token:
         _log.warning(
-            "%s, which began with --initial-cluster-token %s. The token %s is ignored. This is normal after "
-            "a restore; otherwise this is another cluster's data directory",
+            "%s, which was bootstrapped with --initial-cluster-token %s. The token %s is ignored. This "
+"is normal after a restore; otherwise this is another cluster's data directory",
             *(whose, token, settings.initial_cluster_token),
         )
     initial = bootstrap.configuration
     is_initial = runtime.cluster_id == bootstrap.cluster_id and runtime.node_id in initial.voters
-    # A member that began alone may have another address since, as a container does.
+    # A single-member cluster may have changed its address since, as containers do.
     has_moved = len(initial.voters) == 1 and _sole_cluster_id(runtime.node_id) == runtime.cluster_id
     flagged = {frozenset(member.peer_urls) for member in initial.members}
     stored = {frozenset(member.peer_urls) for member in runtime.configuration.members}

@@ -1,9 +1,9 @@
-"""Starts a member in a data directory that `etcdutl snapshot restore` has made, so runbooks need no change.
+"""Imports a data directory created by `etcdutl snapshot restore`, so that etcd runbooks keep working.
 
-The member's own files are created next to etcd's, which stay untouched. The members of the new cluster are
-those that the restore was given: as in etcd, flags do not count once there is data.
+The member's own files are created next to etcd's, which stay untouched. The membership is the one given to
+the restore: as in etcd, flags are ignored once there is data.
 
-A directory in which etcd has run is refused. Its members may have stopped at different entries.
+A directory in which etcd has run is rejected, because its members may have stopped at different entries.
 """
 
 from __future__ import annotations
@@ -34,19 +34,19 @@ from oarlock.storage.datadir import read_file, unusable, write_file
 _log = logging.getLogger("oarlock.server")
 
 IMPORTED = "IMPORTED"
-"""The file that says which database of etcd was imported, so that none is imported twice or overlooked."""
+"""The file that records which etcd database was imported, so that none is imported twice or overlooked."""
 
 
 class _Imported(msgspec.Struct, frozen=True):
     """The content of the file IMPORTED."""
 
     database: tuple[int, int]
-    """The size of etcd's file, and the second of its last change."""
+    """The size and mtime (in seconds) of etcd's file."""
     complete: bool
 
 
 class _Member(msgspec.Struct, frozen=True, rename={"peer_urls": "peerURLs"}):
-    """A member as etcd's log describes it."""
+    """A member as etcd's WAL describes it."""
 
     id: int
     name: str
@@ -54,11 +54,11 @@ class _Member(msgspec.Struct, frozen=True, rename={"peer_urls": "peerURLs"}):
 
 
 def import_from_etcd(settings: Settings) -> None:
-    """Create this member's data from etcd's, if the data directory has a restore of etcd. Blocks.
+    """Import etcd's data if the data directory holds a freshly restored etcd member. Blocking.
 
     Raises:
-        DataDirError: etcd has run in the directory, or it is unclear which of two sets of data is meant.
-        StorageError: etcd's files are damaged, or the disk is full.
+        DataDirError: etcd has run in the directory, or it holds two conflicting sets of data.
+        StorageError: etcd's files are corrupt, or the disk is full.
     """
     directory = settings.data_dir
     try:
@@ -77,7 +77,7 @@ def _import(directory: Path, theirs: Path) -> None:
     except StorageError:
         if not has_data:
             raise
-        restored = None  # damaged leftovers must not stop a member with data of its own
+        restored = None  # corrupt leftovers must not stop a member that has its own data
     before = read_file(files, directory / IMPORTED, _Imported)
     if restored is None:
         if has_data and before is not None and database.exists() and before.database != _stamp(database):
@@ -128,10 +128,10 @@ def _stamp(database: Path) -> tuple[int, int]:
 
 
 def _configuration(restored: RestoredCluster, theirs: Path) -> Configuration:
-    """Return the members that the restore was given.
+    """Return the membership that was given to the restore.
 
-    They keep etcd's IDs, which follow from the restore's flags. By these, the cluster recognizes a member
-    that has lost its disk.
+    The members keep etcd's IDs, which are derived from the restore's flags, so that the cluster recognizes a
+    member that has lost its disk.
     """
     try:
         members = sorted(map(json_decoder(_Member).decode, restored.members), key=lambda member: member.id)
@@ -146,7 +146,7 @@ def _configuration(restored: RestoredCluster, theirs: Path) -> Configuration:
 
 @contextmanager
 def _locked(directory: Path) -> Iterator[None]:
-    """Keep a second process from importing at the same time."""
+    """Lock the directory against a concurrent import."""
     fd = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     try:
         try:

@@ -6,16 +6,15 @@ from collections import defaultdict
 
 from oarlock.runtime.metrics import Histogram
 
-# Bucket bounds in seconds, the same as etcd's: histograms can only be added up if their buckets agree.
+# Bucket bounds in seconds, the same as etcd's: histograms can only be aggregated if their buckets match.
 _CALL_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
 class Latencies:
-    """The latencies that a member has measured since its start.
+    """The latencies that a member has measured since startup.
 
     Attributes:
-        calls: For each gRPC method, a histogram of how long its calls took. Only a sample of the calls is
-            measured.
+        calls: A latency histogram for each gRPC method. Calls are sampled.
     """
 
     def __init__(self) -> None:

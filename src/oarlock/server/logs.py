@@ -1,4 +1,4 @@
-"""The log of `oarlock serve`: one line per event on standard error."""
+"""Logging for `oarlock serve`: one line per event on standard error."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from oarlock.host.escapes import one_line
 from oarlock.host.log_stream import LogStream
 
 EXIT_SECONDS = 2.0
-"""How long the end of the process waits for the reader of the log."""
+"""How long the process waits at exit for its log output to be consumed."""
 
 
 class LogFormat(logging.Formatter):
-    """Only an event begins a line, whatever text clients have put into it. Tracebacks are indented."""
+    """Escapes line breaks, so that clients cannot forge log lines. Tracebacks are indented."""
 
     def __init__(self) -> None:
         super().__init__("%(asctime)s.%(msecs)03d %(levelname)-7s %(name)s: %(message)s", "%F %T")
@@ -27,7 +27,7 @@ class LogFormat(logging.Formatter):
 
 
 def configure_logging(level: str) -> LogStream:
-    """Log to standard error, and replace that, so that no traceback or last message can block either."""
+    """Log to standard error, and replace `sys.stderr` so that tracebacks cannot block either."""
     sys.stderr = stream = LogStream(sys.stderr)
     atexit.register(stream.drain, EXIT_SECONDS)
     handler = logging.StreamHandler(stream)

@@ -1,7 +1,7 @@
 """`/metrics` for Prometheus, with etcd's metric names, so that its dashboards and alerts work.
 
-`oarlock.monitoring.metrics` has the metrics of any member. This module adds those about the store and its
-clients. To keep requests fast, only whole batches or a sample of the calls are timed.
+`oarlock.monitoring.metrics` has the metrics common to all members. This module adds those about the store and
+its clients. To keep requests fast, only whole batches or a sample of the calls are timed.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _CODES = {code: code.name.title().replace("_", "") for code in StatusCode} | {
     StatusCode.OK: "OK",
     StatusCode.CANCELLED: "Canceled",
 }
-"""The names of status codes in Go."""
+"""Go's names for the status codes."""
 
 
 class _Replica(Protocol):
@@ -75,7 +75,7 @@ class Metrics(MetricsPage):
     def _storage(self) -> Iterator[Metric]:
         store = self._store
         yield gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the store's file.", store.size)
-        yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the part in use.", store.in_use)
+        yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the store's file that are in use.", store.in_use)
         yield gauge("etcd_server_quota_backend_bytes", "Maximum size of the store.", self._quota_bytes)
         yield gauge("etcd_debugging_mvcc_current_revision", "Revision of the store.", store.revision)
         compacted = max(store.compact_revision, 0)
@@ -109,7 +109,7 @@ class Metrics(MetricsPage):
         received, sent = self._server.traffic
         yield counter("etcd_network_client_grpc_received_bytes_total", "Bytes from clients.", received)
         yield counter("etcd_network_client_grpc_sent_bytes_total", "Bytes to clients.", sent)
-        yield gauge("oarlock_client_connections", "Open connections of clients.", self._server.connections)
+        yield gauge("oarlock_client_connections", "Open client connections.", self._server.connections)
         labels = ["grpc_type", "grpc_service", "grpc_method"]
         started = counter("grpc_server_started", "Calls started.", labels=labels)
         handled = counter("grpc_server_handled", "Calls completed.", labels=[*labels, "grpc_code"])

@@ -1,7 +1,7 @@
 """Counts the operations of a member's store, for `/metrics`.
 
-Counting must not slow down puts and ranges. So puts are counted per batch. Of the ranges, only those in
-transactions are counted here: the gRPC server counts the others.
+Counting must not slow down puts and ranges, so puts are counted per batch. Ranges are only counted here if
+they are part of a transaction; the gRPC server counts the others.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from oarlock.server.kv.requests import Put, Transaction
 APPLY_BOUNDS: Final = tuple(0.0001 * 2**power for power in range(20))
 """Bucket bounds in seconds, the same as etcd's."""
 KEYS_AT_ONCE: Final = 5000
-"""Keys to count without a break, which takes about two milliseconds."""
+"""Keys to count per step, which takes about 2 ms."""
 PAUSE_SECONDS: Final = 0.1
-"""Seconds between two such steps."""
+"""Delay between counting steps."""
 _NAMES: Final[dict[type, str]] = {
     Expire: "LeaseRevoke",
     GrantToken: "Authenticate",
@@ -42,15 +42,14 @@ _NAMES: Final[dict[type, str]] = {
 class Operations:
     """Counts the operations of a member's store since the member started.
 
-    After a restart, a member may apply some log entries again. These are counted, too.
+    Entries that are replayed after a restart are counted too.
 
     Attributes:
         puts, deletes: Numbers of these operations, including those in transactions.
         ranges: Number of ranges in transactions. The gRPC server counts the others.
-        txns: Number of transactions with more than one operation. Others do not count, as in etcd.
-        applied: Histograms of how long it took to apply a command. The keys are the command's kind and
-            whether it succeeded. Only whole batches are timed: each command counts with the mean of its
-            batch.
+        txns: Number of transactions with more than one operation. As in etcd, smaller ones are not counted.
+        applied: Apply latency histograms, by command type and success. Only whole batches are timed, and each
+            command is recorded with the mean of its batch.
     """
 
     def __init__(self) -> None:
@@ -79,7 +78,7 @@ class Operations:
         try:
             kind = type(decode(command.data) if command.request is None else command.request)
         except KvError:
-            return  # all members refused it
+            return  # malformed, so every member rejected it
         name = _NAMES.get(kind, "")
         if kind.__module__ == rpc_pb2.__name__:
             name = kind.__name__.removesuffix("Request")
@@ -92,7 +91,7 @@ class Operations:
         histogram.seconds += seconds * times
 
     def count(self, result: Any) -> int:
-        """Count the operations that led to a result, and return their number."""
+        """Count the operations in a result, and return their number."""
         kind = type(result)
         if kind is TxnResult:
             operations = 0
@@ -149,8 +148,8 @@ class CountedStore(Store):
     def count_keys(self) -> int | None:
         """The number of keys, or None until the first count is complete. Call it on the event loop.
 
-        A large store is counted in steps, so that the event loop stays responsive. Then this is the result of
-        the last complete count, and the next count begins.
+        A large store is counted in steps, so that the event loop stays responsive. In that case this returns
+        the last complete count, and starts the next one.
         """
         if not self._counting and self._counted_at != self.revision:
             self._counting = True
@@ -158,7 +157,7 @@ class CountedStore(Store):
         return self._keys
 
     def _count_on(self, key: bytes, keys: int, revision: int) -> None:
-        """Continue a count at `key`, after `keys` keys."""
+        """Resume counting at `key`, with `keys` counted so far."""
         if self._closed:
             return
         left = KEYS_AT_ONCE

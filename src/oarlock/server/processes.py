@@ -1,14 +1,13 @@
 """Runs clusters of real processes on this machine, for the demo, the benchmarks and the integration tests.
 
-A `ProcessCluster` starts members with etcd's flags, so it can run `oarlock serve` and etcd's binary. The
-cluster's directory has each member's data and output, which survive a kill. A `ProcessCluster` only sends
-signals to processes that it has started. On Linux with `setpriv`, the members are killed if the process that
-started them ends.
+A `ProcessCluster` starts members with etcd's flags, so it can run either `oarlock serve` or etcd. The
+cluster's directory has each member's data and output, which survive SIGKILL. A `ProcessCluster` only sends
+signals to processes that it has started. On Linux with `setpriv`, the members are killed when their parent
+exits.
 
-The members' ports are below the range from which the kernel takes ports for outgoing connections. So a port
-is still free when its member starts again. To reserve a port, a `PortReservation` listens on it at a second
-loopback address. So two clusters never pick the same port, even if different processes create them at the
-same time.
+The members' ports are below the kernel's ephemeral range, so a port is still free when its member restarts. A
+`PortReservation` reserves a port by listening on it at a second loopback address, so two clusters never pick
+the same port, even in different processes.
 """
 
 from __future__ import annotations
@@ -39,12 +38,12 @@ _PORTS = range(20_000, 32_000)
 _POLL_SECONDS = 0.02
 _LOG_TAIL_LINES = 15
 PATIENCE = 60.0
-"""Seconds to wait for a start or a shutdown. Usually it takes one, but a dozen syncs of a busy disk may take
-twenty. A member that exits is noticed immediately."""
+"""Timeout for a start or a shutdown. Either usually takes a second, but a dozen fsyncs on a busy disk may
+take twenty. A member that exits is noticed immediately."""
 
 
 class ProcessError(OarlockError):
-    """A member did not start, answer or stop as requested. The message shows the member's latest output."""
+    """A member did not start, respond or stop as requested. The message shows the member's latest output."""
 
 
 class PortReservation:
@@ -79,9 +78,9 @@ class PortReservation:
 
 
 def _tied_to_us() -> Sequence[str]:
-    """A command prefix that makes the kernel kill the command when the thread that started it ends.
+    """A command prefix that makes the kernel kill the command when the thread that started it exits.
 
-    If this process ends before the kernel knows that, the command is not run.
+    If this process exits before the parent-death signal is set, the command is not run.
     """
     setpriv = shutil.which("setpriv")
     if setpriv is None:
@@ -109,7 +108,7 @@ class MemberProcess:
         self.ssl = ssl
         """The TLS context for HTTP/1.1 requests to the member, if it accepts only TLS."""
         self.environment: Mapping[str, str] = {}
-        """Additional environment variables for its processes: another PYTHONPATH runs another release."""
+        """Extra environment variables. Setting PYTHONPATH runs another release."""
         self.log_file = directory / f"{name}.log"
         self.stopped = False
         """Whether the process is stopped by SIGSTOP."""
@@ -139,7 +138,7 @@ class MemberProcess:
                 stderr=log,
                 cwd=self.directory,
                 env={**os.environ, **self.environment, **(environment or {})},
-                start_new_session=True,  # Ctrl-C at the terminal must not reach it directly
+                start_new_session=True,  # keep it out of the terminal's Ctrl-C
             )
         self.stopped = False
 
@@ -148,7 +147,7 @@ class MemberProcess:
             self._process.send_signal(number)
 
     def kill(self) -> None:
-        """Send SIGKILL, and wait for the process to end."""
+        """Send SIGKILL, and wait for the process to exit."""
         self.signal(signal.SIGKILL)
         if self._process is not None:
             self._process.wait()
@@ -163,7 +162,7 @@ class MemberProcess:
             self.stopped = True
 
     def thaw(self) -> None:
-        """Let a frozen process continue, with SIGCONT."""
+        """Resume a frozen process with SIGCONT."""
         self.signal(signal.SIGCONT)
         self.stopped = False
 
@@ -174,7 +173,7 @@ class MemberProcess:
             The exit code.
 
         Raises:
-            ProcessError: The process did not end in time.
+            ProcessError: The process did not exit in time.
         """
         if self.stopped:
             self.thaw()
@@ -182,10 +181,10 @@ class MemberProcess:
         return self.wait(timeout)
 
     def wait(self, timeout: float) -> int:
-        """Wait for the process to end, and return its exit code.
+        """Wait for the process to exit, and return its exit code.
 
         Raises:
-            ProcessError: The process did not end in time.
+            ProcessError: The process did not exit in time.
         """
         if self._process is None:
             return 0
@@ -205,19 +204,19 @@ class MemberProcess:
         return "\n".join(f"    {self.name}: {line}" for line in text.splitlines()[-lines:])
 
     async def wait_ready(self, timeout: float = PATIENCE, page: str = "/health") -> None:
-        """Wait until the member answers `page` with 200.
+        """Wait until `page` returns status 200.
 
         Args:
             page: ``/health``: the member knows a leader and serves; ``/readyz``: it has also caught up (etcd
                 3.5 lacks this page).
 
         Raises:
-            ProcessError: The process ended, or did not answer in time.
+            ProcessError: The process exited, or did not respond in time.
         """
         deadline = time.monotonic() + timeout
         while True:
             if not self.running:
-                raise ProcessError(f"member {self.name} ended while starting\n{self.log_tail()}")
+                raise ProcessError(f"member {self.name} exited while starting\n{self.log_tail()}")
             if await http_status(self.client_port, page, self.ssl) == 200:
                 return
             if time.monotonic() > deadline:
@@ -228,7 +227,7 @@ class MemberProcess:
 async def http_get(
     port: int, target: str, timeout: float = 10.0, ssl: SSLContext | None = None
 ) -> tuple[int, bytes]:
-    """Send an HTTP/1.1 GET to this machine, and return status and body. Status 0: there was no answer."""
+    """Send an HTTP/1.1 GET to this machine, and return status and body. Status 0 means no response."""
     try:
         async with asyncio.timeout(timeout):
             reader, writer = await asyncio.open_connection(HOST, port, ssl=ssl)
@@ -238,7 +237,7 @@ async def http_get(
                 while chunk := await reader.read(1 << 20):
                     answer += chunk
             finally:
-                writer.transport.abort()  # the answer is complete, or useless
+                writer.transport.abort()  # nothing more is needed from the connection
     except (OSError, TimeoutError):
         return 0, b""
     head, _, body = answer.partition(b"\r\n\r\n")
@@ -280,7 +279,7 @@ class ProcessCluster:
         self._flags = (*(tls.server_flags if tls else ()), *flags)
         self._scheme = "https" if tls else "http"
         self.ssl = tls.context() if tls else None
-        """The TLS context for clients, with which endpoints need no https://."""
+        """The TLS context for clients. With it, endpoints need no https:// prefix."""
         self._http_ssl = tls.context(protocols=()) if tls else None
         names = [f"m{number}" for number in range(1, size + 1)]
         peer_ports = {name: self._ports.take() for name in names}
@@ -308,10 +307,10 @@ class ProcessCluster:
         return member
 
     def new_member(self, asks: MemberProcess | None = None) -> MemberProcess:
-        """Create one more member, without starting it: first add its `peer_url` to the cluster.
+        """Create one more member without starting it. Add its `peer_url` to the cluster before starting it.
 
         Args:
-            asks: The member that it will ask to join; by default the first one.
+            asks: The member through which it joins; by default the first one.
         """
         join = ("--join", (asks or self.members[0]).peer_url)
         return self._make(f"m{len(self.members) + 1}", self._ports.take(), join)
@@ -329,7 +328,7 @@ class ProcessCluster:
         await asyncio.gather(*(member.wait_ready(timeout) for member in self.members if member.running))
 
     def kill(self) -> None:
-        """Send SIGKILL to all members at once, so that none sees the others die, and wait for their end."""
+        """Send SIGKILL to all members together, so that none sees the others die, and wait for them to exit."""
         for member in self.members:
             member.signal(signal.SIGKILL)
         for member in self.members:

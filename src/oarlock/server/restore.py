@@ -1,6 +1,6 @@
-"""`oarlock snapshot restore`: creates a new cluster with the data in a backup, of Oarlock or of etcd.
+"""`oarlock snapshot restore`: creates a new cluster from an Oarlock or etcd backup.
 
-Revisions continue. `oarlock.node.restore` does what the server and the library have in common.
+Revisions are preserved. The code shared with the library is in `oarlock.node.restore`.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ class Restored(msgspec.Struct, frozen=True):
 def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool = True) -> Restored:
     """Create the data directory of the member `settings.name` of the cluster `settings.initial_cluster`.
 
-    It blocks, so do not call it on an event loop.
+    Blocking: do not call it on an event loop.
 
     Args:
-        skipped: number of revisions to leave out. If it is not 0, all earlier revisions are compacted.
-        verify: whether to check the digest of a snapshot of etcd.
+        skipped: amount by which to bump the revision. If it is not 0, all earlier revisions are compacted.
+        verify: whether to check the digest of an etcd snapshot.
 
     Raises:
         UsageError: `settings` are for joining a cluster, or the data directory is not empty.
@@ -72,8 +72,8 @@ def build_member(
     skipped: int = 0,
     verify: bool = True,
 ) -> Restored:
-    """Write a member's data to a new directory. `digest` identifies `saved`, alike on all members."""
-    # The ID differs from that of a cluster founded with these flags, and is the same on all members.
+    """Write a member's data to a new directory. `digest` identifies `saved`, and is equal on all members."""
+    # The ID differs from that of a cluster bootstrapped with these flags, and is the same on all members.
     content = [digest, skipped] if skipped else [digest]
     cluster_id = api.cluster_id([*configuration.voters, *content])
     data_dir = DataDir.open(directory, cluster_id=cluster_id, member_id=member_id, token=token)

@@ -1,4 +1,4 @@
-"""`oarlock serve`: runs a member as a process, from its start to its end."""
+"""`oarlock serve`: runs a member as a process, from startup to exit."""
 
 from __future__ import annotations
 
@@ -59,7 +59,8 @@ async def _serve(settings: Settings, files: Files | None, supervisor: Supervisor
     def on_signal(number: int, _: object) -> None:
         loop.call_soon_threadsafe(ask_to_stop, number)
 
-    # Not the event loop's handlers: they end with the loop, and a second signal would then kill the process.
+    # Not the event loop's handlers: they are removed with the loop, and a second signal would then kill the
+    # process.
     for number in _STOP_SIGNALS:
         signal.signal(number, on_signal)
     server = Server(settings, files)
@@ -74,7 +75,7 @@ async def _serve(settings: Settings, files: Files | None, supervisor: Supervisor
     except Stopped:
         if not stop.done():
             raise
-        _log.info("stopped on %s, while this member waited", stop.result().name)
+        _log.info("stopped on %s while this member was waiting to start", stop.result().name)
         return 0
     supervisor.stopping()
     if stop.done():
@@ -96,10 +97,10 @@ async def _serve(settings: Settings, files: Files | None, supervisor: Supervisor
 async def _run_until_end(
     replica: Runtime, supervisor: Supervisor, stop: asyncio.Future[Any]
 ) -> BaseException | None:
-    """Wait for a signal, the member's removal, or its failure. Return the error of a failure."""
-    gc.unfreeze()  # the objects of an earlier opening in this process
+    """Wait for a signal, the member's removal, or a failure. Return the error on failure."""
+    gc.unfreeze()  # release the objects of the previous instance
     gc.collect()
-    gc.freeze()  # objects from the start live on, so the collector need not examine them
+    gc.freeze()  # startup objects are long-lived, so exclude them from collection
     gc.set_threshold(*GC_THRESHOLDS)
     telling = asyncio.get_running_loop().create_task(_tell_when_ready(supervisor, replica))
     ends: list[asyncio.Future[Any]] = [stop, replica.failed, replica.removed]
@@ -109,7 +110,7 @@ async def _run_until_end(
 
 
 async def _tell_when_ready(supervisor: Supervisor, replica: Runtime) -> None:
-    """Tell the supervisor when this member is ready, which needs a leader."""
+    """Notify the supervisor once this member is ready, which requires a leader."""
     while True:
         try:
             await replica.barrier()
@@ -121,14 +122,14 @@ async def _tell_when_ready(supervisor: Supervisor, replica: Runtime) -> None:
 
 
 async def _ping_watchdog(supervisor: Supervisor) -> None:
-    """Tell the supervisor that the event loop runs, with or without a leader."""
+    """Ping the supervisor's watchdog while the event loop is running, with or without a leader."""
     while supervisor.alive_seconds:
         supervisor.alive()
         await asyncio.sleep(supervisor.alive_seconds)
 
 
 def run(settings: Settings, files: Files | None = None) -> int:
-    """Run a member until it ends, on uvloop if that is installed.
+    """Run a member until it stops, on uvloop if installed.
 
     Args:
         files: See `Server`.
@@ -140,7 +141,7 @@ def run(settings: Settings, files: Files | None = None) -> int:
     log_stream = configure_logging(settings.log_level)
     raise_limit()
     keep_freed_memory()
-    faulthandler.disable()  # the store's mark records crashes, which the next start reports
+    faulthandler.disable()  # the dirty marker records crashes for the next start to report
     for warning in settings.warnings:
         _log.warning("%s", warning)
     try:
@@ -155,7 +156,7 @@ def run(settings: Settings, files: Files | None = None) -> int:
         finally:
             log_stream.patience = EXIT_SECONDS  # for the last message
         if code:
-            # The end of the runner would wait for all threads, and one may be stuck in a failing disk.
+            # Closing the runner would join all threads, and one may be stuck on a failing disk.
             log_stream.drain(EXIT_SECONDS)
             os._exit(code)
     return code

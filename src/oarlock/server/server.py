@@ -1,8 +1,8 @@
-"""A server's member: the key-value store and the etcd services, on a `Node`.
+"""The etcd server: the key-value store and the etcd services, on top of a `Node`.
 
-During a shutdown, a leader first hands over its leadership. It still serves clients meanwhile, and forwards
-their requests to the new leader. Then the member accepts no new requests, answers the pending ones, closes
-the log and the store, and records in the data directory that it was closed cleanly.
+On shutdown, a leader first transfers leadership, while still serving clients and forwarding their requests to
+the new leader. The member then stops accepting requests, drains those in flight, closes the log and the
+store, and records the clean shutdown in the data directory.
 """
 
 from __future__ import annotations
@@ -62,13 +62,13 @@ _log = logging.getLogger("oarlock.server")
 _Alarm: Any = rpc_pb2.AlarmType
 
 DRAIN_SECONDS = 5.0
-"""How long a member that shuts down waits for pending requests."""
+"""How long a shutdown waits for requests in flight."""
 GRPC_OVERHEAD_BYTES = 512 * 1024
-"""How much larger a message may be than the largest request, the same as in etcd."""
+"""Allowance for gRPC overhead on top of the largest request; as in etcd."""
 OPENING_NS = 60_000_000_000
-"""How long opening a store may take, because a large one may be shrunk then."""
+"""Upper bound on the time to open a store, which may include shrinking a large one."""
 REQUEST_SECONDS = 5.0
-"""Time limit of a request, to which two election timeouts are added, as in etcd."""
+"""Base request timeout, to which two election timeouts are added, as in etcd."""
 VERSION = {
     "etcdserver": api.ETCD_VERSION,
     "etcdcluster": api.CLUSTER_VERSION,
@@ -93,7 +93,7 @@ class Server(Application):
         self._node: Node | None = None
         self._stopping = False
         self._began = time.monotonic()
-        # These are set by `start`, and when the member is opened:
+        # Set by `start` and `open`.
         self._contexts: certificates.Contexts
         self._waiting_room: StartupListener
         self._directory: DataDir
@@ -119,7 +119,7 @@ class Server(Application):
     def cluster_id(self) -> int:
         return self.replica.cluster_id
 
-    # ── start and end ──────────────────────────────────────────────────────────────────────────────
+    # ---- Startup and shutdown
 
     async def start(self) -> None:
         """Recover, connect to the other members, and serve clients. Raises as `Node.start` does."""
@@ -127,14 +127,15 @@ class Server(Application):
         self.settings = settings = await with_members(self.settings)
         self._contexts = certificates.contexts(settings)
         if not DataDir.in_use_before(settings.data_dir):
-            # Before a cluster is founded: otherwise a second attempt with corrected flags would find one.
+            # Check before bootstrapping, or a second attempt with corrected flags would find an existing
+            # cluster.
             for flag, addresses in settings.listening.items():
                 await check_free(flag, addresses)
         environment = Environment(
             make_transport=self._make_transport,
             ssl_client=self._contexts.to_peers,
             files=self._files,
-            # The event loop's clock, but read each time: leases depend on it.
+            # The event loop's clock without its caching, because leases depend on it.
             host=partial(Host, clock=time.monotonic),
         )
         self._node = node = Node(node_settings(settings), self, environment)
@@ -150,7 +151,7 @@ class Server(Application):
             await self._waiting_room.close()
 
     async def recover(self, error: BaseException) -> bool:
-        """Serve again after the member has failed. Return False if the process has to end instead."""
+        """Resume serving after a failure. Return False if the process must exit instead."""
         self._began = time.monotonic()
         try:
             return await self.node.recover(error) is not None
@@ -158,13 +159,13 @@ class Server(Application):
             await self._waiting_room.close()
 
     def stop(self) -> None:
-        """Let `start` and `recover` raise `Stopped` instead of waiting for other members or an operator."""
+        """Make `start` and `recover` raise `Stopped` instead of waiting for other members or an operator."""
         self._stopping = True
         if self._node is not None:
             self._node.stop()
 
     async def close(self) -> None:
-        """Hand over leadership, then shut down cleanly. Idempotent.
+        """Transfer leadership, then shut down cleanly. Idempotent.
 
         Raises:
             StorageError: The log or the store could not be closed properly.
@@ -173,7 +174,7 @@ class Server(Application):
             return
         replica = self._node.runtime
         if replica is not None and replica.removed.done():
-            # Leave time to answer the request for the removal. Other pending requests would wait in vain.
+            # Allow time to respond to the removal request. Other requests in flight can no longer complete.
             await asyncio.sleep(self.settings.heartbeat_interval)
             await replica.close()
         try:
@@ -181,7 +182,7 @@ class Server(Application):
         finally:
             await self._waiting_room.close()
 
-    # ── for the node ───────────────────────────────────────────────────────────────────────────────
+    # ---- Called by the node
 
     async def _make_transport(
         self, cluster_id: int, member_id: int, on_round_trip: OnRoundTrip
@@ -226,7 +227,7 @@ class Server(Application):
         identity = DataDir.identity(directory.path, self._files)
         warn_of_others(settings, runtime, "" if identity is None else identity.token)
         await self._serve_clients(store, runtime, parts)
-        if not settings.unsafe_no_fsync:  # only now can the member heal its store
+        if not settings.unsafe_no_fsync:  # not earlier: repairing the store needs the services
             lost = partial(_lost_pages, directory, store)
             write_back = WriteBack(directory.kv_dir / STORE_FILE, lambda: store.applied_index, lost)
             parts.callback(write_back.close)
@@ -238,7 +239,7 @@ class Server(Application):
             settings.data_dir,
         )
 
-    # ── clients ────────────────────────────────────────────────────────────────────────────────────
+    # ---- Clients
 
     async def _serve_clients(self, store: CountedStore, replica: Runtime, parts: AsyncExitStack) -> None:
         settings = self.settings
@@ -285,7 +286,7 @@ class Server(Application):
         parts.push_async_callback(server.close, DRAIN_SECONDS)
         await self._listen("listen-client-urls", settings.listen_client, server)
         if settings.listen_metrics:
-            monitored = grpc.Server()  # without any method
+            monitored = grpc.Server()  # HTTP only
             monitored.http = HttpRouter(pages, metrics, pages, ())
             parts.push_async_callback(monitored.close, DRAIN_SECONDS)
             await self._listen("listen-metrics-urls", settings.listen_metrics, monitored)
@@ -295,7 +296,7 @@ class Server(Application):
         await self._listen("listen-metrics-urls", self.settings.listen_metrics, monitored)
 
     async def _listen(self, flag: str, addresses: Sequence[Address], server: grpc.Server) -> None:
-        # --trusted-ca-file alone does not identify users, as in etcd.
+        # --trusted-ca-file alone does not authenticate users, as in etcd.
         identify = self.settings.client_tls.client_cert_auth
         for address in addresses:
             context = self._contexts.clients if address.tls else None
@@ -355,12 +356,12 @@ def service_limits(settings: Settings) -> api.Limits:
 
 
 def snapshot_policy(entries: int) -> SnapshotPolicy:
-    """The policy for `--snapshot-count`, which also limits the old entries that stay in the log."""
+    """The policy for `--snapshot-count`, which also limits the trailing entries kept in the log."""
     usual = SnapshotPolicy(entries=entries)
     return replace(usual, trailing_entries=min(usual.trailing_entries, entries))
 
 
 def _lost_pages(data_dir: DataDir, store: Store, error: OSError) -> None:
-    """Have the store rebuilt, now or at the next start: the system may drop what the disk did not take."""
+    """Schedule a rebuild of the store after a writeback error: the kernel may drop the dirty pages."""
     data_dir.doubt_store(f"{type(error).__name__}: {error}")
     store.on_damage(error)

@@ -30,16 +30,16 @@ from oarlock.server.values import Address
 from oarlock.tls import Certificates
 
 Cluster = tuple[tuple[str, tuple[str, ...]], ...]
-"""The name and the peer URLs of each member."""
+"""The name and peer URLs of each member."""
 _OBEYED_GATE = re.compile("initialcorruptcheck=(true|false)", re.IGNORECASE)
-"""The value of --feature-gates that kubeadm writes. Others have at least one part without effect."""
+"""The value of --feature-gates that kubeadm writes. Any other value has at least one unsupported gate."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of a `Server`, made by `load_settings`.
 
-    Most fields have the name of their flag: `oarlock.server.flag_table` says what they mean, and has the
-    defaults. Times are in seconds.
+    Most fields are named after their flag: see `oarlock.server.flag_table` for their meaning and defaults.
+    Times are in seconds.
     """
 
     name: str
@@ -51,7 +51,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     election_timeout: float
     snapshot_count: int
     member_priority: int | None
-    """None: the priority that the log has."""
+    """None keeps the priority in the cluster's configuration."""
     strict_reconfig_check: bool
     max_learners: int
     lease_reads: bool
@@ -92,18 +92,18 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     initial_cluster: Cluster
     """All members, including this one."""
     join: tuple[str, ...]
-    """Peer URLs of members whose cluster to join at the first start. Empty: found a new cluster."""
+    """Peer URLs through which to join a cluster at the first start. If empty, a new cluster is bootstrapped."""
     client_tls: Certificates
     peer_tls: Certificates
-    """The certificates for connections between members, in both directions."""
+    """The certificates for incoming and outgoing peer connections."""
     keep_seconds: float
-    """Seconds of history that automatic compaction keeps; 0: no such compaction."""
+    """Seconds of history that periodic auto-compaction retains; 0 disables it."""
     keep_revisions: int
-    """Revisions that automatic compaction keeps; 0: no such compaction."""
+    """Revisions that auto-compaction retains in revision mode; 0 disables it."""
     compare_first: bool
-    """Whether to compare this member's data with the others' before it serves clients."""
+    """Whether to run the initial corruption check before serving clients."""
     warnings: tuple[str, ...]
-    """Warnings about settings, to be logged at the start."""
+    """Warnings about settings, to be logged at startup."""
 
     @property
     def listening(self) -> dict[str, tuple[Address, ...]]:
@@ -123,9 +123,9 @@ def load_settings(arguments: Sequence[str], environment: Mapping[str, str]) -> S
         environment: Usually `os.environ`.
 
     Raises:
-        UsageError: A setting is wrong. The message is one line that names it and says what to do.
+        UsageError: A setting is invalid. The message is one line that names it and says what to do.
     """
-    # In a script with Windows line ends, the last word of each line ends with a carriage return.
+    # In a script with CRLF line endings, the last word of each line ends with a carriage return.
     words = [argument.rstrip("\r") for argument in arguments]
     flags, rest = parse_flags(words, flag_table.KNOWN, flag_table.BOOLEANS)
     if rest:
@@ -162,7 +162,7 @@ def _settings(given: Mapping[str, str], unknown: Sequence[str]) -> Settings:
     own_urls = dict(cluster)[read["name"]]
     warnings += in_doubt if own_urls == own else []
     for url in (url for _, urls in cluster for url in urls if unspecified(url)):
-        # Not replaced: the member IDs are derived from these URLs, which have to be equal on all members.
+        # Not replaced: the member IDs are derived from these URLs, which have to be identical on all members.
         warnings.append(f"other machines cannot connect to {url}: set its address in --initial-cluster")
     listen_client = tuple(dict.fromkeys((*listen_client, *read["listen-client-http-urls"])))
     listen_metrics = read["listen-metrics-urls"]
@@ -199,7 +199,7 @@ def _settings(given: Mapping[str, str], unknown: Sequence[str]) -> Settings:
 
 
 def _check_unobeyed(given: Mapping[str, str]) -> list[str]:
-    """Refuse etcd's flags that must not be ignored, and return a warning for each that has no effect."""
+    """Reject etcd's flags that must not be ignored, and return a warning for each that has no effect."""
     warnings = []
     for flag, text in given.items():
         value = str(parse_bool(flag, text)).lower() if flag in flag_table.BOOLEANS else text
@@ -213,7 +213,7 @@ def _check_unobeyed(given: Mapping[str, str]) -> list[str]:
 
 
 def _retention(mode: str, text: str) -> tuple[float, int]:
-    """Return the seconds and revisions that automatic compaction keeps. A number means hours or revisions."""
+    """Return the (seconds, revisions) that auto-compaction retains. A bare number is hours or revisions."""
     if re.fullmatch("[0-9]{1,12}", text):
         return (int(text) * 3600.0, 0) if mode == "periodic" else (0.0, int(text))
     if mode == "revision":
@@ -226,7 +226,7 @@ def _texts(addresses: Sequence[Address]) -> tuple[str, ...]:
 
 
 def _cluster(read: Mapping[str, Any], default_urls: tuple[str, ...]) -> tuple[Cluster, tuple[str, ...]]:
-    """The members, and the URLs to ask if this member joins an existing cluster.
+    """Return the members, and the URLs to join through if this member joins an existing cluster.
 
     The members include this one, with the URLs that it advertises.
     """
@@ -237,7 +237,7 @@ def _cluster(read: Mapping[str, Any], default_urls: tuple[str, ...]) -> tuple[Cl
     if discovers := bool(read["discovery-srv"]):
         for flag in ("initial-cluster", "join"):
             if read[flag]:
-                raise UsageError(f"--discovery-srv and --{flag} exclude each other: give only one of them")
+                raise UsageError(f"--discovery-srv and --{flag} are mutually exclusive: give only one of them")
     if not pairs:
         if joins and not asked and not discovers:
             raise UsageError(
@@ -270,7 +270,7 @@ def _cluster(read: Mapping[str, Any], default_urls: tuple[str, ...]) -> tuple[Cl
 def _certificates(read: Mapping[str, Any], side: str) -> Certificates:
     """The certificates for connections with clients or peers."""
     prefix = "peer-" if side == "peer" else ""
-    # Whoever can forge DNS records could name servers that have valid certificates of their own.
+    # An attacker who forges DNS records could list servers with valid certificates for other domains.
     domain = read["discovery-srv"] if side == "peer" and not read["peer-trusted-ca-file"] else ""
     return Certificates(
         cert_file=read[f"{prefix}cert-file"],

@@ -1,4 +1,4 @@
-"""Answers probes and `oarlock doctor` on the clients' ports while a member is not open."""
+"""Serves probes and `oarlock doctor` on the client ports while a member is starting or recovering."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from oarlock.server.http_router import HttpRouter
 _log = logging.getLogger("oarlock.server")
 
 DELAY_SECONDS = 0.25
-"""Most starts take less, and then clients never meet a port that is about to be closed."""
+"""Most starts are faster than this, so clients never connect to a listener that is about to close."""
 _UNAVAILABLE = "etcdserver: no leader"
-"""Clients of etcd try another member after this error."""
+"""etcd's clients fail over to another member on this error."""
 
 Listen = Callable[[grpc.Server, grpc.Server], Awaitable[None]]
 
 
 class StartupListener:
-    """Serves a member's status pages until its services can listen. All other requests are refused.
+    """Serves a member's status pages until its services can listen. All other requests are rejected.
 
     Args:
-        listen: lets one server listen for clients, and another one for monitoring.
+        listen: binds one server to the client addresses, and another to the metrics addresses.
         hosts: see `HttpRouter`.
     """
 
@@ -51,7 +51,7 @@ class StartupListener:
             self._task = asyncio.get_running_loop().create_task(self._run())
 
     async def close(self) -> None:
-        """Free the ports. Idempotent."""
+        """Release the ports. Idempotent."""
         task, self._task = self._task, None
         if task is not None:
             self._leave.set()
@@ -68,7 +68,7 @@ class StartupListener:
                 await self._listen(clients, monitored)
                 await self._leave.wait()
             except UsageError as error:
-                _log.warning("%s", error)  # the services report it, too
+                _log.warning("%s", error)  # the main listener will report it too
             finally:
                 await clients.close(0.0)
                 await monitored.close(0.0)

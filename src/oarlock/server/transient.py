@@ -1,6 +1,7 @@
-"""Tells errors that may pass by themselves from those that need a person.
+"""Distinguishes transient errors from those that need an operator.
 
-A supervisor restarts a member after exit code 1, but not after 2. So 2 is for what a retry cannot change.
+A supervisor restarts a member after exit code 1, but not after 2. Exit code 2 is therefore for permanent
+errors.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _TRANSIENT = frozenset(
 
 
 def is_transient(error: BaseException | None) -> bool:
-    """Return whether the error, or one that led to it, may be gone at the next start."""
+    """Return whether the error, or one of its causes, may clear up by the next start."""
     while error is not None:
         if isinstance(error, NotAvailable | ConnectionError | TimeoutError | socket.gaierror):
             return True

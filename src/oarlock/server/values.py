@@ -1,7 +1,7 @@
-"""Parsers for the values of flags.
+"""Parsers for flag values.
 
-A parser takes the name of the flag, for error messages, and the text that was given for it. It returns the
-value, or raises a `UsageError` that names the flag.
+A parser takes the flag name (for error messages) and the given text. It returns the value, or raises a
+`UsageError` that names the flag.
 """
 
 from __future__ import annotations
@@ -95,12 +95,12 @@ def milliseconds(low: int, high: int) -> Parser:
 
 
 def optional(parse: Parser) -> Parser:
-    """A parser that returns None for an empty text."""
+    """A parser that returns None for an empty string."""
     return lambda flag, given: parse(flag, given) if given else None
 
 
 def period(flag: str, given: str) -> float:
-    """Parse the interval of a task that is too expensive to run more than once per second; 0 means never."""
+    """Parse the interval of a task that is too expensive to run more than once a second; 0 means never."""
     seconds = parse_duration(flag, given)
     if 0 < seconds < _PERIOD_MIN:
         raise UsageError(f"--{flag}: must be at least {_PERIOD_MIN:g}s, or 0")
@@ -125,12 +125,12 @@ def quota(flag: str, given: str) -> int:
 
 
 def streams(flag: str, given: str) -> int:
-    """Parse a number of concurrent streams. Larger numbers than the limit are lowered to it."""
+    """Parse a number of concurrent streams, capped at the limit."""
     return min(whole_number()(flag, given) or _STREAMS_DEFAULT, _STREAMS_MAX)
 
 
 def log_level(flag: str, given: str) -> str:
-    """Translate a log level of etcd into one of Python."""
+    """Map an etcd log level to a Python one."""
     if given.lower() not in _LOG_LEVELS:
         raise UsageError(f"--{flag}: must be one of {', '.join(_LOG_LEVELS)}, not {given!r}")
     return _LOG_LEVELS[given.lower()]
@@ -143,7 +143,7 @@ def token_kind(flag: str, given: str) -> str:
 
 
 def items(flag: str, given: str) -> tuple[str, ...]:
-    """Split a list at its commas."""
+    """Split a comma-separated list."""
     return tuple(part.strip() for part in given.split(",") if part.strip())
 
 
@@ -169,7 +169,7 @@ def client_urls(flag: str, given: str) -> tuple[Address, ...]:
 
 
 def at_least_one(parse: Parser) -> Parser:
-    """A parser that refuses an empty list of URLs."""
+    """A parser that rejects an empty list of URLs."""
 
     def parse_some(flag: str, given: str) -> Any:
         found = parse(flag, given)
@@ -198,7 +198,7 @@ def parse_url(flag: str, url: str) -> Address:
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
-        (host or "").encode("idna")  # fails for names that could not be looked up
+        (host or "").encode("idna")  # fails for an invalid host name
     except ValueError as error:
         raise UsageError(f"--{flag}: cannot parse URL {url!r}: {error}") from None
     if parts.scheme not in {"http", "https"} or not host or port is None or parts.username is not None:

@@ -1,4 +1,4 @@
-"""Reads settings from YAML as they are written.
+"""Reads settings from YAML verbatim, without type conversion.
 
 YAML guesses types: `0123` would become 83, and `no` false. Here the flag determines the type instead, so only
 the syntax tree is used, and no objects are constructed.
@@ -56,7 +56,7 @@ def entries(node: Node) -> dict[str, Node]:
 
 
 def text_of(node: Node) -> str:
-    """Return a scalar as it is written, or a list of them with commas. Raises `ValueError`."""
+    """Return a scalar verbatim, or a sequence of scalars joined by commas. Raises `ValueError`."""
     if isinstance(node, SequenceNode):
         _check_tag(node, f"{_TAG}seq")
         return ",".join(map(_scalar, node.value))
@@ -64,7 +64,7 @@ def text_of(node: Node) -> str:
 
 
 def _scalar(node: Node) -> str:
-    """Return a scalar as it is written. Raises `ValueError`."""
+    """Return a scalar verbatim. Raises `ValueError`."""
     if not isinstance(node, ScalarNode):
         raise ValueError("expected a string, a number or a list of strings")
     text: str = node.value
@@ -75,7 +75,7 @@ def _scalar(node: Node) -> str:
 
 
 def guessed(node: Node) -> str:
-    """Return the text that etcd makes of a boolean or an integer, and otherwise the text as it is written."""
+    """Return a boolean or an integer as etcd would interpret it, and any other scalar verbatim."""
     text = text_of(node)
     if node.tag not in (f"{_TAG}bool", f"{_TAG}int"):
         return text

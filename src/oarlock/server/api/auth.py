@@ -1,8 +1,8 @@
-"""The Auth service: login, users, roles, and switching access control on and off.
+"""The Auth service: authentication, users, roles, and enabling or disabling auth.
 
 A change goes through the log, like a put. Its log entry contains the client's request, with a hash instead of
-the password. A read is answered from the local state once that is up to date. The caller's rights are checked
-by `oarlock.server.api.access.authorizer` and, for changes, by the store.
+the password. Reads are linearizable. The caller's permissions are checked by
+`oarlock.server.api.access.authorizer` and, for changes, by the store.
 """
 
 from __future__ import annotations
@@ -52,11 +52,11 @@ CHANGES: dict[str, tuple[bytes, type[Message], type[Message]]] = {
 }
 """Method → its command in the log, request type and response type."""
 ADDING = (commands.USER_ADD, commands.ROLE_ADD, commands.ROLE_GRANT_PERMISSION)
-"""Commands that make the store larger. The others must still work when it is full."""
+"""Commands that grow the store. All others must still work when the store is full."""
 
 
 class AuthService(Service):
-    """Serves `etcdserverpb.Auth` for one member: logins, users and roles."""
+    """Serves `etcdserverpb.Auth` for one member: authentication, users and roles."""
 
     def __init__(self, parts: ServiceContext, passwords: Passwords) -> None:
         super().__init__(parts)
@@ -94,7 +94,7 @@ class AuthService(Service):
         return reply(header=await self._submit(call, kind + message))
 
     def _check_room(self, kind: bytes, message: bytes) -> None:
-        """Refuse a command that adds more than there is room for. etcd has no quota for users and roles."""
+        """Reject a command that would exceed the quota. etcd has no quota for users and roles."""
         if len(message) > self._limits.request_bytes:
             raise RpcError(*REQUEST_TOO_LARGE)
         if kind in ADDING and not self._room.for_more(len(message)):
@@ -119,15 +119,15 @@ class AuthService(Service):
         return rpc_pb2.AuthUserChangePasswordResponse(header=header)
 
     async def _submit(self, call: Call, command: bytes) -> rpc_pb2.ResponseHeader:
-        """Replicate a change in the name of the caller. Returns the response's header."""
+        """Replicate a change on behalf of the caller, and return the response header."""
         signed = self._gate.signed(call, command)
         result: AuthResult = await self._replica.submit(signed, timeout=self._timeout)
         return self._headers.message(result.revision)
 
-    # ---- Logging in
+    # ---- Authentication
 
     async def authenticate(self, call: Call, message: bytes) -> Message:
-        """Issue a token. If the password changes while it is compared, the comparison is repeated."""
+        """Issue a token. Retries if the auth revision changes while the password is being verified."""
         request = parsed(rpc_pb2.AuthenticateRequest, message)
         while True:
             await self._replica.barrier(self._timeout)
@@ -142,13 +142,13 @@ class AuthService(Service):
                 return rpc_pb2.AuthenticateResponse(header=header, token=token)
 
     async def _check_password(self, call: Call, name: str, password: str) -> int:
-        """Returns the auth revision at which the password was right. Raises `AuthRefused`, `Busy`."""
+        """Verify a password, and return the auth revision used. Raises `AuthRefused`, `Busy`."""
         auth = self._store.auth
         if auth is None:
             raise AuthRefused(AuthReason.NOT_ENABLED)
         user = self._store.accounts.user(name)
         if user is None:
-            # Takes as long as a comparison, so that the time does not reveal which users exist.
+            # Spend the same time as for a real user, so that timing does not reveal which users exist.
             await self._passwords.hashed(call, password)
             raise AuthRefused(AuthReason.WRONG_PASSWORD)
         if user.options.no_password:

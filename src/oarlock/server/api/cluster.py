@@ -1,12 +1,12 @@
-"""The Cluster service: lists the members, and changes them.
+"""The Cluster service: lists and changes the membership.
 
-A client can send a change to any member, but the leader decides about it. Unlike in etcd, a new voter first
-joins as a learner, and the leader promotes it automatically once it has caught up (Raft dissertation, 4.2.1).
-So a new member does not count for the quorum while it still lacks data.
+A client can send a change to any member, but the leader validates it. Unlike in etcd, a new voter first joins
+as a learner, and the leader promotes it automatically once it has caught up (Raft dissertation, 4.2.1). A new
+member thus does not count towards the quorum until it has the data.
 
-The method `/oarlock.Cluster/Change` does not exist in etcd. It can make several changes at once (by joint
-consensus), turn a voter into a learner, and set which members are preferred as leader. See `ChangeRequest`
-for its parameters.
+The method `/oarlock.Cluster/Change` does not exist in etcd. It can make several changes atomically (by joint
+consensus), demote a voter to a learner, and set leadership priorities. See `ChangeRequest` for its
+parameters.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ _LOOK_SECONDS = 0.02
 
 
 class ChangeRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of `/oarlock.Cluster/Change`, as JSON. The answer is etcd's `MemberListResponse`.
+    """The body of `/oarlock.Cluster/Change`, as JSON. The response is etcd's `MemberListResponse`.
 
-    Members are named by their IDs in hexadecimal. Either the whole request is carried out, or nothing.
+    Members are identified by hexadecimal IDs. The request is applied atomically.
     """
 
     promote: tuple[str, ...] = ()
@@ -53,12 +53,12 @@ _decode_change = msgspec.json.Decoder(ChangeRequest).decode
 
 
 class ClusterService(Service):
-    """Serves `etcdserverpb.Cluster` for one member: listing and changing the members."""
+    """Serves `etcdserverpb.Cluster` for one member: the membership API."""
 
     def __init__(self, parts: ServiceContext) -> None:
         super().__init__(parts)
         self._addresses_expected_until = 0.0
-        """Until when member lists wait for client addresses; 0: none has waited yet."""
+        """Deadline of the wait for client URLs in `MemberList`; 0 before the first wait."""
 
     def register(self, server: Server) -> None:
         server.add_unary("/etcdserverpb.Cluster/MemberList", awaited(self.member_list))
@@ -78,10 +78,10 @@ class ClusterService(Service):
         return self._list(self._replica.configuration)
 
     def _addresses_are_missing(self) -> bool:
-        """Whether founding members have yet to announce their client addresses, which takes a leader.
+        """Whether initial members have yet to publish their client URLs, which requires a leader.
 
-        Clients that ask for the members right after the cluster's start would otherwise miss some for good. A
-        member that is down announces nothing, so lists wait for this only once, and only briefly.
+        Clients that list the members right after bootstrap would otherwise miss some endpoints permanently. A
+        member that is down publishes nothing, so the wait is short and happens only once.
         """
         replica = self._replica
         if not replica.leader_id or all(
@@ -109,7 +109,7 @@ class ClusterService(Service):
             raise RpcError(*TOO_MANY_LEARNERS)
         member = Member(_new_id(urls, before), "", urls)
         after = await self._make(Change(add=(member,), learners=request.isLearner))
-        # As in etcd, this shows what was requested. The list shows what the member is at present.
+        # As in etcd, `member` echoes the request, while `members` shows the current state.
         added = rpc_pb2.Member(ID=member.id, peerURLs=member.peer_urls, isLearner=request.isLearner)
         return rpc_pb2.MemberAddResponse(header=self._header(), member=added, members=_members(after))
 
@@ -130,7 +130,7 @@ class ClusterService(Service):
         return rpc_pb2.MemberUpdateResponse(header=self._header(), members=_members(after))
 
     async def change(self, call: Call, message: bytes) -> Message:
-        """Make several changes at once: see `ChangeRequest`."""
+        """Apply several membership changes atomically: see `ChangeRequest`."""
         try:
             request = _decode_change(message)
             change = Change(
@@ -150,7 +150,7 @@ class ClusterService(Service):
         return self._list(after)
 
     async def _update(self, change: Change, updates: dict[int, dict[str, object]]) -> Configuration:
-        """Make a change that also updates fields of members, and keeps their other fields."""
+        """Apply a change that also updates some fields of members, preserving their other fields."""
         deadline = asyncio.get_running_loop().time() + self._limits.timeout
         while True:
             await self._replica.barrier(self._limits.timeout)
@@ -164,7 +164,7 @@ class ClusterService(Service):
             try:
                 return await self._make(replace(change, update=tuple(updated), expected_index=index))
             except ChangeRefused as refused:
-                # Another update came first (a member announced its addresses, for example): try again.
+                # Lost a race with another update, such as a member publishing its URLs: retry.
                 late = asyncio.get_running_loop().time() > deadline
                 if refused.reason is not ChangeReason.OUTDATED or late:
                     raise
@@ -187,14 +187,14 @@ def _members(configuration: Configuration) -> list[rpc_pb2.Member]:
 
 
 def _checked(urls: Sequence[str]) -> tuple[str, ...]:
-    """Validate the peer URLs of a request. They go into the log, so an unusable one must not get there."""
+    """Validate a request's peer URLs, so that an unusable one never enters the log."""
     if not urls:
         raise RpcError(*BAD_MEMBER_URLS)
     for url in urls:
         try:
             parts = urlsplit(url)
             host, port = parts.hostname, parts.port
-            (host or "").encode("idna")  # fails if the name cannot be looked up
+            (host or "").encode("idna")  # fails for an invalid host name
         except ValueError:
             raise RpcError(*BAD_MEMBER_URLS) from None
         plain = parts.scheme in ("http", "https") and url.isprintable()
@@ -204,7 +204,7 @@ def _checked(urls: Sequence[str]) -> tuple[str, ...]:
 
 
 def _new_id(urls: tuple[str, ...], configuration: Configuration) -> int:
-    """A member ID that was never used, derived from the addresses and the time as in etcd."""
+    """A new member ID, derived from the peer URLs and the time as in etcd."""
     added_at = int(time.time())
     taken = {*configuration.ids, *configuration.removed}
     while (node_id := member_id(urls, "", added_at)) in taken or not node_id:

@@ -1,4 +1,4 @@
-"""The Election service: elects one leader among many candidates, and tells others who it is.
+"""The Election service: leader election among clients.
 
 An election is a lock (see `oarlock.server.api.lock`) whose holder publishes a value. `Campaign` returns the
 key of the new leader, and the revision that created the key. `Proclaim` and `Resign` require both, as proof
@@ -63,7 +63,7 @@ class ElectionService:
         return response.header.revision
 
     async def resign(self, call: ServerStream, message: bytes) -> bytes:
-        """Give up leadership. It also succeeds for a client that no longer leads, as in etcd."""
+        """Resign leadership. As in etcd, this also succeeds if the client is no longer the leader."""
         request = parsed(election_pb2.ResignRequest, message)
         _check_leader(request)
         response = await self._lines.txn(call, leaving(request.leader.key, request.leader.rev))
@@ -76,18 +76,18 @@ class ElectionService:
         return self._told(found.header.revision, found.kvs[0].SerializeToString())
 
     async def observe(self, stream: ServerStream) -> None:
-        """Send every leader from now on, and again whenever it proclaims a new value.
+        """Stream the current leader and its value, and every later change to either.
 
         A short-lived leader or value may be skipped; the current one never is.
         """
         name = parsed(election_pb2.LeaderRequest, await stream.receive() or b"").name
-        await self._lines.first(stream, name)  # brings this member up to date with what was decided before
+        await self._lines.first(stream, name)  # linearizable, so this member catches up first
         while True:
-            with suppress(Compacted):  # then read again
+            with suppress(Compacted):  # retry the read
                 await while_served(stream, self._follow(stream, name))
 
     async def _follow(self, stream: ServerStream, name: bytes) -> None:
-        """Report one leader: wait for it if there is none, and return when it has gone."""
+        """Report one leader: wait for it if there is none, and return when its key is deleted."""
         found = await self._lines.first(stream, name, here=True)
         revision = found.header.revision
         if found.kvs:
@@ -115,5 +115,5 @@ def _check_leader(request: election_pb2.ProclaimRequest | election_pb2.ResignReq
 
 
 def _refuse(text: str) -> NoReturn:
-    """Fail with a text that etcd's clients compare."""
+    """Fail with a message that etcd's clients match on."""
     raise RpcError(StatusCode.UNKNOWN, text)

@@ -1,7 +1,7 @@
 """Maps Oarlock's errors to gRPC codes and to the error texts that etcd's clients expect.
 
-Clients decide by these texts whether they may retry: "no leader" and "too many requests" mean that nothing
-was done. After "timed out", the outcome is unknown.
+Clients use these messages to decide whether to retry: "no leader" and "too many requests" mean that the
+request had no effect. After "timed out", the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ANSWER_TOO_LARGE: Status = (
     StatusCode.RESOURCE_EXHAUSTED,
     "etcdserver: the answer is too large: ask for less at a time",
 )
-"""Not etcd's: etcd sends up to 2 GiB, or runs out of memory."""
+"""Not an etcd error: etcd sends up to 2 GiB, or runs out of memory."""
 CORRUPT: Status = (StatusCode.DATA_LOSS, "etcdserver: corrupt cluster")
 LEASE_TTL_TOO_LARGE: Status = (StatusCode.OUT_OF_RANGE, "etcdserver: too large lease TTL")
 MEMBER_NOT_FOUND: Status = (StatusCode.NOT_FOUND, "etcdserver: member not found")
@@ -63,7 +63,7 @@ CHANGE_IN_PROGRESS: Status = (
     StatusCode.UNAVAILABLE,
     "etcdserver: another change of the membership is in progress",
 )
-"""Not etcd's: there, the second change waits and times out."""
+"""Not an etcd error: in etcd, the second change waits and times out."""
 
 _CHANGE_REFUSED: dict[ChangeReason, Status] = {
     ChangeReason.IN_PROGRESS: CHANGE_IN_PROGRESS,
@@ -77,7 +77,7 @@ _CHANGE_REFUSED: dict[ChangeReason, Status] = {
     ChangeReason.NO_TARGET: BAD_TRANSFEREE,
     ChangeReason.ABORTED: TRANSFER_TIMED_OUT,
 }
-"""Only Oarlock's own methods can cause the other reasons: those errors keep their own messages."""
+"""The remaining reasons only arise from Oarlock's own methods, and keep their own messages."""
 
 _AUTH_REFUSED: dict[AuthReason, Status] = {
     AuthReason.NO_ROOT_USER: (StatusCode.FAILED_PRECONDITION, "etcdserver: root user does not exist"),
@@ -114,7 +114,7 @@ _AUTH_REFUSED: dict[AuthReason, Status] = {
     AuthReason.INVALID_TOKEN: (StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token"),
     AuthReason.PROTECTED: (StatusCode.INVALID_ARGUMENT, "etcdserver: invalid auth management"),
 }
-"""etcd's clients log in again when they read "invalid auth token" or "revision of auth store is old"."""
+"""etcd's clients reauthenticate on "invalid auth token" and "revision of auth store is old"."""
 
 _TABLE: dict[type[BaseException], Status] = {
     kv.KeyNotProvided: (StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided"),
@@ -148,7 +148,7 @@ _TABLE: dict[type[BaseException], Status] = {
 
 
 def status_of(error: BaseException) -> Status:
-    """The code and text for `error`: its own, those of its class or nearest base class, or else UNKNOWN."""
+    """The gRPC code and message for `error`, looked up by class; UNKNOWN if there is no match."""
     if isinstance(error, RpcError):
         return error.code, error.message
     if isinstance(error, errors.ChangeRefused):

@@ -1,4 +1,4 @@
-"""Helpers for gRPC handlers: decode requests, answer calls from coroutines, and end streams."""
+"""Helpers for gRPC handlers: decoding requests, replying from coroutines, and closing streams."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def parsed(kind: type[Request], message: bytes) -> Request:
 
 
 def reply_with(call: Call, encode: Callable[..., bytes], *arguments: Any) -> None:
-    """Reply with `encode(*arguments)`, or with an error if that fails: in a callback, nobody else would."""
+    """Reply with `encode(*arguments)`, or fail the call if encoding raises. For use in callbacks."""
     try:
         message = encode(*arguments)
     except Exception as error:
@@ -36,7 +36,7 @@ def reply_with(call: Call, encode: Callable[..., bytes], *arguments: Any) -> Non
 def awaited(answer: Callable[[Call, bytes], Coroutine[Any, Any, Message | bytes]]) -> UnaryHandler:
     """A unary handler that replies with what `answer(call, message)` returns, or fails with what it raises.
 
-    The coroutine goes on if the client disconnects: what it has begun may be decided already.
+    The coroutine keeps running if the client disconnects, because its command may already be committed.
     """
     tasks: dict[asyncio.Task[Message | bytes], None] = {}  # the event loop does not keep tasks alive
 
@@ -48,7 +48,7 @@ def awaited(answer: Callable[[Call, bytes], Coroutine[Any, Any, Message | bytes]
     def finish(call: Call, task: asyncio.Task[Message | bytes]) -> None:
         tasks.pop(task)
         if task.cancelled():
-            return call.fail(StatusCode.CANCELLED, "the server stops")
+            return call.fail(StatusCode.CANCELLED, "the server is shutting down")
         if (error := task.exception()) is not None:
             return call.fail(*status_of(error))
         response = task.result()
@@ -61,7 +61,7 @@ def awaited(answer: Callable[[Call, bytes], Coroutine[Any, Any, Message | bytes]
 
 
 class OpenStreams:
-    """Open streams that the member can end all at once, when it can no longer serve them.
+    """A set of open streams that the member can close together when it can no longer serve them.
 
     Args:
         reason: the error that the clients of these streams get.
@@ -70,15 +70,14 @@ class OpenStreams:
     def __init__(self, reason: Status) -> None:
         self._reason = reason
         self._tasks: dict[asyncio.Task[object] | None, bool] = {}
-        """Tasks that serve a stream, and whether `end` was called meanwhile."""
+        """Tasks that serve a stream → whether `end` has cancelled them."""
 
     def __bool__(self) -> bool:
-        """Whether such a stream is open."""
         return bool(self._tasks)
 
     @contextmanager
     def one(self) -> Iterator[None]:
-        """Surrounds the handler of one stream. Raises `RpcError` if `end` is called meanwhile."""
+        """Wrap the handler of one stream. Raises `RpcError` if `end` is called while it runs."""
         task = asyncio.current_task()
         self._tasks[task] = False
         try:
@@ -91,7 +90,7 @@ class OpenStreams:
             del self._tasks[task]
 
     def end(self) -> None:
-        """End all open streams."""
+        """Close all open streams."""
         for task, ended in self._tasks.items():
             if task is not None and not ended:
                 self._tasks[task] = True

@@ -1,6 +1,6 @@
-"""The header of every response: the cluster and member that answered, the store's revision, and the term.
+"""The header of every response: cluster ID, member ID, revision and Raft term.
 
-Encoding a header for every response would be slow. So an encoded header is reused for up to 128 revisions:
+Encoding a header for every response would be slow, so an encoded header is reused for up to 128 revisions:
 only the byte with the revision's low seven bits has to change.
 """
 
@@ -22,13 +22,14 @@ class Headers:
 
     def __init__(self, replica: ReplicaPort) -> None:
         self._replica = replica
-        # The encoded header around the low seven bits of the revision, and the values for which it is valid.
+        # The encoded bytes before and after the revision's low seven bits, and the term and high bits they
+        # encode.
         self._front = self._back = b""
         self._low = _LAST
         self._term = self._high = -1
 
     def encode(self, revision: int) -> bytes:
-        """The header as field 1 of a response, with which every response starts."""
+        """The encoded header, as field 1 of a response."""
         if revision >> 7 != self._high or self._replica.term != self._term:
             self._fix(revision)
         return self._front + self._low[revision & 0x7F] + self._back
@@ -44,7 +45,7 @@ class Headers:
         )
 
     def _fix(self, revision: int) -> None:
-        """Encode everything around the low bits of `revision`. It is valid for 128 revisions."""
+        """Re-encode everything but the low bits of `revision`. The result is valid for 128 revisions."""
         replica = self._replica
         self._high, self._term = revision >> 7, replica.term
         ids = rpc_pb2.ResponseHeader(cluster_id=replica.cluster_id, member_id=replica.node_id)
@@ -53,5 +54,5 @@ class Headers:
         self._back = (varint(self._high) if self._high else b"") + (
             _TERM_TAG + varint(self._term) if self._term else b""
         )
-        # The length of the header fits into one byte, because a header is shorter than 128 bytes.
+        # A header is shorter than 128 bytes, so its length fits in one byte.
         self._front = b"\x0a%c%b" % (len(front) + 1 + len(self._back), front)

@@ -1,8 +1,8 @@
 """The Health service: gRPC's standard protocol for probes, as used by Kubernetes and load balancers.
 
 As in etcd, only the server as a whole has a status, under the empty service name. The status is SERVING for
-as long as the server answers, even without a leader. Otherwise a probe might restart the members while they
-elect a leader. `/readyz` tells whether the member has a leader.
+as long as the server responds, even without a leader. Otherwise a liveness probe might restart members during
+an election. `/readyz` reports whether the member has a leader.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _SERVER: Final = ""
 
 
 class HealthService:
-    """Serves `grpc.health.v1.Health`, which needs neither a login nor a leader."""
+    """Serves `grpc.health.v1.Health`, which needs neither authentication nor a leader."""
 
     def register(self, server: Server) -> None:
         server.add_unary("/grpc.health.v1.Health/Check", self.check)
@@ -36,7 +36,7 @@ class HealthService:
         call.reply(health_pb2.HealthListResponse(statuses=statuses).SerializeToString())
 
     async def watch(self, stream: ServerStream) -> None:
-        """Send the status and keep the stream open: its end tells the client that the server has gone."""
+        """Send the status and keep the stream open, so that its closing signals a shutdown."""
         message = await stream.receive()
         if message is None:
             raise RpcError(StatusCode.INTERNAL, "a watch takes exactly one message")

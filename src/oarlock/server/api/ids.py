@@ -16,7 +16,7 @@ def member_id(peer_urls: Iterable[str], cluster_token: str, added_at: int | None
     Args:
         peer_urls: its advertised peer URLs, in any order, as written in the flags.
         cluster_token: the value of `--initial-cluster-token`.
-        added_at: seconds since the epoch, for a member that joins later; None for a founding member.
+        added_at: seconds since the epoch, for a member that joins later; None for an initial member.
     """
     text = "".join(sorted(peer_urls)) + cluster_token
     if added_at is not None:
@@ -25,7 +25,7 @@ def member_id(peer_urls: Iterable[str], cluster_token: str, added_at: int | None
 
 
 def cluster_id(member_ids: Iterable[int]) -> int:
-    """The ID of the cluster that these members found."""
+    """The ID of the cluster that these members bootstrap."""
     return _first_eight_bytes(b"".join(member.to_bytes(8, "big") for member in sorted(member_ids)))
 
 

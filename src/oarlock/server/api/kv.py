@@ -50,24 +50,23 @@ from oarlock.server.kv.requests import Put, Transaction, decode_put, plain_get, 
 
 _RangeRequest = rpc_pb2.RangeRequest.FromString
 _READS = {rpc_pb2.RangeRequest}
-"""All that a reading transaction has. As in etcd, a nested transaction always counts as a write."""
+"""The operation types of a read-only transaction. As in etcd, a nested transaction counts as a write."""
 Request = TypeVar("Request")
 Result = TypeVar("Result", RangeResult, TxnResult)
 
 DECODED_BYTES = 64 << 10
 """Requests up to this size keep their decoded form until they are applied. Larger ones are decoded again:
-that costs little compared with copying them, and a request that waits for a quorum is not held in memory
-twice."""
+that is cheap compared with copying them, and a request that waits for a quorum is not held in memory twice."""
 SMALL_BYTES = 64 << 10
-"""A pair up to this size is returned at once, however many reads this iteration of the loop has had."""
+"""A key-value pair up to this size is returned immediately, bypassing the read scheduler."""
 TINY_BYTES = 1 << 10
-"""A pair up to this size is returned however much its client has yet to read: thousands of them are small."""
+"""A key-value pair up to this size is returned even if the client is applying backpressure."""
 INLINE_KEYS = 10_000
-"""Keys that a range may visit on the event loop: some 5 ms. Longer ranges are read in a worker thread."""
+"""Keys that a range may visit on the event loop: about 5 ms. Longer ranges are read in a worker thread."""
 INLINE_BYTES = 4 << 20
-"""Bytes that such a range may return: some 10 ms."""
+"""Bytes that a range may return on the event loop: about 10 ms."""
 BUSY_INLINE_BYTES = 256 << 10
-"""Limit while a worker thread is busy, because each large value then waits for the interpreter lock."""
+"""The limit while a worker thread is busy, because each large value then waits for the GIL."""
 
 
 class KvService(Service):
@@ -108,7 +107,7 @@ class KvService(Service):
         if self._store.auth is not None:
             command = self._gate.signed(call, command)
         done = partial(self._put_done, call)
-        if reads:  # it may read a pair as large as a request, so it counts as expensive
+        if reads:  # may read a value as large as a request, so it counts as expensive
             return self._admission.propose(call, request, command, done, decoded)
         self._replica.propose(command, done, decoded, self._limits.timeout)
 
@@ -166,7 +165,7 @@ class KvService(Service):
             self._reply_get(call, pair)
         elif self._turns.has_time(call):
             self._turns.take(call, partial(self._reply_get, call, pair))
-        else:  # it is read again when it is the client's turn: many waiting pairs would fill the memory
+        else:  # read it again later: queuing the values would use too much memory
             self._answer_range(call, rpc_pb2.RangeRequest(key=key), None)
 
     def _reply_get(self, call: Call, pair: bytes | None) -> None:
@@ -191,7 +190,7 @@ class KvService(Service):
         read_in_thread: Callable[[Request, ReadBudget | None], Result],
         encode: Callable[[bytes, Result], bytes],
     ) -> None:
-        """Read now, or in a worker thread if heartbeats and other clients would have to wait."""
+        """Read inline, or in a worker thread if the read would delay heartbeats and other clients."""
         if self._store.auth is not None and not self._gate.allows(
             call, lambda access: check(access, request)
         ):
@@ -241,7 +240,7 @@ class KvService(Service):
             call.fail(*status_of(failure(result, error)))
 
     def _answer_txn_get(self, call: Call, key: bytes, error: BaseException | None) -> None:
-        """Answer a transaction that reads one key: at once if its pair is small, otherwise like any other."""
+        """Serve a transaction that reads one key, with a fast path for small values."""
         store = self._store
         if error is None and store.auth is None:
             pair = store.get(key)
@@ -252,7 +251,7 @@ class KvService(Service):
         self._answer_txn(call, Transaction((), [rpc_pb2.RangeRequest(key=key)], ()), error)
 
     def _answer_txn(self, call: Call, request: Transaction, error: BaseException | None) -> None:
-        """Answer a transaction that only reads."""
+        """Serve a read-only transaction."""
         if error is not None:
             return call.fail(*status_of(error))
         store = self._store

@@ -1,8 +1,8 @@
-"""Answers reads that are too large for the event loop, with bounded memory.
+"""Serves reads that are too large for the event loop, with bounded memory.
 
-A worker thread finds the pairs, adds up their sizes, and loads the first ones. The others are loaded as the
-client reads them. A page is not shortened below gRPC's limit, because not every client looks at `more`:
-`etcdctl get --limit` would print fewer keys without a word.
+A worker thread finds the key-value pairs, sums their sizes, and loads the first ones. The rest are loaded as
+the client reads them. A response is only truncated at gRPC's size limit, because not every client checks
+`more`: `etcdctl get --limit` would silently print fewer keys.
 """
 
 from __future__ import annotations
@@ -33,22 +33,22 @@ from oarlock.server.kv.protobuf import field
 from oarlock.server.kv.results import LazyPairs
 
 READ_THREADS = 2
-"""With one, everybody would wait for a read that takes seconds. More would not finish earlier, because they
-need the interpreter lock, and would hold more unfinished answers in memory."""
+"""With one thread, a slow read would block all others. More threads would only contend for the GIL, and
+hold more partial responses in memory."""
 LOADED_BYTES = 16 << 20
-"""Pairs of one response that are loaded at once. The next large read of a connection waits for as many."""
+"""Bytes of a response that are loaded eagerly. A connection's next large read waits for them to be sent."""
 RESPONSE_BYTES = (2 << 30) - (1 << 20)
-"""Pairs of one response: gRPC's clients accept less than 2 GiB."""
+"""Maximum key-value bytes in one response: gRPC clients accept less than 2 GiB."""
 KEEP_SECONDS = 60.0
-"""How long a read delays the removal of compacted history. A slower one fails if it needs that."""
+"""How long a read may pin compacted history. A slower read fails if its records have been removed."""
 PART_BYTES = 1 << 20
-"""Size at which `RangeStream` sends a part: clients accept 4 MiB by default, and a pair may have 1.5 MiB."""
+"""Chunk size of `RangeStream`: clients accept 4 MiB by default, and a key-value pair may be 1.5 MiB."""
 
 Read = Callable[[ReadBudget | None], RangeResult | TxnResult]
 
 
 class LargeReads(Service):
-    """Serves the large reads of one member's KV service, and `RangeStream`, which etcd has since 3.7."""
+    """Serves the large reads of one member's KV service, and `RangeStream`, which etcd added in 3.7."""
 
     def __init__(self, parts: ServiceContext) -> None:
         super().__init__(parts)
@@ -61,7 +61,7 @@ class LargeReads(Service):
         return self._worker.busy
 
     def answer(self, call: Call, read: Read, check: Callable[[Access], None]) -> None:
-        """Answer a call with the result of `read`, which runs in a worker thread."""
+        """Reply to a call with the result of `read`, which runs in a worker thread."""
         task = asyncio.get_running_loop().create_task(self._answer(call, read, check))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -73,7 +73,8 @@ class LargeReads(Service):
                     ReadBudget(LOADED_BYTES, RESPONSE_BYTES) if isinstance(call, UnaryCall) else None
                 )
             except TooManyKeys:
-                # Only now: the gateway converts parts on the event loop, but whole messages in a thread.
+                # A last resort for the gateway, which converts chunks on the event loop but whole messages in
+                # a thread.
                 if not (
                     isinstance(call, GatewayCall) and call.takes_parts and call.method.endswith("/Range")
                 ):
@@ -86,7 +87,7 @@ class LargeReads(Service):
         try:
             with self._keeping_history():
                 parts = await self._worker.run(call, work)
-                if not self._gate.allows(call, check):  # the caller's rights may have changed meanwhile
+                if not self._gate.allows(call, check):  # permissions may have changed during the read
                     return
                 if len(parts) == 1 and isinstance(parts[0], bytes):
                     call.reply(parts[0])
@@ -99,7 +100,7 @@ class LargeReads(Service):
             call.fail(*status_of(error))
 
     def _loaded(self, parts: list[bytes | LazyPairs]) -> Iterator[bytes]:
-        """Yield the bytes of a response, and let go of each part that is sent."""
+        """Yield the bytes of a response, releasing each part once it is sent."""
         while parts:
             if isinstance(parts[0], LazyPairs):
                 yield from map(encode_pairs, self._store.read_on(parts[0]))
@@ -118,7 +119,7 @@ class LargeReads(Service):
                 timer.cancel()
 
     async def range_stream(self, stream: ServerStream) -> None:
-        """Send a range of any size in small messages. As in etcd, only the last has header and count."""
+        """Stream a range of any size in chunks. As in etcd, only the last has the header and count."""
         request = parsed(rpc_pb2.RangeRequest, await stream.receive() or b"")
         try:
             if not request.serializable:
@@ -127,7 +128,7 @@ class LargeReads(Service):
             with self._keeping_history():
                 read = partial(self._store.range_in_thread, request, ReadBudget(PART_BYTES, math.inf))
                 found = await self._worker.run(stream, read)
-                self._check(stream, request)  # the caller's rights may have changed meanwhile
+                self._check(stream, request)  # permissions may have changed during the read
                 rest = chain.from_iterable(self._store.read_on(found.unread)) if found.unread else ()
                 await self._send(stream, found, chain(found.kvs, rest))
         except OarlockError as error:
@@ -146,9 +147,9 @@ class LargeReads(Service):
                 stream.write(field(b"\x0a", encode_pairs(part)))
                 if (
                     found.unread
-                ):  # otherwise all is in memory, and counts against the client once it is queued
+                ):  # a fully loaded result counts against the client once queued
                     await stream.drain()
-                await asyncio.sleep(0)  # a fast reader must not keep the event loop to itself
+                await asyncio.sleep(0)  # a fast reader must not starve the event loop
                 part, size = [], 0
             part.append(pair)
             size += len(pair)
@@ -157,7 +158,7 @@ class LargeReads(Service):
 
 
 def _joined(parts: list[bytes | LazyPairs]) -> Iterator[bytes | LazyPairs]:
-    """Join neighbouring bytes."""
+    """Concatenate adjacent byte strings."""
     for kind, run in groupby(parts, type):
         if kind is bytes:
             yield b"".join(cast(Iterator[bytes], run))

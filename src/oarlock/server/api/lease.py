@@ -1,7 +1,7 @@
 """The Lease service: grants, renews, revokes and looks up leases, and revokes those that have expired.
 
 Every member serves every call. Changes go through the log; `oarlock.server.kv.apply.leases` explains how the
-members agree on when a lease expires. With `--unlogged-renewals`, the leader keeps most renewals to itself
+members agree on when a lease expires. With `--unlogged-renewals`, the leader keeps most renewals in memory
 (`oarlock.server.api.unlogged_renewals`).
 """
 
@@ -51,26 +51,26 @@ from oarlock.server.kv.store import Store
 _log = logging.getLogger("oarlock.etcd")
 
 TTL_MAX = 9_000_000_000
-"""The longest TTL, in seconds; as in etcd."""
+"""The maximum TTL in seconds; as in etcd."""
 UNANSWERED_MAX = 10_000
-"""Unanswered renewals of one client. While there are more, the server reads no further requests from it."""
+"""Maximum keepalives in flight per stream. At the limit, the server stops reading from the stream."""
 GATHER_SECONDS = 0.005
-"""How long the first renewal waits for others. Clients do not notice such a delay."""
+"""The batching window for renewals, which is too short for clients to notice."""
 TIMEOUT_SECONDS = 2.5
-"""Timeout of a renewal. It ends before the shortest leases expire, so that their clients can still ask
-another member, and usually outlasts an election."""
+"""Timeout of a renewal. Short enough for a client with the minimum TTL to retry on another member, and
+usually longer than an election."""
 
 _REQUEST_BYTES = 11
-"""The largest request for a renewal that has nothing but an ID."""
+"""Maximum size of a keepalive request that has only an ID."""
 
 Result = TypeVar("Result")
 OnRenewed = Callable[[int, int, LeaseResult | BaseException], None]
-"""Receives the lease's ID, its TTL in seconds (0: it does not exist), and the result of the whole command, or
-the error in its place."""
+"""Receives the lease ID, its TTL in seconds (0 if it does not exist), and the result or error of the
+whole command."""
 
 
 class LeaseService(Service):
-    """Serves `etcdserverpb.Lease` for one member, and revokes expired leases while that member leads."""
+    """Serves `etcdserverpb.Lease` for one member, and revokes expired leases while it is the leader."""
 
     def __init__(self, parts: ServiceContext) -> None:
         super().__init__(parts)
@@ -131,9 +131,9 @@ class LeaseService(Service):
             raise RpcError(*status_of(client.problem)) from None
 
     def _renew_without_task(self, stream: ServerStream, message: bytes) -> bool:
-        """Make a renewal, if the caller's rights need no check. Return whether it is made or has begun."""
+        """Fast path: start a renewal without a task if auth is disabled. Return whether it was started."""
         if self._store.auth is not None:
-            return False  # the caller's rights have to be checked first
+            return False  # the caller has to be authorized first
         client: _Client = stream.begun or _Client(stream, self._headers)
         if message != client.request:
             try:
@@ -146,13 +146,13 @@ class LeaseService(Service):
         self._renewals.add(client.requested_id, client.renewed)
         return True
 
-    # ---- Looking up
+    # ---- Queries
 
     async def time_to_live(self, call: Call, message: bytes) -> bytes:
         """Report a lease's remaining time, and its keys if requested.
 
-        The remaining time is measured with a command, because only the log defines the cluster's clock. Every
-        client may see the times; only the keys need rights.
+        The current time is obtained with a command, because only the log defines the cluster clock. Any
+        client may see the TTL; only listing the keys requires permissions.
         """
         request = parsed(rpc_pb2.LeaseTimeToLiveRequest, message)
         now = await self._now()
@@ -177,11 +177,11 @@ class LeaseService(Service):
         return self._headers.encode(self._store.revision) + await self._in_thread(call, _encode_all)
 
     async def _in_thread(self, call: Call, read: Callable[[Leases], Result]) -> Result:
-        """Read in a worker thread what grows with the number of leases or keys."""
+        """Run `read` in a worker thread, for reads whose cost grows with the number of leases or keys."""
         return await self._worker.run(call, lambda: self._store.leases_in_thread(read))
 
     async def _now(self) -> int:
-        """The cluster's clock. This member has then applied everything from before the call."""
+        """Return the cluster time. Also acts as a read barrier."""
         nothing = KeepAlive((NO_LEASE,))
         command = LEASE_KEEP_ALIVE + msgspec.msgpack.encode(nothing)
         result: LeaseResult = await self._submit(command, nothing)
@@ -190,7 +190,7 @@ class LeaseService(Service):
     # ---- Expiry
 
     async def expire(self) -> None:
-        """Revoke expired leases while this member leads. Runs until cancelled."""
+        """Revoke expired leases while this member is the leader. Runs until cancelled."""
         if self._unlogged is not None:
             await self._unlogged.run()
         replica, told_at = self._replica, 0
@@ -210,10 +210,10 @@ class LeaseService(Service):
 
 
 class Renewals:
-    """Collects lease renewals of all clients for a few milliseconds, and makes them together.
+    """Batches the lease renewals of all clients for a few milliseconds.
 
     Args:
-        unlogged: makes those that need not be logged. None: all of them are logged.
+        unlogged: handles the renewals that need not be logged. If None, all are logged.
     """
 
     def __init__(self, store: Store, replica: ReplicaPort, unlogged: UnloggedRenewals | None) -> None:
@@ -223,7 +223,6 @@ class Renewals:
         self._waiting: list[tuple[int, OnRenewed]] = []
 
     def add(self, lease_id: int, on_done: OnRenewed) -> None:
-        """Renew a lease."""
         waiting = self._waiting
         waiting.append((lease_id, on_done))
         if len(waiting) == 1:
@@ -233,7 +232,7 @@ class Renewals:
 
     def _send(self, waiting: list[tuple[int, OnRenewed]]) -> None:
         if waiting is not self._waiting:
-            return  # the batch was full, and sent earlier
+            return  # the batch filled up and was already sent
         self._waiting = []
         if self._unlogged is None:
             self._log(waiting)
@@ -247,7 +246,7 @@ class Renewals:
         ttls: Sequence[int | None],
         error: BaseException | None,
     ) -> None:
-        """Answer the renewals that were made without the log, and log the others."""
+        """Complete the renewals that were made in memory, and log the rest."""
         if error is not None:
             return self._done(waiting, None, error)
         result = LeaseResult(self._store.revision, self._replica.cluster_time, ())
@@ -276,7 +275,7 @@ class Renewals:
 
 
 class _Client:
-    """One client's stream of lease renewals, with the number of renewals that are not answered yet."""
+    """One client's keepalive stream, with its number of renewals in flight."""
 
     def __init__(self, stream: ServerStream, headers: Headers) -> None:
         self._stream = stream
@@ -286,12 +285,12 @@ class _Client:
         self._idle: asyncio.Future[None] | None = None
         self.unanswered = 0
         self.request: bytes | None = None
-        """The last request, which asked for `requested_id`: most clients renew only one lease."""
+        """The last request, cached with its `requested_id` because most clients renew only one lease."""
         self.requested_id = 0
         self._lease_id, self._ttl, self._fields = 0, 0, b""
-        """The last answer: its lease, its TTL, and both as fields."""
+        """The last response, cached: lease ID, TTL, and their encoded fields."""
         self.problem: BaseException | None = None
-        """The error for which this class ended the stream, if it did."""
+        """The error that terminated the stream, if any."""
 
     def renewed(self, lease_id: int, ttl: int, outcome: LeaseResult | BaseException) -> None:
         self.unanswered -= 1
@@ -317,7 +316,7 @@ class _Client:
 
 
 def new_lease_id() -> int:
-    """An unused ID. The proposer chooses it, because applying a command must not involve chance."""
+    """A random lease ID. The proposer chooses it, because applying a command must be deterministic."""
     return random.randrange(1, 1 << 63)
 
 

@@ -13,26 +13,26 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     txn_operations: int
     """Operations in one list of a transaction: etcd's --max-txn-ops."""
     quota_bytes: int
-    """Size in bytes that a store may reach before puts are refused: etcd's --quota-backend-bytes."""
+    """Size in bytes that a store may reach before puts are rejected: etcd's --quota-backend-bytes."""
     keep_seconds: float
-    """Seconds of history that the leader keeps when it compacts automatically. 0: it does not compact by
-    time."""
+    """Seconds of history that periodic auto-compaction retains; 0 disables
+    it."""
     keep_revisions: int
-    """Number of revisions to keep. Like `keep_seconds`, a form of etcd's --auto-compaction-retention."""
+    """Revisions to retain. Like `keep_seconds`, a form of etcd's --auto-compaction-retention."""
     compare_seconds: float
-    """Seconds between two corruption checks: etcd's --corrupt-check-time. 0: never."""
+    """Seconds between corruption checks: etcd's --corrupt-check-time. 0 disables them."""
     lease_ttl_min: int
-    """The shortest TTL in seconds, for leases that ask for less: one and a half election timeouts, as in
+    """The minimum TTL in seconds, to which shorter TTLs are raised: 1.5 election timeouts, as in
     etcd."""
     unlogged_renewals: bool
-    """Whether the leader renews leases without the log, if all members do (`--unlogged-renewals`)."""
+    """Whether the leader renews leases without the log, if all members set `--unlogged-renewals`."""
     timeout: float
     """Seconds until a request times out: etcd's 5 s plus two of its default election timeouts."""
     learners_max: int
-    """Learners at the same time: etcd's --max-learners. Each gets the whole log from the leader, which many
-    of them would slow down. The limit exceeds etcd's 1 because every new voter starts as a learner here."""
+    """Maximum number of learners: etcd's --max-learners. Each adds replication load on the leader. The
+    default exceeds etcd's 1 because every new voter starts as a learner in Oarlock."""
     leaderless: float
-    """Seconds without a leader after which streams that require one end: etcd's three election timeouts."""
+    """Seconds without a leader before require-leader streams are closed: etcd's three election timeouts."""
     progress_interval: float
-    """Seconds between two progress notifications to an idle watch, etcd's
+    """Seconds between progress notifications to an idle watch: etcd's
     --watch-progress-notify-interval."""

@@ -1,14 +1,14 @@
-"""The Lock service, and the waiting lines that locks and elections have in common.
+"""The Lock service, and the wait queues that locks and elections share.
 
 The keys and rules are those of `oarlock.client`, `etcdctl lock` and etcd's Go package `concurrency`, so all
 of them share the same locks. A client that wants the lock `name` puts the key `name/<lease in hexadecimal>`,
-attached to that lease. The client with the oldest key holds the lock. Each other client waits until the key
-just before its own is deleted, so a release wakes only one of them.
+attached to that lease. The client with the oldest key holds the lock. Every other client waits for the
+deletion of its predecessor's key, so a release wakes only one waiter.
 
 The fencing token is the create revision of the holder's key, so each new holder has a higher token.
 
-While a client waits, this member watches its local store, which may lag behind. So, before the client is told
-that it holds the lock, a linearizable read confirms that the client's key still exists.
+While a client waits, this member watches its local store, which may be stale. Before the lock is granted, a
+linearizable read confirms that the client's key still exists.
 """
 
 from __future__ import annotations
@@ -54,21 +54,22 @@ _Range = rpc_pb2.RangeRequest
 
 
 class Waiter(msgspec.Struct, frozen=True):
-    """A client's place in the waiting line for a lock or an election."""
+    """A client's entry in the wait queue of a lock or an election."""
 
     key: bytes
     lease: int
     token: int
-    """The key's create revision. Keys with smaller ones come first."""
+    """The key's create revision, which orders the queue."""
     value: bytes
     revision: int
-    """The store's revision when the place was taken, or found to be taken."""
+    """The store's revision when the key was created, or found to exist."""
 
 
 class WaitQueues:
-    """The waiting lines for locks and elections: clients enter, wait for their turn, and leave.
+    """The wait queues of locks and elections.
 
-    Each method takes the client's gRPC call as `call`, and reads and writes keys with that client's rights.
+    Each method takes the client's gRPC call as `call`, and reads and writes keys with that client's
+    permissions.
     """
 
     def __init__(self, hub: WatchHub, kv: KvService, leases: LeaseService) -> None:
@@ -87,14 +88,14 @@ class WaitQueues:
         return await _ask(call, self._kv.delete_range, request, rpc_pb2.DeleteRangeResponse)
 
     async def lease(self, call: ServerStream, lease_id: int) -> int:
-        """`lease_id`, or the ID of a new lease for 0."""
+        """Return `lease_id`, or grant a new lease if it is 0."""
         if lease_id:
             return lease_id
         request = rpc_pb2.LeaseGrantRequest(TTL=SESSION_SECONDS)
         return (await self._leases.grant(call, request.SerializeToString())).ID
 
     async def stand(self, call: ServerStream, name: bytes, lease_id: int, value: bytes = b"") -> Waiter:
-        """Take a place. A client that already has one on this lease keeps it, with its value."""
+        """Join the queue. A client that is already queued with this lease keeps its position and value."""
         lease_id = await self.lease(call, lease_id)
         key = b"%b/%x" % (name, lease_id)
         request = rpc_pb2.TxnRequest(compare=[created(key, 0)])
@@ -108,10 +109,10 @@ class WaitQueues:
         return Waiter(key, lease_id, pair.create_revision, pair.value, revision)
 
     async def turn(self, call: ServerStream, name: bytes, place: Waiter) -> int:
-        """Wait until `place` is the first. If the wait is interrupted, the place is given up.
+        """Wait until `place` is at the head of the queue. If the wait is interrupted, leave the queue.
 
         Returns:
-            a revision at which it is the first, or 0 if its key has gone, usually because its lease expired.
+            A revision at which it is the head, or 0 if its key was deleted, usually by lease expiry.
         """
         try:
             return await self._wait(call, name, place)
@@ -126,8 +127,8 @@ class WaitQueues:
             if not before.kvs:
                 break
             waited = True
-            # The local store may lag behind, but once an older key is deleted there, the key never returns.
-            with suppress(Compacted):  # then read again
+            # The local store may be stale, but an older key that is deleted there never returns.
+            with suppress(Compacted):  # retry the read
                 await while_served(call, self._deletion(before.kvs[0].key, before.header.revision + 1))
         if not waited:
             return place.revision
@@ -135,7 +136,7 @@ class WaitQueues:
         return mine.header.revision if [pair.create_revision for pair in mine.kvs] == [place.token] else 0
 
     def _leave(self, call: ServerStream, place: Waiter) -> None:
-        """Give up the place, without waiting for the result. If that fails, the place goes with its lease."""
+        """Leave the queue without waiting for the result. On failure, the key expires with its lease."""
         inner = _InnerCall(call)
         inner.answer.add_done_callback(lambda answer: answer.exception())
         with suppress(RpcError):
@@ -147,7 +148,7 @@ class WaitQueues:
             return await anext(changes)
 
     async def first(self, call: ServerStream, name: bytes, here: bool = False) -> rpc_pb2.RangeResponse:
-        """The first key in line, if there is any; with `here`, from local data, which may be stale."""
+        """The head of the queue, if any. With `here`, the read is serializable and may be stale."""
         return await self.range(call, _line(name, _Range.ASCEND, here=here))
 
 
@@ -177,7 +178,7 @@ class LockService:
 
 
 def created(key: bytes, revision: int) -> _Compare:
-    """A compare: whether `key` was created at `revision`; 0: whether it does not exist."""
+    """A compare that holds if `key` was created at `revision`, or does not exist for revision 0."""
     return _Compare(key=key, target=_Compare.CREATE, create_revision=revision)
 
 
@@ -189,7 +190,7 @@ def leaving(key: bytes, token: int) -> rpc_pb2.TxnRequest:
 
 
 def _line(name: bytes, order: _Range.SortOrder.ValueType, latest: int = 0, here: bool = True) -> _Range:
-    """A request for the first key in line, in `order`, that was created at `latest` or before (0: ever)."""
+    """A request for the first queued key in `order`, created at `latest` or before (0: no bound)."""
     return _Range(
         key=name + b"/",
         range_end=name + b"0",
@@ -219,7 +220,7 @@ def single(answer: Callable[[ServerStream, bytes], Awaitable[bytes]]) -> StreamH
 
 
 async def while_served(call: ServerStream, work: Coroutine[Any, Any, Result]) -> Result:
-    """Returns the result of `work`. Raises `RpcError` (UNAVAILABLE) if the server stops first."""
+    """Return the result of `work`. Raises `RpcError` (UNAVAILABLE) if the server shuts down first."""
     working, leaving = asyncio.ensure_future(work), asyncio.ensure_future(call.wait_closed())
     try:
         await asyncio.wait((working, leaving), return_when=asyncio.FIRST_COMPLETED)
@@ -235,7 +236,7 @@ async def while_served(call: ServerStream, work: Coroutine[Any, Any, Result]) ->
 class _InnerCall:
     """A call to another service of this member on behalf of a client. Implements `oarlock.rpc.grpc.Call`.
 
-    The other service treats it like a direct call from the client, so the same limits and rights apply.
+    The other service treats it like a direct call from the client, so the same limits and permissions apply.
 
     Attributes:
         answer: a future for the encoded response. It raises `RpcError` if the call fails.
@@ -289,7 +290,7 @@ class _InnerCall:
 async def _ask(
     outer: ServerCall, handler: UnaryHandler, request: Message, response: type[Response]
 ) -> Response:
-    """Returns the response of another service's `handler`. Raises `RpcError`."""
+    """Call another service's `handler`, and return its response. Raises `RpcError`."""
     call = _InnerCall(outer)
     handler(call, request.SerializeToString())
     return response.FromString(await call.answer)

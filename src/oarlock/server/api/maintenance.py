@@ -1,4 +1,4 @@
-"""The Maintenance service: a member's status, alarms, hashes of its data, and transfer of leadership.
+"""The Maintenance service: status, alarms, hashes and leadership transfer.
 
 The service's other methods are in `oarlock.server.api.background`: Snapshot in `backup`, Defragment in
 `compaction`.
@@ -26,16 +26,16 @@ from oarlock.server.kv.results import HistoryHash
 ETCD_VERSION = "3.5.33"
 """The etcd version whose API is served, as reported to clients.
 
-kubeadm refuses old releases, and Kubernetes avoids some calls if a server reports one."""
+kubeadm rejects old releases, and Kubernetes avoids some calls if a server reports one."""
 CLUSTER_VERSION = f"{ETCD_VERSION.rpartition('.')[0]}.0"
-"""The version that all members share, which is also that of the stored data. Clients of 3.6 see both."""
+"""The cluster version, which is also the storage version. etcd 3.6 clients display both."""
 
 _Alarm: Any = rpc_pb2.AlarmType
 _Downgrade = rpc_pb2.DowngradeRequest
 
 
 class MaintenanceService(Service):
-    """Serves `etcdserverpb.Maintenance` for one member: status, alarms, hashes, transfer of leadership."""
+    """Serves `etcdserverpb.Maintenance` for one member: status, alarms, hashes, leadership transfer."""
 
     def __init__(self, parts: ServiceContext) -> None:
         super().__init__(parts)
@@ -50,7 +50,7 @@ class MaintenanceService(Service):
         server.add_unary("/etcdserverpb.Maintenance/Status", self.status)
 
     def status(self, call: Call, message: bytes) -> None:
-        """Report this member's own view, without asking the others: it also works without a leader."""
+        """Report this member's local status. Works without a leader."""
         replica, store = self._replica, self._store
         response = rpc_pb2.StatusResponse(
             header=self._headers.message(store.revision),
@@ -73,7 +73,7 @@ class MaintenanceService(Service):
         call.reply(response.SerializeToString())
 
     async def alarm(self, call: Call, message: bytes) -> Message:
-        """List the alarms, raise one or clear one."""
+        """List, raise or disarm alarms."""
         request = parsed(rpc_pb2.AlarmRequest, message)
         alarms: Sequence[tuple[int, int]]
         if request.action == rpc_pb2.AlarmRequest.GET:
@@ -88,7 +88,7 @@ class MaintenanceService(Service):
         return response
 
     async def move_leader(self, call: Call, message: bytes) -> Message:
-        """Move leadership to another member.
+        """Transfer leadership to another member.
 
         Only the leader serves this, as in etcd. Unlike in etcd, target 0 means the best-suited member.
         """
@@ -103,7 +103,7 @@ class MaintenanceService(Service):
         return rpc_pb2.MoveLeaderResponse()
 
     async def downgrade(self, call: Call, message: bytes) -> Message:
-        """Refuse: there is no older version whose servers could take over."""
+        """Reject the request: there is no older etcd version to downgrade to."""
         request = parsed(_Downgrade, message)
         if request.action == _Downgrade.CANCEL:
             raise RpcError(StatusCode.FAILED_PRECONDITION, "etcdserver: no inflight downgrade job")
@@ -114,7 +114,7 @@ class MaintenanceService(Service):
     # ---- Hashes
 
     async def hash(self, call: Call, message: bytes) -> Message:
-        """Return the hash of `HashKV`. etcd hashes its whole file, which differs between members anyway."""
+        """Return the same hash as `HashKV`. etcd hashes its whole file, which differs between members."""
         found = await self._hash(call, 0)
         return rpc_pb2.HashResponse(header=self._headers.message(found.revision), hash=found.hash)
 

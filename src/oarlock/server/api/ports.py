@@ -18,7 +18,7 @@ class Disk(Protocol):
     def full(self) -> bool:
         """Whether the disk was full when more space was last needed.
 
-        The remaining reserve is for requests in progress.
+        The remaining reserve is for requests in flight.
         """
 
     @property
@@ -26,10 +26,10 @@ class Disk(Protocol):
         """Whether deletions have to wait, because a snapshot is about to free space."""
 
     def try_to_grow(self) -> bool:
-        """Check again; returns whether there is space now. The answer may be that of the previous call."""
+        """Check again, and return whether there is space. The result may lag by one call."""
 
     def lacks(self, size: int) -> bool:
-        """Whether a snapshot of `size` bytes does not fit. Without one the log cannot be compacted."""
+        """Whether a snapshot of `size` bytes would not fit, which would prevent log compaction."""
 
 
 class ReplicaPort(Protocol):
@@ -47,8 +47,8 @@ class ReplicaPort(Protocol):
 
         If that fails, `on_done(None, error)` is called with an `oarlock.errors.RequestError`. `on_done` is
         called exactly once, on the event loop's thread, possibly before `propose` returns. `request` is the
-        decoded form of `data`. `timeout` is in seconds. `only_in` is a term in which this member leads: the
-        command may only be logged in that term; 0: in any.
+        decoded form of `data`. `timeout` is in seconds. If `only_in` is not 0, the command is only logged if
+        this member is the leader in that term.
         """
 
     async def submit(
@@ -61,30 +61,30 @@ class ReplicaPort(Protocol):
     ) -> None:
         """Call `on_ready(None)` once the local state holds everything acknowledged before this call.
 
-        If that fails, `on_ready(error)` is called. It is called exactly once, possibly before this method
-        returns.
+        If that fails, `on_ready(error)` is called. `on_ready` is called exactly once, possibly before this
+        method returns.
         """
 
     async def barrier(self, timeout: float | None = None) -> None:
         """`read_barrier` as an awaitable."""
 
     def doubt_state(self, in_doubt: bool) -> None:
-        """Say whether this member's state may be wrong. Then others get no snapshot of it, if possible."""
+        """Mark this member's state as unverified, so that it avoids sending snapshots, or as verified."""
 
     async def change_membership(self, change: Change, timeout: float | None = None) -> Configuration:
-        """Ask the leader to make a change; returns once it is committed, and the configuration is not joint.
+        """Request a membership change. Returns once it is committed and the configuration is not joint.
 
         Raises:
             ChangeRefused: the change is impossible; nothing was done.
-            RequestError: it failed in another way, as a command may.
+            RequestError: the request failed for another reason, as for `propose`.
         """
 
     async def transfer_leadership(self, target: int, timeout: float | None = None) -> int:
-        """Hand leadership over to `target` (0: the best-suited member); returns the new leader. Leader only.
+        """Transfer leadership to `target` (0: the best-suited member), and return the new leader's ID.
 
         Raises:
-            NotLeader: this member does not lead.
-            ChangeRefused: the target cannot take over, or did not do so in time; this member still leads.
+            NotLeader: this member is not the leader.
+            ChangeRefused: the target cannot take over, or did not do so in time; this member remains leader.
         """
 
     @property
@@ -103,7 +103,7 @@ class ReplicaPort(Protocol):
     def commit_index(self) -> int: ...
     @property
     def cluster_time(self) -> int:
-        """The cluster's clock now, in milliseconds: roughly the `Command.time` of the next command."""
+        """The current cluster time in milliseconds: roughly the `Command.time` of the next command."""
 
     @property
     def all_renew_unlogged(self) -> bool:
@@ -118,4 +118,4 @@ class ReplicaPort(Protocol):
 
     @property
     def configuration_index(self) -> int:
-        """The log index of that configuration."""
+        """The log index of `configuration`."""

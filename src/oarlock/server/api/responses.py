@@ -1,6 +1,7 @@
 """Encodes the responses of the KV service.
 
-Pairs are encoded already, so each response is put together from bytes. `head` is the header as a field.
+Key-value pairs are stored encoded, so each response is assembled from bytes. `head` is the encoded header
+field.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def encode_delete(head: bytes, result: DeleteResult) -> bytes:
 def encode_range(head: bytes, found: RangeResult) -> bytes:
     """An encoded `RangeResponse`."""
     parts = [head]
-    for pair in found.kvs:  # which may be large, so it is not copied for its tag
+    for pair in found.kvs:  # may be large, so avoid copying it to prepend the tag
         parts += (b"\x12" + varint(len(pair)), pair)
     if found.more:
         parts.append(b"\x18\x01")
@@ -72,7 +73,7 @@ def _encode_operation(result: PutResult | RangeResult | DeleteResult | TxnResult
 
 
 def encode_in_parts(head: bytes, result: RangeResult | TxnResult) -> list[bytes | LazyPairs]:
-    """The response to a read, with the places of the pairs that are still in the store."""
+    """Encode a read's response, with placeholders for the key-value pairs that are loaded lazily."""
     if isinstance(result, RangeResult):
         if result.unread is None:
             return [encode_range(head, result)]
@@ -88,5 +89,5 @@ def encode_in_parts(head: bytes, result: RangeResult | TxnResult) -> list[bytes 
 
 
 def encode_pairs(pairs: list[bytes]) -> bytes:
-    """Some of the pairs of a `RangeResponse`."""
+    """Encode a chunk of the `kvs` of a `RangeResponse`."""
     return encode_range(b"", RangeResult(0, pairs, False, 0))

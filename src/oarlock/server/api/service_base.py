@@ -1,4 +1,4 @@
-"""The base class of the etcd services, with the parts of the member that all of them use."""
+"""The base class of the etcd services, and the components that they share."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from oarlock.server.kv import Store
 
 
 class ServiceContext(NamedTuple):
-    """The parts of a member that all its etcd services share, such as the store and the replica."""
+    """The components of a member that all its etcd services share, such as the store and the replica."""
 
     store: Store
     replica: ReplicaPort

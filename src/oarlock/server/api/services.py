@@ -64,13 +64,13 @@ def register_services(
     """Serve the etcd v3 API of this member on `server`.
 
     Args:
-        log: the storage of the replica's log; puts are refused while it has no space.
-        hub: tells watchers about changes. Pass one to keep access to it.
-        comparison: checks this member's data for corruption. Pass one to keep access to it.
-        store_check: compares this member's data with the others' all the time. None: that is not done.
+        log: the storage of the replica's log; puts are rejected while it has no space.
+        hub: delivers changes to watchers. Created if not given.
+        comparison: etcd's optional corruption check. Created if not given.
+        store_check: the online consistency check; None disables it.
 
     Returns:
-        the member's background work, to be run as a task while it serves.
+        A coroutine function that runs the member's background tasks while it serves.
 
     Raises:
         UsageError: the token settings in `auth` are invalid.
@@ -100,7 +100,7 @@ def register_services(
     server.put_in_front(gate.unary, gate.stream)
     server.admit = gate.admit
     LeaderWatch(replica, limits.leaderless).register(server)
-    HealthService().register(server)  # after the gate, so not checked by it: probes have no login
+    HealthService().register(server)  # registered after the interceptors: probes are anonymous
 
     async def upkeep() -> None:
         async with asyncio.TaskGroup() as chores:
@@ -123,7 +123,7 @@ def register_services(
 def _tokens(auth: AuthSettings, store: Store, replica: ReplicaPort, limits: Limits) -> TokenKind:
     kind, _, options = auth.tokens.partition(",")
     if kind == "jwt":
-        from oarlock.server.api.access.jwt_tokens import JwtTokens  # loads slowly, and few members need it
+        from oarlock.server.api.access.jwt_tokens import JwtTokens  # slow to import, and rarely needed
 
         return JwtTokens(store, options)
     if kind != "simple" or options:

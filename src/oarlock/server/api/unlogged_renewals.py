@@ -1,20 +1,21 @@
-"""Renews leases in the memory of the leader, without the log (`--unlogged-renewals`).
+"""Renews leases in the leader's memory, without the log (`--unlogged-renewals`).
 
-The leader answers a renewal as it answers a linearizable read: a quorum confirms, in a round that begins
-after the renewal arrived, that this member still leads. So the log has each lease's deadline as of its last
-*logged* renewal, and only the leader knows the later ones. These rules prevent that a lease ends too early:
+The leader handles a renewal like a linearizable read: a quorum confirms its leadership in a round that starts
+after the renewal arrived. The log thus has each lease's deadline as of its last *logged* renewal, and only
+the leader knows the later ones. These rules keep a lease from expiring early:
 
-- **Full time.** A leader begins its term by logging the time. Whatever earlier leaders have renewed, they did
-  that before. So each lease has its full TTL from then on.
-- **One term.** A lease only ends by a command in the log, and only the leader that decided it logs this
-  command, in the term in which it decided.
-- **No overtaking.** While such a command is in progress, renewals of its leases are logged, and so follow it.
-- **The log's time.** The leader compares deadlines with the time of an entry in the log. Its own clock may
-  have counted a pause in which the cluster had no leader.
-- **Everybody knows.** Any member may lead next. If one of them does not follow these rules or is not
-  connected, the leader logs all deadlines that only it knows, and all further renewals.
+- **Full TTL.** A leader starts its term by logging the time. All renewals by earlier leaders precede that
+  entry, so each lease gets its full TTL from then on.
+- **One term.** A lease only expires through a command in the log, which the leader may only log in the term
+  in which it found the lease expired.
+- **No overtaking.** While such a command is in flight, renewals of its leases are logged, and are thus
+  ordered after it.
+- **Log time.** The leader compares deadlines with the timestamp of a log entry, because its own clock may
+  include a period without a leader.
+- **All members agree.** Any member may become the next leader. If one is disconnected or does not follow
+  these rules, the leader logs all in-memory deadlines, and all further renewals.
 
-`docs/internals/leases.md` explains why these rules are enough.
+`docs/internals/leases.md` explains why these rules are sufficient.
 """
 
 from __future__ import annotations
@@ -35,25 +36,25 @@ from oarlock.server.kv.lease_table import BEGINNING, Lease
 _log = logging.getLogger("oarlock.etcd")
 
 LOOK_SECONDS = 0.25
-"""Time between checks for expired leases: how long a lease may outlive its TTL."""
+"""Poll interval for expired leases, and thus how long a lease may outlive its TTL."""
 EXPIRE_MAX = 200
-"""Expired leases in one command: some 5 ms of work for each member."""
+"""Expired leases in one command: about 5 ms of work for each member."""
 BATCH_MAX = 10_000
-"""Leases that are renewed or looked at together: some 10 ms of work."""
+"""Leases that are renewed or scanned per batch: about 10 ms of work."""
 STAMP_SECONDS = 10.0
-"""How often the time is logged, at least, while there are leases. A starting member knows no later time: if
-all members restarted, each lease would live that much longer."""
+"""Maximum interval between log timestamps while leases exist. After a restart of all members, the clock
+resumes from the last timestamp, which extends each lease by up to this interval."""
 NO_LEASE = 0
-"""Renewing it changes nothing, and tells the time."""
+"""A lease ID whose renewal is a no-op that returns the cluster time."""
 _FOREVER = (1 << 64) - 1
 
 OnRenewed = Callable[[Sequence[int | None], BaseException | None], None]
-"""Receives the TTL of each lease in seconds, or an error. 0: there is no such lease; None: this renewal has
+"""Receives each lease's TTL in seconds, or an error. 0 means no such lease; None means that the renewal has
 to be logged."""
 
 
 class UnloggedRenewals:
-    """The leases of one member while it leads: renews them in memory, and ends those that have expired.
+    """Renews leases in memory, and revokes expired ones, while this member is the leader.
 
     Args:
         timeout: seconds until a command times out.
@@ -64,27 +65,27 @@ class UnloggedRenewals:
         self._replica = replica
         self._timeout = timeout
         self._term = 0
-        """The latest term in which this member has led and logged the time."""
+        """The latest term in which this member was the leader and logged the time."""
         self._since = 0
-        """That time, in ms on the cluster's clock."""
+        """The first cluster time that this member logged in `_term`, in ms."""
         self._renewed: dict[int, int] = {}
         """Lease → the time of its last renewal in memory."""
         self._ending: frozenset[int] = frozenset()
-        """Leases that a command in progress may end."""
+        """Leases that an `Expire` command in flight may revoke."""
         self._all_logged = False
         """Whether the log has every deadline."""
         self._timetable: list[tuple[int, int]] = []
-        """A heap of leases, each with a time before which it cannot expire. The others have not come up in
-        the store's table `due` yet."""
+        """A heap of (earliest possible expiry, lease ID). Leases that are not in it have not yet come due in
+        the store's `due` table."""
         self._filed = BEGINNING
-        """The last entry that was taken over from that table."""
+        """The last entry that was copied from the `due` table."""
         self._logged_at = 0
         """When this member last logged the time, in ms."""
 
     # ---- Renewing
 
     def renew(self, lease_ids: Sequence[int], on_done: OnRenewed, timeout: float) -> None:
-        """Renew leases, as far as they need not be logged. `on_done` is called exactly once."""
+        """Renew the leases whose renewal need not be logged. `on_done` is called exactly once."""
         term = self._term_here()
         if term:
             self._replica.read_barrier(partial(self._confirmed, term, lease_ids, on_done), timeout)
@@ -93,17 +94,17 @@ class UnloggedRenewals:
 
     @property
     def _leads(self) -> bool:
-        """Whether this member leads, and has begun to renew leases in this term."""
+        """Whether this member is the leader, and has logged the time in this term."""
         return self._replica.leader_id == self._replica.node_id and self._replica.term == self._term
 
     def _term_here(self) -> int:
-        """The term in which this member may renew leases in memory now; 0: none."""
+        """The current term if this member may renew leases in memory, or 0."""
         return self._term if self._leads and self._replica.all_renew_unlogged else 0
 
     def _confirmed(
         self, term: int, lease_ids: Sequence[int], on_done: OnRenewed, error: BaseException | None
     ) -> None:
-        """Renew leases after a quorum has confirmed this member, in `term` unless it has ended meanwhile."""
+        """Renew leases after a quorum has confirmed the leadership, if the term is still `term`."""
         if error is not None:
             on_done((), error)
         elif self._term_here() != term:
@@ -125,20 +126,20 @@ class UnloggedRenewals:
         return ttls
 
     def deadline(self, lease: Lease) -> int:
-        """When a lease expires, as far as this member knows: the leader knows the latest renewals."""
+        """A lease's deadline as known to this member. Only the leader knows the latest renewals."""
         return self._deadline(lease) if self._leads else lease.deadline
 
     # ---- Expiry
 
     async def run(self) -> None:
-        """End expired leases while this member leads. Runs until cancelled."""
+        """Revoke expired leases while this member is the leader. Runs until cancelled."""
         while True:
             await asyncio.sleep(LOOK_SECONDS)
             try:
                 if self._replica.leader_id == self._replica.node_id:
                     await self._look(self._replica.term)
             except RequestError as error:
-                _log.debug("could not end the expired leases yet: %s", error)
+                _log.debug("could not revoke the expired leases yet: %s", error)
 
     async def _look(self, term: int) -> None:
         if term != self._term:
@@ -147,7 +148,7 @@ class UnloggedRenewals:
             await self._log_deadlines(term)
         while self._may_have_expired(self._replica.cluster_time):
             now = await self._now(term)
-            # What this member logged before is applied by now, so no other lease is ending.
+            # This member's earlier commands have been applied by now, so no other `Expire` is in flight.
             expired = self._expired(now, EXPIRE_MAX)
             self._ending = frozenset(expired)
             if not expired:
@@ -158,13 +159,13 @@ class UnloggedRenewals:
             await self._now(term)
 
     def _begin(self, term: int, now: int) -> None:
-        """Begin a term, whose time was logged for the first time."""
+        """Reset the state for a new term, whose first logged time is `now`."""
         self._term, self._since = term, now
         self._renewed, self._ending, self._all_logged = {}, frozenset(), False
         self._timetable, self._filed = [], BEGINNING
 
     def _deadline(self, lease: Lease) -> int:
-        """When a lease expires, on the leader."""
+        """A lease's deadline on the leader, including renewals in memory."""
         return max(lease.deadline, self._renewed.get(lease.id, self._since) + 1000 * lease.ttl)
 
     def _may_have_expired(self, time: int) -> bool:
@@ -172,7 +173,7 @@ class UnloggedRenewals:
         return bool(self._expired(time, 1) or self._store.leases.filed(self._filed, time, 1))
 
     def _expired(self, time: int, at_most: int) -> list[int]:
-        """Leases that have expired at `time`. They stay in the timetable until they are gone."""
+        """Leases that have expired at `time`. They stay in the heap until they are revoked."""
         leases, timetable = self._store.leases, self._timetable
         expired: list[int] = []
         while timetable and timetable[0][0] <= time and len(expired) < at_most:
@@ -200,7 +201,7 @@ class UnloggedRenewals:
         return result.time
 
     async def _log_deadlines(self, term: int) -> None:
-        """Renew all leases in the log whose deadline there is too early."""
+        """Log a renewal for every lease whose logged deadline is earlier than the one in memory."""
         self._all_logged = True
         place = BEGINNING
         while some := self._store.leases.filed(place, _FOREVER, BATCH_MAX):

@@ -1,4 +1,4 @@
-"""The Watch service, which tells clients about changes of keys.
+"""The Watch service, which streams key changes to clients.
 
 `oarlock.server.api.watching.hub` delivers the changes. This module handles requests and encodes responses. An
 event is encoded only once for all watches with the same keys and options.
@@ -23,18 +23,18 @@ from oarlock.server.kv.protobuf import varint
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
 EMPTY_RANGE = "mvcc: watcher range is empty"
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
-"""Cancel reasons of etcd."""
+"""etcd's cancel reasons."""
 
 TOO_MANY = "too many watches on this member"
 """A cancel reason that etcd does not have."""
 
 WATCHES_BYTES_MAX = 256 << 20
-"""Memory for the watches of all clients: enough for some 200,000 with keys of usual length."""
+"""Memory limit for the watches of all clients: about 200,000 watches with typical keys."""
 _WATCH_BYTES = 1024
 """Memory that a watch takes in addition to its keys."""
 
 ALL_WATCHES = -1
-"""The watch ID of a response that concerns every watch of the stream, or none that exists."""
+"""The watch ID of a response that applies to all watches of the stream, or to a rejected one."""
 
 _WATCH_ID = b"\x10"
 _FRAGMENT = b"\x38\x01"
@@ -51,7 +51,7 @@ class WatchService:
         self.headers = headers
         self.limits = limits
         self.held = 0
-        """Bytes taken by the watches of all clients."""
+        """Memory used by the watches of all clients, in bytes."""
 
     def register(self, server: Server) -> None:
         server.add_stream("/etcdserverpb.Watch/Watch", self.watch)
@@ -62,7 +62,7 @@ class WatchService:
             async for message in stream.messages():
                 client.handle(parsed(rpc_pb2.WatchRequest, message))
                 await stream.drain()
-            await stream.wait_closed()  # the client sends no more requests, but still wants events
+            await stream.wait_closed()  # the client has half-closed, but still wants events
         finally:
             client.leave()
 
@@ -89,7 +89,7 @@ class _Watch(Watcher):
 
     @property
     def size(self) -> int:
-        """Bytes that the watch takes."""
+        """The watch's memory use in bytes."""
         return _WATCH_BYTES + 2 * (len(self.interest.key) + len(self.interest.range_end))
 
     def tell(self, batch: Batch) -> None:
@@ -120,7 +120,7 @@ class _Client:
         self._watches: dict[int, _Watch] = {}
         self._next_id = 0
         self._progress_due = False
-        # A random interval for each stream: after a restart of the member, many clients connect at once.
+        # Jitter the interval per stream, because many clients reconnect together after a restart.
         self._interval = service.limits.progress_interval * random.uniform(1.0, 1.1)
         self._timer: asyncio.TimerHandle | None = None
 
@@ -139,7 +139,7 @@ class _Client:
         self.stream.write(response.SerializeToString())
 
     def leave(self) -> None:
-        """Remove the stream's watches after the client has gone."""
+        """Remove the stream's watches after the client has disconnected."""
         if self._timer is not None:
             self._timer.cancel()
         for watch in self._watches.values():
@@ -179,7 +179,7 @@ class _Client:
             self._schedule_notices()
 
     def _refusal(self, watch_id: int, interest: WatchFilter) -> str:
-        """Why such a watch is refused; empty if it is not."""
+        """The cancel reason if such a watch must be rejected, or an empty string."""
         if interest.range_end not in (b"", NO_END) and interest.key >= interest.range_end:
             return EMPTY_RANGE
         if watch_id and watch_id in self._watches:
@@ -203,9 +203,10 @@ class _Client:
     # ---- Progress
 
     def _tell_progress(self) -> None:
-        """Answer a progress request once all watches of the stream know every change up to that revision.
+        """Respond to a progress request once all watches of the stream are synced.
 
-        As in etcd, there is no answer if a watch starts later: its client would go back in time.
+        As in etcd, there is no response if a watch starts at a future revision: its client would resume too
+        early.
         """
         if self._progress_due and not self._hub.is_behind(self):
             self._progress_due = False
@@ -244,7 +245,7 @@ class _Client:
 
 
 def _fragments(events: list[bytes], size: int) -> list[tuple[bytes, bool]]:
-    """Join `events` into parts of up to `size` bytes or one event; each with whether it is the last."""
+    """Group `events` into fragments of up to `size` bytes or one event. Return (fragment, is last) pairs."""
     parts: list[list[bytes]] = [[]]
     room = size
     for event in events:

@@ -1,4 +1,4 @@
-"""Bounds the memory of large reads: only their first pairs are loaded, and the others as they are sent."""
+"""Bounds the memory of large reads: the first key-value pairs are loaded, and the rest are streamed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oarlock.server.kv.scan import Index
 
 
 class ReadBudget:
-    """The bytes of pairs that all ranges of one request may still load, and may still return."""
+    """The remaining bytes that the ranges of one request may load into memory, and may return."""
 
     def __init__(self, memory: int, answer: float) -> None:
         self._memory = memory
@@ -19,7 +19,7 @@ class ReadBudget:
     def take(
         self, index: Index, entries: Sequence[bytes], at: int
     ) -> tuple[list[bytes], LazyPairs | None, int]:
-        """Return the first pairs of a range, the further ones, and how many of both fit into the answer."""
+        """Return the loaded key-value pairs, the lazy remainder, and how many fit into the response."""
         loaded: list[bytes] = []
         taken = unread_size = 0
         for entry in entries:

@@ -1,12 +1,11 @@
-"""Commands in the replicated log: one byte for the kind of request, followed by the request.
+"""Commands in the Raft log: a type byte followed by the request.
 
-Most commands contain a client's request, as the bytes that the client sent. Members create the other
-commands, for example to end expired leases. The classes of these commands are defined here.
-`oarlock.server.kv.apply` applies all commands.
+Most commands contain a client's request exactly as it was sent. The others are internal, such as the one that
+expires leases, and are defined here. `oarlock.server.kv.apply` applies all commands.
 
-While access control is on, a client's command has a signature in front of these two parts (`sign`): the
-user's name, and the auth revision (`oarlock.server.kv.auth.tables`) at which a member identified the user.
-The signature is not cryptographic, because members trust each other.
+While auth is enabled, a client's command is prefixed with a signature (`sign`): the user's name, and the auth
+revision (`oarlock.server.kv.auth.tables`) at which a member authenticated the user. The signature is not
+cryptographic, because members trust each other.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ ROLE_ADD = b"\x1a"
 ROLE_DELETE = b"\x1b"
 ROLE_GRANT_PERMISSION = b"\x1c"
 ROLE_REVOKE_PERMISSION = b"\x1d"
-"""These values are stored on disk: they never change their meaning."""
+"""The type bytes are stored on disk, and must never change."""
 
 
 class KeepAlive(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -58,24 +57,24 @@ class KeepAlive(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Expire(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A command that checks the given leases, and ends the expired ones."""
+    """A command that revokes those of the given leases that have expired."""
 
     ids: tuple[int, ...]
 
 
 class GrantToken(msgspec.Struct, frozen=True, array_like=True):
-    """A command that logs in a user whose password was correct."""
+    """A command that issues a token to a user whose password was verified."""
 
     user: str
     token: str
     lifetime: int
     """In milliseconds."""
     revision: int
-    """The auth revision at which the password was compared."""
+    """The auth revision at which the password was verified."""
 
 
 class RenewToken(msgspec.Struct, frozen=True, array_like=True):
-    """A command that extends the lifetime of a login token in use."""
+    """A command that extends the TTL of an auth token."""
 
     token: str
     lifetime: int
@@ -111,7 +110,7 @@ _signature = struct.Struct(">cQI")
 
 
 def sign(name: str, revision: int) -> bytes:
-    """The signature for a command of user `name`, who was identified at this auth revision."""
+    """The signature for a command of user `name`, who was authenticated at this auth revision."""
     encoded = name.encode()
     return _signature.pack(SIGNED, revision, len(encoded)) + encoded
 

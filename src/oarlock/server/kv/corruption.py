@@ -1,4 +1,4 @@
-"""Recognizes the errors that a damaged store causes, such as a flipped bit in its file."""
+"""The exceptions that a corrupt store can raise, for example after a bit flip in its file."""
 
 from __future__ import annotations
 
@@ -19,4 +19,4 @@ DAMAGE = (
     DecodeError,
     struct.error,
 )
-"""LMDB checks only a part of what it reads. So the damage may appear when a record is decoded."""
+"""LMDB validates only part of what it reads, so corruption may first surface when a record is decoded."""

@@ -10,11 +10,11 @@ from oarlock.errors import RequestError, StorageError
 
 
 class StoreDamaged(StorageError):
-    """A member's key-value store is damaged, or differs from the others'. The member rebuilds it."""
+    """A member's key-value store is corrupt, or has diverged from its peers'. The member rebuilds it."""
 
 
 class KvError(RequestError):
-    """The key-value store refused a request. Nothing was changed."""
+    """The key-value store rejected a request. Nothing was changed."""
 
 
 class KeyNotProvided(KvError):
@@ -46,7 +46,7 @@ class LeaseProvided(KvError):
 
 
 class LeaseNotFound(KvError):
-    """A request names a lease that does not exist. Attributes: lease_id."""
+    """A request refers to a lease that does not exist. Attributes: lease_id."""
 
     def __init__(self, lease_id: int) -> None:
         self.lease_id = lease_id
@@ -83,7 +83,7 @@ class InvalidSortOption(KvError):
 
 
 class FutureRevision(KvError):
-    """A request names a revision that does not exist yet.
+    """A request refers to a revision that does not exist yet.
 
     Attributes:
         revision: the requested revision.
@@ -97,7 +97,7 @@ class FutureRevision(KvError):
 
 
 class Compacted(KvError):
-    """A request names a revision that was compacted.
+    """A request refers to a compacted revision.
 
     Attributes:
         revision: the requested revision.
@@ -111,17 +111,17 @@ class Compacted(KvError):
 
 
 class NoSpace(KvError):
-    """A member is out of space, so requests that would store data are refused."""
+    """The NOSPACE alarm is active, so requests that add data are rejected."""
 
     def __init__(self) -> None:
         super().__init__("a member of the cluster is out of space: compact, or raise the quota")
 
 
 class Corrupt(KvError):
-    """The members' data differs, so all changes are refused until the alarm CORRUPT is disarmed."""
+    """The members have diverged, so all writes are rejected until the CORRUPT alarm is disarmed."""
 
     def __init__(self) -> None:
-        super().__init__("the data of the cluster's members differs")
+        super().__init__("the members' data has diverged")
 
 
 class MalformedCommand(KvError):

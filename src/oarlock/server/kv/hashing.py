@@ -4,7 +4,7 @@ The hash is the CRC-32C of every record's key and value, in the layout of etcd 3
 records, and each member removes them at its own pace. The hash skips all hidden records, so the members'
 hashes agree.
 
-Hashing a large store takes seconds, so it is read in pieces. Between two pieces, other threads can read the
+Hashing a large store takes seconds, so it is read in chunks. Between chunks, other threads can read the
 store, and its file can grow.
 """
 
@@ -33,14 +33,14 @@ if TYPE_CHECKING:
 
 _PIECE_BYTES = 8 << 20
 _RECORD_BYTES = 1 << 10
-"""Bytes that a record counts in addition to its own, so that a piece takes some milliseconds."""
+"""Overhead charged per record, so that a chunk takes a few milliseconds."""
 
 _etcd_key = struct.Struct(">QcQ").pack
-"""A record's key in etcd's file; a deletion's key has a "t" after it."""
+"""A record's key in etcd's file; a tombstone's key has a "t" suffix."""
 
 
 class Hasher:
-    """Calculates the hash of a store's history, piece by piece.
+    """Computes the hash of a store's history incrementally.
 
     Args:
         revision: the last revision to include; at least `compacted`.
@@ -55,7 +55,7 @@ class Hasher:
         self._visible_at = newest_at(revision)
 
     def read_on(self, txn: lmdb.Transaction[bytes], tables: Tables) -> bool:
-        """Read another piece. Returns whether more follow."""
+        """Hash the next chunk. Return whether more remain."""
         begins = self._next == revision_key(0, 0)
         if begins and self.compacted > 0 and not self._any_key(txn, tables):
             # If no key is left at that revision, etcd hashes the records that existed when it compacted.
@@ -91,7 +91,7 @@ class Hasher:
         return found and record_key(index.value()) == revision
 
     def _any_key(self, txn: lmdb.Transaction[bytes], tables: Tables) -> bool:
-        """Whether any key exists at that revision."""
+        """Whether any key exists at the requested revision."""
         with txn.cursor(tables.index) as walk, txn.cursor(tables.index) as probe:
             return any(
                 probe.set_range_dup(stored, self._visible_at) and probe.value()[VERSION_AT:] != NO_VERSION

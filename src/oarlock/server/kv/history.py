@@ -1,7 +1,7 @@
-"""The changes of keys that watchers receive, as records of the store's table `revisions`.
+"""The key changes that watchers receive, as records of the `revisions` table.
 
-`News` is a list of such records in the order of their revisions. Most watchers get changes as soon as
-they are applied. For watchers that are behind, the records are read from the table.
+`News` is a list of such records in revision order. Synced watchers receive changes as they are applied;
+unsynced watchers read them from the table.
 """
 
 from __future__ import annotations
@@ -12,26 +12,26 @@ from typing import Protocol
 from oarlock.server.kv.records import DELETION_TAG, key_span
 
 News = list[tuple[bytes, bytes]]
-"""(Key in `revisions`, encoded `KeyValue`) of each change. It always contains whole revisions."""
+"""(Key in `revisions`, encoded `KeyValue`) of each change. A revision is never split."""
 
 revision_of = struct.Struct(">Q").unpack_from
-"""The main revision, from the first bytes of a record's key; as a tuple of one."""
+"""Unpacks the main revision from a record's key, as a 1-tuple."""
 
 
 class Observer(Protocol):
-    """An observer of a store, which gets the changes as soon as they are applied.
+    """Receives a store's changes as they are applied.
 
-    Its methods are called on the event loop's thread.
+    The methods are called on the event loop's thread.
     """
 
     def changed(self, news: News) -> None:
-        """A batch was applied, with these changes."""
+        """Called after a batch is applied, with its changes."""
 
     def replaced(self) -> None:
-        """The store jumped to another revision, without `changed` being called for what lies in between."""
+        """Called when the store jumps to another revision without reporting the changes in between."""
 
 
 def parse(record: bytes) -> tuple[bytes, bool]:
-    """The key of an encoded `KeyValue`, and whether it is a deletion."""
+    """The key of an encoded `KeyValue`, and whether it is a tombstone."""
     start, end = key_span(record)
     return record[start:end], record[end] == DELETION_TAG

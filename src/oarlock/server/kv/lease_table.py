@@ -1,17 +1,17 @@
 """Stores the leases: which exist, when they expire, and which keys are attached to them.
 
-`oarlock.server.kv.apply.leases` decides whether a lease has expired, and ends it.
+`oarlock.server.kv.apply.leases` decides whether a lease has expired, and revokes it.
 
 Three LMDB tables hold the leases:
 
 - `leases`: ID (8 bytes, big-endian) → TTL in seconds, deadline, and the lease's time in `due`.
 - `attached`: ID → the keys that are attached to the lease, as LMDB's sorted duplicates. `Writer` updates them
   when it puts or deletes a key.
-- `due`: when each lease has to be checked next, as (time, ID) in the order of time.
+- `due`: when each lease has to be checked next, as (time, ID) in time order.
 
-Times are those of the commands in the log (`Command.time`), in milliseconds. A renewal changes the deadline,
-but not the entry in `due`. When the time of that entry has come, the lease is checked. If it was renewed, the
-entry moves to the new deadline; otherwise, the lease ends. So a renewal writes only one record.
+Times are on the cluster clock (`Command.time`), in milliseconds. A renewal updates the deadline but not the
+entry in `due`, so it writes only one record. When the entry comes due, it is moved to the new deadline if the
+lease was renewed; otherwise the lease expires.
 """
 
 from __future__ import annotations
@@ -45,13 +45,13 @@ BEGINNING: Place = (0, 0)
 
 
 class Lease(msgspec.Struct, frozen=True, gc=False):
-    """A lease, as stored: its ID, time to live and expiry."""
+    """A stored lease: its ID, TTL and deadline."""
 
     id: int
     ttl: int
-    """Seconds that the lease lives after each renewal."""
+    """The time to live after each renewal, in seconds."""
     deadline: int
-    """When it expires, by the cluster's clock. It exists, with its keys, until a command ends it."""
+    """The expiry time on the cluster clock. The lease and its keys exist until a command revokes it."""
 
 
 class Leases:
@@ -90,7 +90,7 @@ class Leases:
         return sorted(found, key=lambda lease: (lease.deadline, lease.id))
 
     def pairs(self, lease_id: int) -> list[tuple[bytes, bytes]]:
-        """The pairs with this lease in key order, as (stored key, entry) of `index`."""
+        """The keys attached to a lease, in key order, as (stored key, index entry)."""
         with self._txn.cursor(self._attached) as cursor:
             stored = list(cursor.iternext_dup()) if cursor.set_key(pack_id(lease_id)) else []
         found = [(key, self._txn.get(key, b"", self._tables.index)) for key in stored]
@@ -99,7 +99,7 @@ class Leases:
         return found
 
     def count(self, lease_id: int) -> int:
-        """The number of pairs with this lease."""
+        """The number of keys attached to a lease."""
         with self._txn.cursor(self._attached) as cursor:
             return cursor.count() if cursor.set_key(pack_id(lease_id)) else 0
 
@@ -111,7 +111,7 @@ class Leases:
         return [lease_id for _, lease_id in self.filed(BEGINNING, time, at_most)]
 
     def filed(self, after: Place, time: int, at_most: int) -> list[Place]:
-        """The entries in `due` up to `time`, without those up to `after`."""
+        """The entries in `due` after `after`, up to `time`."""
         found: list[Place] = []
         with self._txn.cursor(self._due) as cursor:
             if not cursor.set_range(_due.pack(*after)):
@@ -125,7 +125,7 @@ class Leases:
         return found
 
     def any(self) -> bool:
-        """Whether there are leases."""
+        """Whether any lease exists."""
         with self._txn.cursor(self._leases) as cursor:
             return cursor.first()
 
@@ -139,7 +139,7 @@ class Leases:
 
     def renew(self, lease_ids: Iterable[int], time: int) -> list[int]:
         """Renew leases. Returns the TTL of each in seconds, 0 for one that does not exist."""
-        cursor = self._txn.cursor(self._leases)  # it stays at each lease, so the put needs no second search
+        cursor = self._txn.cursor(self._leases)  # get positions it, so put needs no second lookup
         get, put = cursor.get, cursor.put
         ttls = []
         for lease_id in lease_ids:
@@ -154,7 +154,7 @@ class Leases:
         return ttls
 
     def refile(self, lease_id: int) -> None:
-        """Move the entry in `due` to the current deadline, because the lease was renewed meanwhile."""
+        """Move a renewed lease's entry in `due` to its current deadline."""
         ttl, deadline, filed = _record.unpack(self._found(lease_id))
         self._txn.delete(_due.pack(filed, lease_id), db=self._due)
         self._txn.put(_due.pack(deadline, lease_id), b"", db=self._due)
@@ -167,14 +167,14 @@ class Leases:
         self._txn.delete(pack_id(lease_id), db=self._leases)
 
     def attach(self, lease_id: int, stored: bytes) -> None:
-        """Attach a live pair, given by its stored key, to the lease."""
+        """Attach a live key, in its stored form, to a lease."""
         self._txn.put(pack_id(lease_id), stored, db=self._attached)
 
     def detach(self, lease_id: int, stored: bytes) -> None:
-        """Detach a pair from the lease: it has another one now, or was deleted."""
+        """Detach a key that was deleted or moved to another lease."""
         self._txn.delete(pack_id(lease_id), stored, db=self._attached)
 
     def _found(self, lease_id: int) -> bytes:
         found = self._txn.get(pack_id(lease_id), b"", self._leases)
-        invariant(found != b"", "only a lease that exists is changed")
+        invariant(found != b"", "the lease must exist")
         return found

@@ -1,7 +1,7 @@
-"""Encodes and recognizes the simplest parts of protobuf messages.
+"""Minimal protobuf encoding and matching for the hot paths.
 
-The protobuf library takes longer to create a message and to read its fields than the store takes for a put.
-So records and frequent answers are put together from bytes, and the usual requests are recognized by theirs.
+Creating a message and reading its fields with the protobuf library costs more than a put in the store.
+Records and common responses are therefore assembled from bytes, and common requests are matched as bytes.
 Everything else goes through the library.
 """
 
@@ -10,9 +10,9 @@ from __future__ import annotations
 _BITS = 14
 _LIMIT = 1 << _BITS
 _LAST = [b"%c" % n for n in range(0x80)] + [b"%c%c" % (n & 0x7F | 0x80, n >> 7) for n in range(0x80, _LIMIT)]
-"""The varints of one or two bytes. Each byte has seven bits of the number, and one that says "more"."""
+"""All one- and two-byte varints. Each byte has seven value bits and a continuation bit."""
 _MORE = [b"%c%c" % (n & 0x7F | 0x80, n >> 7 | 0x80) for n in range(_LIMIT)]
-"""The first two bytes of longer ones."""
+"""The first two bytes of longer varints."""
 UINT64 = (1 << 64) - 1
 """A mask that turns an int64 into the number that its varint holds."""
 

@@ -1,4 +1,4 @@
-"""Answers range requests: filters, order, limit and count, as defined by etcd.
+"""Serves range requests: filters, order, limit and count, as defined by etcd.
 
 `count` is the number of keys in the range, before filters and limit. The index has the keys, so no record is
 read to count them. In key order and without filters, only the returned records are read. Otherwise, all
@@ -29,11 +29,11 @@ _TARGETS: dict[int, Callable[[kv_pb2.KeyValue], Any]] = {
 }
 _ORDERS = frozenset(_Request.SortOrder.values())
 _SMALL_BYTES = 512
-"""Size of a pair whose value takes less memory than its decoded form does anyway."""
+"""Below this record size, the value takes less memory than the decoded message's overhead."""
 
 
 def check_range(request: rpc_pb2.RangeRequest) -> None:
-    """Raise the errors that do not depend on the state: `KeyNotProvided`, `InvalidSortOption`."""
+    """Validate a range request without looking at the store. Raises `KeyNotProvided`, `InvalidSortOption`."""
     if not request.key:
         raise KeyNotProvided
     if request.sort_order not in _ORDERS or request.sort_target not in _TARGETS:
@@ -50,15 +50,15 @@ def read(
     answer_max: int = 0,
     budget: ReadBudget | None = None,
 ) -> RangeResult:
-    """Answer `request` from `index`.
+    """Serve `request` from `index`.
 
     Args:
-        revision: the store's. The caller has checked the requested revision against it.
+        revision: the store's current revision. The caller has checked the requested revision against it.
         at_most: maximum number of keys in the range; 0: no limit.
         bytes_max: maximum size of the pairs that are read; 0: no limit.
         answer_max: maximum size of the pairs that are returned in memory; 0: no limit.
-        budget: lets pairs stay in the store, unless the request is for keys only or sorts by value. A range
-            with a limit that exceeds the budget is shortened.
+        budget: allows key-value pairs to be loaded lazily, unless the request is keys-only or sorts by value.
+            If the request has a limit, a result that exceeds the budget is truncated.
 
     Raises:
         KvError: KeyNotProvided, InvalidSortOption.
@@ -97,7 +97,7 @@ def read(
             raise TooManyKeys
         return RangeResult(revision, kvs, taken < len(entries), count, unread)
     if filtered or ordered or request.keys_only:
-        # These may be all pairs of the store, so only the ones that are kept stay in memory.
+        # The range may cover the whole store, so only the matching records stay in memory.
         records = index.records(entries, bytes_max) if bytes_max else map(index.record, entries)
         bare = request.keys_only and request.sort_target != _Request.VALUE
         pairs = _decode_kept(request, records, filtered, answer_max, bare=bare)
@@ -116,9 +116,9 @@ def read(
 def _decode_kept(
     request: rpc_pb2.RangeRequest, records: Iterable[bytes], filtered: bool, bytes_max: int, *, bare: bool
 ) -> list[kv_pb2.KeyValue]:
-    """Decode the pairs that belong to the answer, without their values if `bare`.
+    """Decode the key-value pairs that pass the filters, without their values if `bare`.
 
-    With a limit the list may grow beyond it, but not beyond `bytes_max`: then the excess is dropped.
+    The list may exceed the request's limit; it is trimmed to the limit when it reaches `bytes_max`.
     """
     pairs, size = [], 0
     for record in records:
@@ -127,7 +127,7 @@ def _decode_kept(
             continue
         if bare:
             pair.value = b""
-            if len(record) > _SMALL_BYTES:  # a message keeps the memory of every value that it ever had
+            if len(record) > _SMALL_BYTES:  # clearing a field does not free its memory
                 pair = _decode(pair.SerializeToString())
         pairs.append(pair)
         if bytes_max:
@@ -143,7 +143,7 @@ def _decode_kept(
 
 
 def _passes(request: rpc_pb2.RangeRequest, pair: kv_pb2.KeyValue) -> bool:
-    """Whether `pair` is within all bounds. A bound of 0 does not count."""
+    """Whether `pair` is within all bounds. A bound of 0 is ignored."""
     return not (
         (request.max_mod_revision and pair.mod_revision > request.max_mod_revision)
         or (request.min_mod_revision and pair.mod_revision < request.min_mod_revision)

@@ -36,20 +36,20 @@ from oarlock.server.kv.scan import Index
 from oarlock.server.kv.slices import LACKS_REVISIONS, Slice, hash_slice
 
 ANSWERS_BYTES_MAX = 256 << 20
-"""Limit of the pairs that one read returns in memory, which takes four times as much while it is encoded and
-sent. It is also the limit of one batch of commands: twice that of a single command. A batch may have
-thousands of them, also when a starting member replays the log, and every member has to survive it."""
+"""Limit on the key-value bytes that one read holds in memory; encoding and sending takes four times as much.
+Also the limit for one batch of commands (twice that of a single command), because a batch may have thousands
+of commands, for example during log replay, and no member may run out of memory."""
 PIECE_BYTES = 256 << 10
-"""Pairs that `read_on` returns at a time, plus the one that exceeds this size."""
+"""Bytes that `read_on` yields at a time, plus the key-value pair that crosses this limit."""
 PIECE_PAIRS = 1_000
-"""The most pairs that `read_on` returns at a time: they take about a millisecond."""
+"""Maximum key-value pairs that `read_on` yields at a time, which takes about a millisecond."""
 
 Result = TypeVar("Result")
 P = ParamSpec("P")
 
 
 def _reports_damage(read: Callable[Concatenate[ReadableFile, P], Result]) -> Callable[..., Result]:
-    """Let a reading method call `on_damage` if it finds that the store is damaged."""
+    """Decorate a read method to call `on_damage` when it detects corruption."""
 
     @wraps(read)
     def reading(self: ReadableFile, *args: P.args, **kwargs: P.kwargs) -> Result:
@@ -63,7 +63,7 @@ def _reports_damage(read: Callable[Concatenate[ReadableFile, P], Result]) -> Cal
 
 
 class ReadableFile(MappedFile):
-    """The store's file with everything that reads it. The base class of `Store`, which also writes."""
+    """The read side of a store. The base class of `Store`, which adds writes."""
 
     revision: int
     """The main revision: counts the changes, starting at `state.FIRST_REVISION`."""
@@ -73,15 +73,15 @@ class ReadableFile(MappedFile):
     def __init__(self, path: Path) -> None:
         super().__init__(path)
         self.on_damage: Callable[[Exception], None] = lambda error: None
-        """Called, in any thread, with an error that shows that the store is damaged."""
+        """Called, in any thread, with an error that indicates corruption."""
         self.unremovable = ""
-        """The damage that keeps compacted history from being removed."""
+        """The corruption error that blocks the removal of compacted history, if any."""
         self._kept: list[int] = []
-        """The `compact_revision` at the start of each read that keeps history."""
+        """The `compact_revision` at the start of each read that pins history."""
 
     @_reports_damage
     def range(self, request: rpc_pb2.RangeRequest, at_most: int = 0, bytes_max: int = 0) -> RangeResult:
-        """Answer a range request from the current state, or at `request.revision`.
+        """Serve a range request from the current state, or at `request.revision`.
 
         Raises:
             KvError: KeyNotProvided, InvalidSortOption, FutureRevision, Compacted.
@@ -92,7 +92,7 @@ class ReadableFile(MappedFile):
         return ranges.read(self._current_view(), request, self.revision, at_most, bytes_max)
 
     def get(self, key: bytes) -> bytes | None:
-        """The encoded current pair of `key`, or None: a faster `range` for requests with only a key."""
+        """The encoded `KeyValue` of `key`, or None: a fast path of `range` for a single key."""
         try:
             view = self._current_view()
             entry = view.current(key)
@@ -102,7 +102,7 @@ class ReadableFile(MappedFile):
             raise
 
     def count_txn_get(self) -> None:
-        """Take note that `get` has answered a transaction. A store with metrics counts that."""
+        """Metrics hook: called when `get` has served a transaction."""
 
     @_reports_damage
     def history(self, start: int, stop: int, count: int, size: int) -> tuple[News, int]:
@@ -116,12 +116,12 @@ class ReadableFile(MappedFile):
     def history_of(
         self, keys: Iterable[bytes], start: int, stop: int, count: int, size: int
     ) -> tuple[News, int]:
-        """Like `history`, for some keys only."""
+        """Like `history`, for the given keys only."""
         return self._current_view().history_of(keys, start, stop, count, size)
 
     @_reports_damage
     def before(self, key: bytes, revision: int) -> bytes | None:
-        """The encoded pair that `revision` replaced or deleted; None if there is none, or not any more."""
+        """The encoded `KeyValue` that `revision` replaced or deleted; None if absent or compacted."""
         if revision <= self.compact_revision:
             return None
         view = self._current_view()
@@ -139,10 +139,10 @@ class ReadableFile(MappedFile):
             return ranges.read(index, request, revision, answer_max=ANSWERS_BYTES_MAX, budget=budget)
 
     def read_on(self, unread: LazyPairs) -> Iterator[list[bytes]]:
-        """Yield the rest of a large result, a few pairs at a time. The store may change in between.
+        """Yield the rest of a large result, in chunks. The store may change in between.
 
         Raises:
-            Compacted: a pair has been removed meanwhile. `keeping_history` prevents that.
+            Compacted: a record was removed by compaction. `keeping_history` prevents this.
         """
         start = 0
         while start < len(unread.entries):
@@ -170,7 +170,7 @@ class ReadableFile(MappedFile):
 
     @contextmanager
     def keeping_history(self) -> Iterator[None]:
-        """Delay the removal of what later compactions hide."""
+        """Postpone the removal of records that are compacted while this context is open."""
         self._kept.append(compacted := self.compact_revision)
         try:
             yield
@@ -179,7 +179,7 @@ class ReadableFile(MappedFile):
 
     @_reports_damage
     def read_txn(self, request: Transaction, at_most: int = 0, bytes_max: int = 0) -> TxnResult:
-        """Answer a transaction that only reads (`txn.is_read`) from the current state.
+        """Serve a read-only transaction (`txn.is_read`) from the current state.
 
         Raises:
             KvError: FutureRevision, Compacted.
@@ -189,16 +189,16 @@ class ReadableFile(MappedFile):
         return txns.read(view, request, self.revision, self.compact_revision, at_most, bytes_max)
 
     def work_of(self, write: costly_writes.Write, at_most: float) -> float:
-        """Estimate the work of `write` for each member, in units of the largest write that is accepted.
+        """Estimate the cost of applying `write`, where 1 is the largest acceptable write.
 
         Raises:
-            TooManyKeys: it is more than `at_most`. Use `work_in_thread`.
+            TooManyKeys: the cost exceeds `at_most`. Use `work_in_thread`.
         """
         view = self._current_view
         return costly_writes.work_of(view, write, self.revision, self.compact_revision, at_most)
 
     def work_in_thread(self, write: costly_writes.Write) -> float:
-        """Like `work_of`, for another thread and up to 1."""
+        """Like `work_of`, for another thread and with a limit of 1."""
         with self._view_in_thread() as (index, revision, compacted):
             return costly_writes.work_of(lambda: index, write, revision, compacted)
 
@@ -227,12 +227,12 @@ class ReadableFile(MappedFile):
         return Leases(self._current_view().txn, self._tables)
 
     def leases_in_thread(self, read: Callable[[Leases], Result]) -> Result:
-        """The result of `read` on the current leases, for another thread: it may take long."""
+        """Call `read` on the current leases. For slow reads in another thread."""
         with self._view_in_thread() as (index, _, _):
             return read(Leases(index.txn, self._tables))
 
     def access(self, auth: Auth, caller: Caller) -> Access:
-        """The rights of `caller` now; `auth` is this store's. Do not keep the object."""
+        """The current permissions of `caller`, given this store's `auth`. Do not keep the object."""
         return Access(self._current_view(), self._tables, auth, caller)
 
     def hash(self, revision: int = 0) -> int:
@@ -267,8 +267,8 @@ class ReadableFile(MappedFile):
         """Hash a small part of the history, in another thread.
 
         Returns:
-            The slice, its hash, and the next slice. If `part` names no revision, the current one is used.
-            None: this member has applied too little or too much of the log, or has yet to remove compacted
+            The slice, its hash, and the next slice. If `part` has no revision, the current one is used.
+            None: this member's applied index does not match the slice, or it has yet to remove compacted
             history.
         """
         with self._reading():

@@ -3,7 +3,7 @@
 `revisions`: revision → change. The key has two parts: the main revision (8 bytes), which all changes of one
 command share, and the sub revision (4 bytes), which numbers these changes. Both are big-endian, so a new
 record always comes last. The value is the `mvccpb.KeyValue` in protobuf, as clients receive it, so ranges are
-answered without decoding. The record of a deletion has only the key and mod_revision.
+served without decoding. A tombstone has only the key and mod_revision.
 
 `index`: key → the revisions that changed the key, as LMDB's sorted duplicates of fixed size. They are stored
 *inverted* (2**64-1 - main), so the newest comes first. That makes each read a single lookup. The first
@@ -47,9 +47,9 @@ ENTRY_SIZE = _ENTRY.size
 CREATED_AT = 12
 VERSION_AT = 20
 NO_VERSION = bytes(8)
-"""The version field of a deletion's entry."""
+"""The version field of a tombstone's index entry."""
 DELETION_TAG = 0x18
-"""The byte after the key in the record of a deletion: the protobuf tag of mod_revision. In all other records,
+"""The byte after the key in a tombstone: the protobuf tag of mod_revision. In all other records,
 create_revision comes next."""
 
 revision_key = _REVISION.pack
@@ -57,17 +57,17 @@ revision_key = _REVISION.pack
 unpack_revision = _REVISION.unpack
 """The inverse of `revision_key`."""
 pack_entry = _ENTRY.pack
-"""(MAIN_TOP - main, SUB_TOP - sub, create_revision, version) → entry; version 0 means a deletion.
+"""(MAIN_TOP - main, SUB_TOP - sub, create_revision, version) → entry; version 0 means a tombstone.
 
-The create_revision of a pair with a lease has `LEASED` added: a command that replaces the pair must then read
-its lease."""
+The create_revision of a key with a lease has `LEASED` added, so that an overwrite knows to read the old lease
+ID."""
 unpack_history = struct.Struct(">12xQQ").unpack
 """Entry → (create_revision, possibly with `LEASED`; version)."""
 LEASED = 1 << 63
 
 
 def history_of(entry: bytes) -> tuple[int, int, int]:
-    """The version, create_revision and mod_revision of an entry's pair."""
+    """The version, create_revision and mod_revision in an index entry."""
     main, _, created, version = _ENTRY.unpack(entry)
     return version, created & ~LEASED, MAIN_TOP - main
 
@@ -108,9 +108,9 @@ def stored_key(key: bytes) -> bytes:
 
 
 def key_span(record: bytes | memoryview) -> tuple[int, int]:
-    """Start and end of the key in a record, whose first field it is. Other fields are not decoded."""
+    """Start and end offsets of the key, a record's first field. Other fields are not decoded."""
     size, at = record[1], 2
-    while size >> 7 * (at - 1):  # a varint: the highest bit so far says that another byte follows
+    while size >> 7 * (at - 1):  # a varint: continue while the continuation bit is set
         size += (record[at] - 1) << 7 * (at - 1)
         at += 1
     return at, at + size

@@ -1,9 +1,9 @@
-"""A client's put or transaction, decoded once for its rules, rights, costs and execution.
+"""A client's put or transaction, decoded once for validation, authorization, costing and execution.
 
-Reading a protobuf message takes longer than decoding it, above all lists and the operations in them. So this
-is done once for each request, and the result has plain fields and lists. The most frequent requests need no
-protobuf message at all. Their shortcuts must give exactly what the library would: members of every release
-have to agree on the meaning of a logged command.
+Accessing a protobuf message's fields, especially repeated ones, is slower than decoding it, so each request
+is converted once to plain fields and lists. The most common requests bypass protobuf entirely. These fast
+paths must give exactly the library's result, because members of every release must agree on the meaning of a
+logged command.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv.errors import TooManyOperations
 from oarlock.server.kv.protobuf import last_field
 
-# The tags with which fields begin.
+# Protobuf field tags.
 _KEY, _VALUE = 0x0A, 0x12
 _COMPARE, _SUCCESS = 0x0A, 0x12
 _REQUEST_RANGE, _REQUEST_PUT = 0x0A, 0x12
@@ -49,7 +49,7 @@ def decode_put(message: bytes) -> Put:
 
 
 def plain_put(message: bytes, start: int) -> Put | None:
-    """Return the `PutRequest` from `start` on, if it has only a short key and a value."""
+    """Fast path: decode the `PutRequest` at `start` if it has only a short key and a value."""
     if len(message) > start + 1 and message[start] == _KEY and (size := message[start + 1]) < _SHORT:
         key = start + 2
         if value := last_field(message, key + size, _VALUE):
@@ -58,7 +58,7 @@ def plain_put(message: bytes, start: int) -> Put | None:
 
 
 def plain_get(message: bytes) -> tuple[bytes, bool] | None:
-    """Return the short key of a `RangeRequest`, and whether it is serializable, if it has nothing else."""
+    """Fast path: return (key, serializable) if a `RangeRequest` has only those fields and a short key."""
     if len(message) > 2 and message[0] == _KEY and 0 < (size := message[1]) < _SHORT:
         if len(message) == 2 + size:
             return message[2:], False
@@ -68,7 +68,7 @@ def plain_get(message: bytes) -> tuple[bytes, bool] | None:
 
 
 def plain_get_in_txn(message: bytes) -> tuple[bytes, bool] | None:
-    """Like `plain_get`, for a `TxnRequest` that consists of this one read."""
+    """Like `plain_get`, for a `TxnRequest` that consists of one such read."""
     operation = last_field(message, 0, _SUCCESS)
     request = operation and last_field(message, operation, _REQUEST_RANGE)
     return plain_get(message[request:]) if request else None
@@ -77,8 +77,8 @@ def plain_get_in_txn(message: bytes) -> tuple[bytes, bool] | None:
 class Transaction(msgspec.Struct, frozen=True):
     """A transaction: if all compares hold, `success` is executed, otherwise `failure`.
 
-    Each operation is a `Put`, `RangeRequest`, `DeleteRangeRequest` or `Transaction`. It is None if the
-    client sent an operation without a request, which `oarlock.server.kv.apply.txn_rules` refuses.
+    Each operation is a `Put`, `RangeRequest`, `DeleteRangeRequest` or `Transaction`. An operation is None if
+    the client sent it without a request, which `oarlock.server.kv.apply.txn_rules` rejects.
     """
 
     compares: Sequence[rpc_pb2.Compare]
@@ -90,8 +90,9 @@ class Transaction(msgspec.Struct, frozen=True):
         """Convert a request, and those nested in it.
 
         Raises:
-            TooManyOperations: it has more than `operations_max` compares and operations, including those of
-                nested transactions. Without this limit, a large request could take a second to convert.
+            TooManyOperations: the request has more than `operations_max` compares and operations, including
+                those of nested transactions. Without this limit, a large request could take a second to
+                convert.
         """
         return _Conversion(operations_max).of(request)
 
@@ -129,7 +130,7 @@ class _Conversion:
         self._left -= len(compares) + len(success) + len(failure)
         if self._left < 0:
             raise TooManyOperations
-        # A slice copies a protobuf list at once, which takes half as long as an iteration.
+        # Slicing a repeated field is twice as fast as iterating over it.
         return Transaction(compares[:], self._requests(success[:]), self._requests(failure[:]))
 
     def _requests(self, operations: list[rpc_pb2.RequestOp]) -> list[Any]:

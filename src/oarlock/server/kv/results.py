@@ -12,34 +12,34 @@ class PutResult(msgspec.Struct, frozen=True, gc=False):
     """The result of a put."""
 
     revision: int
-    """The store's revision after it, which is the pair's mod_revision."""
+    """The store's revision after the put, which is the key's mod_revision."""
     prev_kv: bytes | None = None
-    """The previous pair, if it was requested and existed."""
+    """The previous key-value pair, if it was requested and existed."""
 
 
 class DeleteResult(msgspec.Struct, frozen=True, gc=False):
     """The result of a deletion."""
 
     revision: int
-    """The store's revision after it. Unchanged if there was nothing to delete."""
+    """The store's revision after the delete. Unchanged if there was nothing to delete."""
     deleted: int
     prev_kvs: Sequence[bytes] = ()
-    """The deleted pairs in key order, if they were requested."""
+    """The deleted key-value pairs in key order, if they were requested."""
 
 
 class LeaseResult(msgspec.Struct, frozen=True, gc=False):
     """The result of granting or renewing leases."""
 
     revision: int
-    """The store's revision, which this does not change."""
+    """The store's revision, which lease grants and renewals do not change."""
     time: int
-    """The cluster's clock at the command, in milliseconds."""
+    """The command's time on the cluster clock, in milliseconds."""
     ttls: Sequence[int]
-    """Seconds until each lease expires; 0: it does not exist."""
+    """Seconds until each lease expires; 0 if it does not exist."""
 
 
 class CompactResult(msgspec.Struct, frozen=True, gc=False):
-    """The result of a compaction. Each member removes the old history afterwards, on its own."""
+    """The result of a compaction. Each member removes the old history in the background."""
 
     revision: int
     """The store's revision, which compaction does not change."""
@@ -56,7 +56,7 @@ class AuthResult(msgspec.Struct, frozen=True, gc=False):
     """The result of a change of users, roles or tokens."""
 
     revision: int
-    """The store's revision, which this does not change."""
+    """The store's revision, which auth commands do not change."""
 
 
 class HistoryHash(msgspec.Struct, frozen=True, gc=False):
@@ -64,44 +64,44 @@ class HistoryHash(msgspec.Struct, frozen=True, gc=False):
 
     hash: int
     revision: int
-    """The store's revision when hashing began, whatever revision was requested."""
+    """The store's revision when hashing began, regardless of the requested revision."""
     compact_revision: int
 
 
 class HashReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """A member's report about the hash of its data, sent through the log for the corruption check."""
 
-    # Members of version 0.1 only know the first three fields.
+    # compat: 0.1 only knows the first three fields.
     hash: int
     revision: int
     compact_revision: int
     member: int = 0
-    """The reporting member; 0: the leader at that time, of version 0.1."""
+    """The reporting member; 0 in reports from a 0.1 leader."""
     held: HistoryHash | None = None
-    """Replaces the first three fields, which then mean nothing."""
+    """If set, supersedes the first three fields."""
     asks: bool = False
     """Whether all members are asked to report."""
 
     @classmethod
     def of_leader(cls, held: HistoryHash, member: int) -> HashReport:
-        """A report with which all members compare themselves."""
+        """The leader's report, against which all members compare their own hash."""
         return cls(held.hash, held.revision, held.compact_revision, member)
 
     @classmethod
     def of_member(cls, held: HistoryHash, member: int, *, asks: bool = False) -> HashReport:
-        """A report that members of version 0.1 ignore, because they are never at such a revision."""
+        """A report that 0.1 members ignore, because they never reach its revision."""
         return cls(0, (1 << 63) - 1, -1, member, held, asks)
 
 
 class LazyPairs(msgspec.Struct, frozen=True, gc=False):
-    """The pairs of a large result that stay in the store until they are sent."""
+    """The key-value pairs of a large result, which are loaded only as they are sent."""
 
     revision: int
     """The revision that was read. A later compaction may remove the pairs."""
     entries: bytes
-    """The entries of the pairs in the index, one after the other."""
+    """The concatenated index entries of the key-value pairs."""
     size: int
-    """The size of the pairs as fields of a response."""
+    """The encoded size of the key-value pairs in a response."""
 
     def __len__(self) -> int:
         return self.size
@@ -111,29 +111,29 @@ class RangeResult(msgspec.Struct, frozen=True, gc=False):
     """The result of a range request."""
 
     revision: int
-    """The store's current revision, whatever revision was requested."""
+    """The store's current revision, regardless of the requested revision."""
     kvs: Sequence[bytes]
     more: bool
-    """Whether the limit cut the result."""
+    """Whether the limit truncated the result."""
     count: int
     """Keys in the range, regardless of limit and filters."""
     unread: LazyPairs | None = None
-    """The pairs that follow `kvs`. Only reads with a `Budget` have them."""
+    """The key-value pairs that follow `kvs`. Only set for reads with a `ReadBudget`."""
 
 
 class TxnResult(msgspec.Struct, frozen=True):
     """The result of a transaction."""
 
     revision: int
-    """The store's revision after it. Unchanged if it changed nothing."""
+    """The store's revision after the transaction. Unchanged if nothing was written."""
     succeeded: bool
-    """Whether all its compares held."""
+    """Whether all compares succeeded."""
     results: Sequence[Any]
     """One result for each operation of the chosen branch: of a put, a deletion, a range or a transaction."""
 
 
 def answer_bytes(result: Any) -> int:
-    """Total size of the pairs in the result of one command."""
+    """Total size of the key-value pairs in the result of one command."""
     kind = type(result)
     if kind is PutResult:
         return len(result.prev_kv or b"")

@@ -33,10 +33,10 @@ if TYPE_CHECKING:
     import lmdb
 
 NO_END = b"\0"
-_LACKS_RECORD = "the index has an entry without its record"
+_LACKS_RECORD = "an index entry has no record"
 _PIECE_MAX = 64
-"""Records that are read at most before their size is checked. The first checks come earlier, because already
-the first few records may be large."""
+"""Maximum records read between size checks. Batches start small, because even the first few records may
+be large."""
 
 
 class TooManyKeys(Exception):
@@ -73,10 +73,10 @@ class Index:
         return found
 
     def records(self, entries: Sequence[bytes], bytes_max: int = 0) -> list[bytes]:
-        """The encoded pairs that `entries` point to, in the same order.
+        """The encoded key-value pairs that `entries` point to, in the same order.
 
         Raises:
-            TooManyKeys: they have more than `bytes_max` bytes (unless that is 0). Reading stops soon after
+            TooManyKeys: the records exceed `bytes_max` bytes (unless that is 0). Reading stops soon after
             the limit.
         """
         if bytes_max and len(entries) > 1:
@@ -100,8 +100,8 @@ class Index:
         """The changes from revision `start` to `stop`, and the last revision that they include.
 
         Args:
-            count: the result ends with the revision in which it reaches this number of records,
-            size: or this number of bytes.
+            count: stop after the revision that reaches this number of records.
+            size: likewise, for this number of bytes.
         """
         news: News = []
         end = revision_key(stop + 1, 0)
@@ -120,9 +120,9 @@ class Index:
     def history_of(
         self, keys: Iterable[bytes], start: int, stop: int, count: int, size: int
     ) -> tuple[News, int]:
-        """Like `history`, for some keys only.
+        """Like `history`, for the given keys only.
 
-        The index leads directly to their changes, however old they are.
+        The index finds the changes directly, however old they are.
         """
         found: list[bytes] = []
         with self.txn.cursor(self._index) as cursor:
@@ -145,7 +145,7 @@ class Index:
 
     @staticmethod
     def _since(cursor: lmdb.Cursor[bytes], stored: bytes, start: int) -> Iterator[bytes]:
-        """Yield where `revisions` has a key's changes since `start`, by reading the index backwards."""
+        """Yield the record keys of a key's changes since `start`, by reading the index backwards."""
         if cursor.set_range_dup(stored, newest_at(start - 1)):
             more = cursor.prev_dup()
         else:
@@ -197,12 +197,12 @@ class Index:
         """The number of keys that `find` visits. That includes deleted keys until they are compacted.
 
         Raises:
-            TooManyKeys: it is more than `at_most`.
+            TooManyKeys: the number exceeds `at_most`.
         """
         return len(self._newest(key, range_end, at_most)) if range_end else 1
 
     def key(self, stored: bytes, entry: bytes) -> bytes:
-        """The full key of the pair that `index` has at `stored`."""
+        """The full key for a stored key and its index entry."""
         if len(stored) <= SHORT_KEY:
             return stored
         record = self.record(entry)

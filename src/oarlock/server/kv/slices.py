@@ -1,13 +1,12 @@
 """Hashes small slices of a store. Members with equal data have equal hashes.
 
 A slice is a part of one table. `revisions` and `index` are hashed as of one revision of the store. Later
-changes of the same keys do not count, so members can hash a slice at different times. But compaction removes
-records, and each member does that at its own pace. So a member hashes nothing until it has removed all
-compacted records, and only answers for the `compact_revision` that it has itself.
+changes are ignored, so members can hash a slice at different times. But compaction removes records, and each
+member does that at its own pace. A member therefore only hashes slices for its own `compact_revision`, and
+only after removing all compacted records.
 
-The other tables have no history. So members can only compare them if they happen to have applied the log up
-to the same index: whenever there are no writes for a moment. `attached` is not hashed, because `revisions`
-has the lease of each key, too.
+The other tables have no history. Members can only compare them at the same applied index, which happens
+whenever writes pause. `attached` is not hashed, because `revisions` has the lease of each key, too.
 """
 
 from __future__ import annotations
@@ -26,13 +25,13 @@ if TYPE_CHECKING:
     import lmdb
 
 _SLICE_BYTES = 256 << 10
-"""A slice ends with the record with which it reaches this size."""
+"""A slice ends with the record that reaches this size."""
 _RECORD_BYTES = 256
-"""Bytes that a record counts in addition to its own, so that a slice takes about half a millisecond."""
+"""Overhead charged per record, so that a slice takes about half a millisecond."""
 _ENTRIES_PER_KEY = 8
-"""Latest changes of a key that are hashed in `index`. All changes are hashed in `revisions`."""
+"""Number of latest versions per key that are hashed in `index`. All versions are hashed in `revisions`."""
 LACKS_REVISIONS = b"lacks revisions"
-"""Stands for the hash of a member that has applied the log, yet lacks revisions that it should have."""
+"""Reported in place of a hash by a member whose revision is too low for its applied index."""
 
 _pack = struct.Struct(">I").pack
 
@@ -58,7 +57,7 @@ class Slice(msgspec.Struct, frozen=True, array_like=True):
     start: bytes = b""
     """The key of the first record, or any key between that and the previous one."""
     applied: int = 0
-    """The index up to which a member must have applied the log to hash this slice."""
+    """The minimum applied index for hashing this slice."""
     revision: int = 0
     compacted: int = 0
 
@@ -68,7 +67,7 @@ class Slice(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def now(self) -> Slice:
-        """The slice at the same place, as of the current revision."""
+        """The slice at the same position, as of the current revision."""
         return Slice(self.table, self.start)
 
     def following(self, start: bytes) -> Slice | None:
@@ -115,6 +114,6 @@ def _by_key(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> Iterat
                 while len(entries) < _ENTRIES_PER_KEY and cursor.next_dup():
                     entries.append(cursor.value())
                 yield key, b"".join(entries)
-            if not cursor.key():  # the last search has found nothing
+            if not cursor.key():  # the last seek failed
                 cursor.set_key(key)
             more = cursor.next_nodup()

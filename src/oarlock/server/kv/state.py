@@ -1,4 +1,4 @@
-"""The record "state" in the store's table `meta`: the position in the log and the revisions of a store."""
+"""The "state" record in the `meta` table: a store's applied index and revisions."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     import lmdb
 
 FORMAT = 1
-"""Version of the layout in `oarlock.server.kv.records`. A store with another version is refused."""
+"""Version of the layout in `oarlock.server.kv.records`. A store with another version is rejected."""
 FIRST_REVISION = 1
 """The revision of an empty store, as in etcd: the first put creates revision 2."""
 
@@ -23,7 +23,7 @@ _EMPTY = _layout.pack(FORMAT, 0, FIRST_REVISION, -1)
 
 
 class State(NamedTuple):
-    """The position of a store in the log, and its revisions."""
+    """A store's applied index and revisions."""
 
     applied_index: int
     """The log index of the last command whose effects are in the store."""
@@ -33,7 +33,6 @@ class State(NamedTuple):
 
 
 def load(txn: lmdb.Transaction[bytes], meta: lmdb._Database) -> State:
-    """The state of an open store."""
     return State(*_layout.unpack(txn.get(_KEY, db=meta) or _EMPTY)[1:])
 
 

@@ -1,13 +1,13 @@
 """`Store`: the replicated key-value store of one member, on LMDB.
 
 Every batch of commands is one LMDB transaction. The transaction also stores the log index of the batch's last
-command, so the store always matches exactly one index of the log. These transactions are not synced to the
-disk. If only the process is killed, nothing is lost, because the operating system still has what was written.
-Otherwise, for example after a power failure, the store is deleted and rebuilt from the snapshot and the log.
-`Store.mark` records what the next start needs to tell the two cases apart (`oarlock.storage.dirty_marker`).
+command, so the store always matches exactly one index of the log. These transactions are not fsynced. If only
+the process is killed, nothing is lost, because the writes are in the page cache. Otherwise, for example after
+a power failure, the store is deleted and rebuilt from the snapshot and the log. `Store.mark` records what the
+next start needs to tell the two cases apart (`oarlock.storage.dirty_marker`).
 
-The `meta` table holds the store's position in the log (`oarlock.server.kv.state`), the alarms
-(`oarlock.server.kv.alarm_table`), and how far a compaction has got (`oarlock.server.kv.apply.compaction`).
+The `meta` table holds the store's applied index (`oarlock.server.kv.state`), the alarms
+(`oarlock.server.kv.alarm_table`), and the progress of compaction (`oarlock.server.kv.apply.compaction`).
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Store(ReadableFile):
     applied_index: int
     """The last log index whose effects are in the store."""
     auth: Auth | None
-    """Access control; None while it is off, and every client may do everything."""
+    """The users' permissions; None while auth is disabled."""
     alarms: alarm_table.Alarms
     """The active alarms of all members."""
     removal_due: bool
@@ -78,31 +78,32 @@ class Store(ReadableFile):
         super().__init__(path)
         self._map_bytes = map_bytes
         self.observer: Observer | None = None
-        """Is told about every change, if set."""
+        """Notified of every change, if set."""
         self.on_compacted: Callable[[], None] = lambda: None
         """Called when `removal_due` is set."""
         self.on_compare: Callable[[HashReport, int], None] = lambda said, time: None
-        """Called when a member has reported its hash, with the cluster's clock at that time."""
+        """Called with a member's hash report and its cluster time."""
         self.on_disk: Callable[[int, bool], None] = lambda member, full: None
         """Called when a member has reported whether its disk is full."""
         self.failed_entry = 0
         """The index of the command that raised an exception in the latest batch; 0 if none did."""
         self.keys_at_once = KEYS_AT_ONCE
-        """Tests set a lower value."""
+        """Tests lower this limit."""
         self._prepared: StagedStore | None = None
         self._rewrite: Rewrite | None = None
         self._attach(env)
-        self._read_in(0)  # after a restart of the machine, nothing is in memory
+        self._read_in(0)  # the page cache is cold after a reboot
 
     @classmethod
     def open(cls, path: Path | str, *, map_bytes: int = INITIAL_MAP_BYTES) -> Self:
         """Open the store in directory `path`, and create it if it does not exist.
 
         Args:
-            map_bytes: initial size of its file, which grows when needed.
+            map_bytes: initial size of the file, which grows when needed.
 
         Raises:
-            DataDirError: it is not a store, or has another format; it can be rebuilt from the log.
+            DataDirError: the directory holds no valid store of this format; the store can be rebuilt from the
+                log.
             DiskFull: there is no space even for an empty store.
         """
         path = Path(path)
@@ -112,7 +113,7 @@ class Store(ReadableFile):
                 path / _REWRITTEN,
                 path.with_name(f"{path.name}.new"),
             ):
-                environment.clear(unfinished)  # version 1.0 used the last of these directories
+                environment.clear(unfinished)  # compat: 0.1 used the last of these directories
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise DataDirError(f"{path}: cannot open the key-value store: {error}") from error
@@ -131,17 +132,17 @@ class Store(ReadableFile):
     def destroy(path: Path | str) -> None:
         """Remove the store in `path`, if there is one, so that the next `open` creates an empty one.
 
-        The directory stays: it may be a link, or a volume of its own.
+        The directory is kept, because it may be a symlink or a mount point.
         """
         for name in (DATA_FILE, LOCK_FILE):
             (Path(path) / name).unlink(missing_ok=True)
         environment.clear(staging_directory(Path(path)))
 
     def close(self) -> None:
-        """Sync to disk and release everything. Idempotent.
+        """Fsync and close the store. Idempotent.
 
         Raises:
-            DiskFailure: syncing failed, so what the disk holds is unknown.
+            DiskFailure: fsync failed, so the state on disk is unknown.
         """
         self._end_rewrite()
         try:
@@ -189,7 +190,7 @@ class Store(ReadableFile):
         return results
 
     def _applied(self, writer: Writer, applied_index: int) -> None:
-        """Make a written batch visible to readers, and notify listeners."""
+        """Make a committed batch visible to readers, and notify listeners."""
         changed = writer.revision > self.revision
         self.applied_index = applied_index
         self.revision = writer.revision
@@ -210,13 +211,13 @@ class Store(ReadableFile):
                 self.observer.replaced()  # the observer was added while a worker thread applied the batch
 
     def remove_compacted(self, at_most: int = REMOVAL_STEP) -> bool:
-        """Remove some of the history that compaction has hidden; returns whether more is left.
+        """Remove some compacted records. Return whether more remain.
 
         Takes about a millisecond. Does nothing while a snapshot is being copied, a large command applied,
         or a large read needs the history.
 
         Raises:
-            DiskFull, DiskFailure, StoreDamaged: as `apply`.
+            DiskFull, DiskFailure, StoreDamaged: as for `apply`.
         """
         needed = any(compacted < self.compact_revision for compacted in self._kept)
         if self.removal_due and not self._in_use_elsewhere and not needed:
@@ -233,9 +234,9 @@ class Store(ReadableFile):
             return compaction.remove(txn, self._tables, self.compact_revision, at_most)
 
     def defragment(self, place: ResumePoint, at_most: int = REMOVAL_STEP) -> ResumePoint | None:
-        """Take one step of a defragmentation; returns where the next one begins, or None at the end.
+        """Run one defragmentation step. Return the resume point, or None when done.
 
-        Otherwise it behaves like `remove_compacted`.
+        Timing and errors are as for `remove_compacted`.
         """
         if self._in_use_elsewhere:
             return place
@@ -250,7 +251,7 @@ class Store(ReadableFile):
 
         Raises:
             DiskFull: there is no space for the copy.
-            StorageError: it failed for another reason.
+            StorageError: the copy failed for another reason.
         """
         while self._in_use_elsewhere:  # noqa: ASYNC110 - copies end in other threads
             await asyncio.sleep(_WAIT_SECONDS)
@@ -280,7 +281,7 @@ class Store(ReadableFile):
         try:
             self._switch_to(rewrite.prepared)
         except StorageError as error:
-            self.on_damage(error)  # the open file may no longer be the one that has the name
+            self.on_damage(error)  # the path may no longer refer to the open file
             raise
         finally:
             rewrite.close()
@@ -322,14 +323,14 @@ class Store(ReadableFile):
                 if type(result) is not PutResult or result.prev_kv is not None:
                     left -= answer_bytes(result)
                     if left < 0:
-                        result = OutcomeUnknown("applied, but there was no memory for its answer")
+                        result = OutcomeUnknown("applied, but the response exceeded the memory limit")
                 results.append(result)
             reached = state.State(applied_index, writer.revision, writer.compacted)
             state.save(txn, self._tables.meta, reached)
         return results, writer
 
     def is_readable(self) -> bool:
-        """Read the whole store, and return whether no damage showed. Blocks: call it in a worker thread."""
+        """Scan the whole store, and return whether no corruption was found. Blocking."""
         part: Slice | None = Slice()
         try:
             with self._reading(), self._env.begin() as txn:
@@ -349,7 +350,7 @@ class Store(ReadableFile):
     def prepare(self, chunks: Iterable[bytes]) -> StagedStore:
         """Build a separate store from the chunks of another store's capture. Runs in a worker thread.
 
-        A store that was prepared earlier and not installed is dropped.
+        Any previously staged store is dropped.
 
         Raises:
             StorageError: the chunks are not a complete store of a known format, or there is no space.
@@ -366,11 +367,11 @@ class Store(ReadableFile):
     def install(self, prepared: StagedStore, applied_index: int) -> None:
         """Replace this store's content with `prepared`.
 
-        Takes milliseconds, or until a reading thread is done. Running captures are abandoned.
+        Takes milliseconds, plus the wait for any reader thread. Captures in progress are aborted.
 
         Raises:
-            StorageError: `prepared` has another applied index. Nothing was changed.
-            DiskFailure: its files could not be moved.
+            StorageError: `prepared` has a different applied index. Nothing was changed.
+            DiskFailure: the staged files could not be moved.
         """
         if prepared.applied_index != applied_index:
             raise StorageError(
@@ -383,14 +384,15 @@ class Store(ReadableFile):
             self.observer.replaced()
 
     def _switch_to(self, prepared: StagedStore) -> None:
-        """Use another file from now on. Raises `DiskFailure`."""
+        """Switch to the staged file. Raises `DiskFailure`."""
         with self._alone():
             invariant(not self._closed, "the store is closed")
             self._cancel_captures()
             self._drop_reader()
             self.mark.writing()
             try:
-                # Freeing a large file takes time, and happens when it is last closed: not on the event loop.
+                # The last close of a large unlinked file is slow, so hold a descriptor and close it in a
+                # thread.
                 held = os.open(self.path / DATA_FILE, os.O_RDONLY | os.O_CLOEXEC)
                 env = prepared.move_to(self.path)
                 self._env.close()
@@ -401,7 +403,7 @@ class Store(ReadableFile):
         threading.Thread(target=os.close, args=(held,), name="oarlock-kv-free").start()
 
     def skip_revisions(self, number: int) -> None:
-        """Continue with a higher revision, and compact all earlier ones."""
+        """Bump the revision by `number`, and mark all earlier revisions as compacted."""
 
         def work() -> None:
             with self._env.begin(write=True) as txn:
@@ -412,10 +414,10 @@ class Store(ReadableFile):
         self._attach(self._env)
 
     def change_hands(self) -> int:
-        """Prepare this state for a new cluster: remove what concerns the old one's members and clients.
+        """Prepare the state for a new cluster: remove the old cluster's alarms and auth tokens.
 
         Returns:
-            the cluster's clock to continue from, in ms. Each lease keeps at least the time that it had left.
+            The cluster time to resume from, in ms. Each lease keeps at least its remaining TTL.
         """
 
         def work() -> int:
@@ -430,7 +432,7 @@ class Store(ReadableFile):
         return time
 
     def _attach(self, env: lmdb.Environment) -> None:
-        """Use `env` from now on. Raises `DataDirError`."""
+        """Switch to `env` and load its state. Raises `DataDirError`."""
         self._use(env)
         with env.begin() as txn:
             reached = state.load_checked(self.path, txn, self._tables.meta)

@@ -1,4 +1,4 @@
-"""Identifies the caller, by a token from the server or by the name in a client certificate.
+"""Authenticates the caller, by auth token or by the common name of the client certificate.
 
 As in etcd, a token takes precedence over a certificate. There are two kinds of tokens. Simple tokens
 (`SimpleTokens`) are random strings, stored in the replicated state. JSON Web Tokens
@@ -25,17 +25,17 @@ TOKEN_BYTES = 18
 
 
 class TokenKind(Protocol):
-    """A kind of login token: creates tokens for users, and finds the user to whom a token belongs."""
+    """A token provider: issues auth tokens, and resolves a token to its user."""
 
     async def issue(self, user: str, revision: int) -> str:
-        """Create a token for `user`, who proved its identity at this auth revision. Raises `RequestError`."""
+        """Create a token for `user`, who was authenticated at this auth revision. Raises `RequestError`."""
 
     def caller(self, token: str, auth: Auth) -> Caller:
         """The owner of `token`. Raises `AuthRefused` (INVALID_TOKEN)."""
 
 
 class SimpleTokens:
-    """Login tokens that are random strings, replicated so that every member knows them.
+    """Auth tokens that are random strings, replicated so that every member accepts them.
 
     `oarlock.server.kv.auth.tokens` stores them.
 
@@ -67,18 +67,18 @@ class SimpleTokens:
         return Caller(user, auth.revision)
 
     def _renew(self, token: str) -> None:
-        """Extend the lifetime of a token in use, on all members; at most twice per lifetime."""
+        """Extend a token's TTL on all members. Happens at most twice per TTL."""
         self._renewing.add(token)
 
         def done(result: Any, error: BaseException | None) -> None:
-            self._renewing.discard(token)  # if it failed, the next use tries again
+            self._renewing.discard(token)  # on failure, the next use retries
 
         request = RenewToken(token, self._lifetime)
         self._replica.propose(RENEW_TOKEN + msgspec.msgpack.encode(request), done, request, self._timeout)
 
 
 class Authenticator:
-    """Finds the user that makes a call, by its login token or client certificate."""
+    """Identifies the user of a call, by auth token or client certificate."""
 
     def __init__(self, kind: TokenKind) -> None:
         self.kind = kind

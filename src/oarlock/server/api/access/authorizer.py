@@ -1,22 +1,21 @@
-"""The gate: checks whether a client may make a call, before the service gets it.
+"""Authorizes each call before it reaches its service.
 
 ::
 
     token or certificate → user (`identity`) → that user's rights (`oarlock.server.kv.auth.rights`)
 
-While access control is off, rights are not checked. While it is on, there are two checks. The gate itself
-checks what does not depend on keys: for example, whether the caller is logged in, and whether a caller that
-wants to change the members is root. Rights on keys are checked later, where the keys are used:
+While auth is enabled, there are two checks. `Authorizer` checks what does not depend on keys: for example,
+that the caller is authenticated, and that only root changes the membership. Key permissions are checked
+later, where the keys are used:
 
-- A write is checked when it is applied. For that, `Authorizer.signed` puts the user's name in front of the
-  command.
+- A write is checked when it is applied. `Authorizer.signed` prefixes the command with the user name for that
+  check.
 - A read is checked by its service, with `Authorizer.access`, once the local state is up to date.
 
-This member may lag, and not know a new token or role yet. So, before the gate refuses a call, it waits until
-this member has caught up, and checks again.
+A lagging member may not know a new token or role yet, so before rejecting a call it catches up and checks
+again.
 
-If this member's data differs from the majority's, `Authorizer.close_keys` makes the gate refuse all use of
-keys.
+If this member's data differs from the majority's, `Authorizer.close_keys` rejects all access to keys.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ def _root(access: Access, message: bytes) -> None:
 
 
 def _alarm(access: Access, message: bytes) -> None:
-    """Every user may list the alarms; only root may raise and clear them."""
+    """Any user may list alarms; only root may raise or disarm them."""
     access.named()
     if parsed(rpc_pb2.AlarmRequest, message).action != rpc_pb2.AlarmRequest.GET:
         access.root()
@@ -83,18 +82,18 @@ RULES: dict[str, Rule | None] = {
     "/v3lockpb.Lock/Lock": _named,
     "/v3lockpb.Lock/Unlock": _named,
 }
-"""Method → the rule for its callers. None: everybody may call it, or the service checks the caller itself.
-Methods that are not listed are for root only."""
+"""Method → the rule for its callers. None: anyone may call it, or the service authorizes the caller itself.
+Unlisted methods require root."""
 
 
 KEYS = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/v3electionpb.Election/", "/v3lockpb.Lock/")
-"""Methods that read or write keys. Leases are not among them: a corrupt member can still renew leases."""
+"""Services that read or write keys. Lease is not listed: a corrupt member can still renew leases."""
 _NAMED_BY_THE_SERVICE: dict[str, Rule] = {"/etcdserverpb.Watch/Watch": _named}
-"""Methods without a rule above that nevertheless refuse callers without a name."""
+"""Methods without a rule above whose service nevertheless rejects anonymous callers."""
 
 
 class Authorizer:
-    """Checks whether clients may make their calls, for all services of one member."""
+    """Authorizes the calls to all services of one member."""
 
     def __init__(self, store: Store, replica: ReplicaPort, identity: Authenticator, timeout: float) -> None:
         self.identity = identity
@@ -105,14 +104,14 @@ class Authorizer:
         self._streams_of_keys = OpenStreams(CORRUPT)
 
     def close_keys(self) -> None:
-        """Refuse everything that reads or writes keys from now on, and end the streams that do."""
+        """Reject all further access to keys, and close the streams that use them."""
         self._keys_closed = True
         self._streams_of_keys.end()
 
     # ---- For services
 
     def access(self, call: ServerCall) -> Access | None:
-        """The caller's rights now; None while access control is off.
+        """The caller's current permissions; None while auth is disabled.
 
         Raises:
             AuthRefused: the token is invalid.
@@ -123,7 +122,7 @@ class Authorizer:
         return self._store.access(auth, self.identity.of(call, auth))
 
     def allows(self, call: Call, check: Callable[[Access], None]) -> bool:
-        """Whether the caller passes `check` now. If not, the call fails with the reason."""
+        """Return whether the caller passes `check`. If not, fail the call."""
         try:
             access = self.access(call)
             if access is not None:
@@ -134,7 +133,7 @@ class Authorizer:
         return True
 
     def denial(self, call: ServerCall, key: bytes, range_end: bytes) -> str:
-        """Why the caller may not watch these keys, as etcd reports it inside a stream; empty if it may."""
+        """Return etcd's cancel reason if the caller may not watch these keys, or an empty string."""
         try:
             access = self.access(call)
             if access is not None:
@@ -145,7 +144,7 @@ class Authorizer:
         return ""
 
     def signed(self, call: ServerCall, command: bytes) -> bytes:
-        """`command` with the caller's name in front. Raises `RpcError`: the token is invalid."""
+        """Prefix `command` with the caller's name. Raises `RpcError` if the token is invalid."""
         auth = self._store.auth
         if auth is None:
             return command
@@ -155,10 +154,10 @@ class Authorizer:
             raise RpcError(*status_of(refused)) from None
         return sign(caller.name, caller.revision) + command
 
-    # ---- In front of the services
+    # ---- Interceptors
 
     def admit(self, call: Call, proceed: Callable[[], None]) -> None:
-        """Call `proceed`, unless `call` will be refused whatever its message says: then it fails now."""
+        """Call `proceed`, or fail `call` early if it would be rejected regardless of its message."""
         rule = _NAMED_BY_THE_SERVICE.get(call.method, RULES.get(call.method, _root))
         if self._refusal(call, rule) is None:
             proceed()
@@ -187,7 +186,7 @@ class Authorizer:
     def _check_again(
         self, call: Call, rule: Rule | None, message: bytes, proceed: Callable[[], None]
     ) -> None:
-        """Call `proceed` if the call is allowed once this member has caught up. Otherwise the call fails."""
+        """Catch up with the leader and check again; then call `proceed`, or fail the call."""
 
         def caught_up(error: BaseException | None) -> None:
             try:
@@ -196,7 +195,7 @@ class Authorizer:
                     proceed()
                 else:
                     call.fail(*status_of(refused))
-            except Exception as failure:  # this late, nothing else would tell the client
+            except Exception as failure:  # in a callback, nothing else would report it to the client
                 call.fail(*status_of_failure(failure, call.method))
 
         self._replica.read_barrier(caught_up, self._timeout)
@@ -204,7 +203,7 @@ class Authorizer:
     def stream(self, method: str, handler: StreamHandler) -> StreamHandler:
         """Wrap the handler of a streaming `method` with its check.
 
-        Without a rule, the service refuses callers in its own way.
+        If the method has no rule, its service rejects callers itself.
         """
         rule = RULES.get(method, _root)
         if method.startswith(KEYS):
@@ -231,11 +230,11 @@ class Authorizer:
         return serve
 
     def _refusal(self, call: ServerCall, rule: Rule | None, message: bytes = b"") -> AuthRefused | None:
-        """Why the call is not allowed, as far as this member knows; None if it is."""
+        """Return the error that rejects the call according to the local state, or None."""
         try:
             access = self.access(call)
             if access is not None and rule is not None:
                 rule(access, message)
         except AuthRefused as refused:
-            return refused.with_traceback(None)  # its frames would refer back to it
+            return refused.with_traceback(None)  # avoid a reference cycle through the frames
         return None

@@ -1,11 +1,10 @@
-"""Login tokens that are signed and not stored: JSON Web Tokens, for `--auth-token jwt,…`.
+"""Stateless auth tokens: JSON Web Tokens, for `--auth-token jwt,…`.
 
-A token contains the user's name and a signature. Members verify the signature with the key file that
-`--auth-token` names. So they do not store tokens, and cannot revoke one token alone.
+A token contains the user name and a signature, which members verify with the key given in `--auth-token`.
+Tokens are not stored, so they cannot be revoked individually.
 
-Instead, every change of users or roles makes all older tokens useless for reads and writes, and clients have
-to log in again. To make this possible, each token contains the auth revision at which it was created: a
-number that grows with every such change.
+Instead, each token contains the auth revision at which it was issued. Any change to users or roles
+invalidates all older tokens for reads and writes, and clients have to authenticate again.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from oarlock.tls import pem
 TTL = "5m"
 """etcd's default."""
 REMEMBERED = 1024
-"""Number of tokens whose verified signatures are cached: verifying takes as long as several requests."""
+"""Size of the cache of verified tokens. Verifying a signature costs as much as several requests."""
 VERIFY_ONLY = (StatusCode.UNKNOWN, "auth: token signing attempted with verify-only key")
 _OPTIONS = ("sign-method", "pub-key", "priv-key", "ttl")
 _METHODS = re.compile(r"(RS|PS|ES|HS)(256|384|512)")
@@ -47,7 +46,7 @@ class _Claims(NamedTuple):
 
 
 class JwtTokens:
-    """Creates and verifies the JSON Web Tokens of users that log in.
+    """Issues and verifies JSON Web Tokens.
 
     Args:
         options: the part of `--auth-token` after `jwt,`, such as
@@ -105,14 +104,14 @@ def _parse(options: str) -> dict[str, str]:
 
 
 def _seconds(text: str) -> float:
-    """Read a duration in Go's notation: 10m, 1h30m."""
+    """Parse a duration in Go's syntax: 10m, 1h30m."""
     if not _DURATION.fullmatch(text):
         raise UsageError(f"--auth-token jwt: ttl={text} is not a duration like 10m or 1h30m")
     return sum(float(amount) * _UNITS[unit] for amount, unit in re.findall(r"([\d.]+)(h|ms|m|s)", text))
 
 
 def _keys(method: str, private_file: str, public_file: str) -> tuple[Any, Any]:
-    """The key that signs tokens, None if there is none, and the key that verifies them."""
+    """Return the signing key (None if not configured) and the verification key."""
     if method.startswith("HS"):
         secret = _read(private_file)
         return secret, secret
@@ -130,7 +129,7 @@ def _keys(method: str, private_file: str, public_file: str) -> tuple[Any, Any]:
     if private is not None and private.public_key() != public:
         raise UsageError("--auth-token jwt: pub-key and priv-key do not match")
     if not isinstance(public, ec.EllipticCurvePublicKey if method.startswith("ES") else rsa.RSAPublicKey):
-        raise UsageError(f"--auth-token jwt: sign-method={method} needs another kind of key")
+        raise UsageError(f"--auth-token jwt: sign-method={method} needs a different type of key")
     return private, public
 
 
@@ -142,9 +141,9 @@ def _public_key(text: bytes) -> Any:
 
 
 def _read(file: str) -> bytes:
-    """Read a secret byte for byte.
+    """Read an HMAC secret verbatim.
 
-    It may be binary, and other programs that sign with the same file read it that way.
+    The secret may be binary, and other programs that sign with the same file do not normalize it.
     """
     if not file:
         raise UsageError("--auth-token jwt: priv-key is required: the file with the secret")

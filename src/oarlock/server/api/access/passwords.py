@@ -1,7 +1,7 @@
-"""Hashes and compares passwords with bcrypt, in a worker thread.
+"""Hashes and verifies passwords with bcrypt, in a worker thread.
 
-bcrypt is slow on purpose, so it must not run on the event loop. There is only one worker thread for it, so
-many logins cannot occupy all processors. Clients take turns, so none can keep the others from logging in.
+bcrypt is deliberately slow, so it must not run on the event loop. A single worker thread keeps a burst of
+logins from occupying every CPU, and fair queuing keeps one client from starving the others.
 """
 
 from __future__ import annotations
@@ -18,13 +18,12 @@ _LENGTH = 72
 
 
 class Passwords:
-    """Hashes and compares passwords in a worker thread.
+    """Hashes and verifies passwords in a worker thread.
 
-    Both methods raise `Busy` if too many passwords are waiting for the thread, and `RpcError` if the client
-    has gone.
+    Both methods raise `Busy` if too many passwords are queued, and `RpcError` if the client has disconnected.
 
     Args:
-        cost: the cost of a hash. Each step doubles the work.
+        cost: the bcrypt cost. Each increment doubles the work.
     """
 
     def __init__(self, cost: int) -> None:
@@ -38,7 +37,7 @@ class Passwords:
         return base64.b64encode(made).decode()
 
     async def match(self, call: ServerCall, password: str, stored: bytes) -> bool:
-        """Whether `stored` is the hash of this password. Anything that is not a hash matches no password."""
+        """Whether `stored` is the hash of this password. A malformed hash matches no password."""
 
         def compare() -> bool:
             try:

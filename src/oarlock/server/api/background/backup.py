@@ -1,10 +1,10 @@
-"""Backups: sends the whole store to a client, as etcd's `Maintenance.Snapshot` does.
+"""Backups: streams the whole store to a client, as etcd's `Maintenance.Snapshot` does.
 
-The backup is a database of etcd (`oarlock.server.kv.file.to_etcd`) followed by its SHA-256. So etcd's tools
-can read it, and a cluster of etcd can start with it.
+The backup is an etcd database (`oarlock.server.kv.file.to_etcd`) followed by its SHA-256, so etcd's tools can
+read it and an etcd cluster can be restored from it.
 
-A store removes no compacted history while it is being copied. So the member first copies its file on its own
-disk, which is fast, then makes the backup from the copy, and sends it at the client's speed.
+A store cannot remove compacted history while it is being copied. The member therefore makes a fast local copy
+first, builds the backup from that copy, and streams it at the client's pace.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ from oarlock.server.kv.file.to_etcd import export_store
 PIECE_BYTES = 256 << 10
 """Size of one message: far below the 4 MiB that gRPC clients accept by default."""
 AT_ONCE = 4
-"""Snapshots sent at the same time. Each takes as much disk space as the store, and at first twice as much."""
+"""Maximum concurrent backups. Each takes as much disk space as the store, and twice that at first."""
 PATIENCE_SECONDS = 600.0
-"""How long a client may pause. Meanwhile its copy keeps its disk space, and one of the `AT_ONCE` places."""
+"""How long a client may stall. A stalled backup holds its disk space and one of the `AT_ONCE` slots."""
 ATTEMPTS = 5
-"""A copy is abandoned when the store needs to grow; each attempt leaves more room for the next."""
+"""A copy is aborted when the store has to grow; each attempt leaves more headroom for the next."""
 COPY_PREFIX = ".oarlock-backup-"
-"""The directories with copies begin with this. A member removes those that a killed process has left, so
-nobody else may use such names."""
+"""Prefix of the temporary directories. A member deletes leftovers at startup, so nothing else may use
+this prefix."""
 PAUSE_SECONDS = 2.0
-"""Pause between attempts. No copy can start while a large command is applied, which takes seconds."""
+"""Delay between attempts. No copy can start while a large command is being applied, which takes seconds."""
 
 
 class Backups:
-    """Sends copies of one member's whole store to clients, as backups."""
+    """Streams backups of one member's store to clients."""
 
     def __init__(self, store: Store, replica: ReplicaPort) -> None:
         self._replica = replica
@@ -62,7 +62,7 @@ class Backups:
         parsed(rpc_pb2.SnapshotRequest, await stream.receive() or b"")
         await self._check_data()
         if self._sending >= AT_ONCE:
-            raise RpcError(StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many snapshots at one time")
+            raise RpcError(StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many concurrent snapshots")
         self._sending += 1
         try:
             with await self._copy() as file:
@@ -76,12 +76,12 @@ class Backups:
             self._sending -= 1
 
     async def _check_data(self) -> None:
-        """Refuse a backup of a member that is known to lack data. A quorum is not needed otherwise."""
+        """Reject the backup if this member is known to lack data. Otherwise no quorum is needed."""
         replica = self._replica
         is_voter = replica.committed_configuration.is_voter(replica.node_id)
         if is_voter and FOUNDING_INDEX < replica.commit_index <= replica.applied_index:
             return
-        if replica.leader_id:  # otherwise, the client would time out before it learns why
+        if replica.leader_id:  # without a leader, the client would time out before seeing the error
             with suppress(RequestError):
                 await replica.barrier()
                 return
@@ -89,7 +89,7 @@ class Backups:
         raise RpcError(StatusCode.UNAVAILABLE, text)
 
     async def _copy(self) -> IO[bytes]:
-        """Copy the store to an unnamed file, which disappears when it is closed, even after a crash."""
+        """Copy the store to an unlinked temporary file, which disappears on close or after a crash."""
         for _ in range(ATTEMPTS):
             await self._store.rewritten()
             try:
@@ -100,7 +100,7 @@ class Backups:
                 try:
                     return await asyncio.shield(copying)
                 except asyncio.CancelledError:
-                    abandoned.set()  # the worker thread notices this, or the next line, and ends
+                    abandoned.set()  # the worker thread exits on this flag or the closed capture
                     capture.close()
                     copying.add_done_callback(_discard)
                     raise
@@ -132,7 +132,7 @@ def _write(capture: Capture, directory: Path, abandoned: threading.Event) -> IO[
 
 
 def _discard(copying: asyncio.Future[IO[bytes]]) -> None:
-    """Close a copy that no client waits for any more."""
+    """Close a copy whose client has disconnected."""
     if not copying.cancelled() and copying.exception() is None:
         copying.result().close()
 

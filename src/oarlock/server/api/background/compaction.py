@@ -1,4 +1,4 @@
-"""Compaction: deletes old history of keys, when a client asks for it and automatically.
+"""Compaction: discards old key history, on request and automatically.
 
 A compaction is a command in the log. It only sets the oldest revision that can still be read. Each member
 then removes the older history in the background (`oarlock.server.api.background.reclaim`).
@@ -23,11 +23,11 @@ from oarlock.server.kv import COMPACT
 _log = logging.getLogger("oarlock.etcd")
 
 SAMPLES = 10
-"""How often the revision is noted in each period."""
+"""Revision samples per period."""
 LONGEST_PERIOD = 3600.0
-"""Longest time in seconds between two compactions by time, even if more history is kept; as in etcd."""
+"""Maximum interval between periodic compactions, even with a longer retention; as in etcd."""
 REVISIONS_SECONDS = 300.0
-"""Seconds between two compactions by number of revisions; as in etcd."""
+"""Interval between compactions in revision mode; as in etcd."""
 
 
 class CompactionService(Service):
@@ -60,8 +60,8 @@ class CompactionService(Service):
     async def keep_period(self) -> None:
         """Compact history older than `Limits.keep_seconds`. Runs until cancelled.
 
-        The first compaction comes after that time, the next ones once per period, but at least once an hour.
-        Followers note revisions, too, so that a new leader knows them.
+        The first compaction runs after one retention period, and later ones once per period but at least
+        hourly. Followers sample revisions too, so that a new leader can continue.
         """
         kept = self._limits.keep_seconds
         period = min(kept, LONGEST_PERIOD)
@@ -81,7 +81,7 @@ class CompactionService(Service):
             await self._compact_to(self._store.revision - self._limits.keep_revisions)
 
     async def _compact_to(self, revision: int) -> bool:
-        """Compact if this member leads. Returns whether history now begins at `revision` or later."""
+        """Compact if this member is the leader. Return whether history now starts at `revision` or later."""
         if self._replica.leader_id != self._replica.node_id:
             return False
         if revision <= max(self._store.compact_revision, 0):

@@ -1,22 +1,22 @@
-"""The corruption check of etcd's flags: members compare their whole history through the log.
+"""etcd's optional corruption check: members compare hashes of their whole history through the log.
 
-`oarlock.server.api.background.store_check` compares the same data in small slices, without these flags.
+`oarlock.server.api.background.store_check` compares the same data in small slices, and is always on.
 
-From time to time the leader hashes its history up to its current revision (`oarlock.server.kv.hashing`), and
+The leader periodically hashes its history up to its current revision (`oarlock.server.kv.hashing`), and
 writes the hash into the log. Every member compares it with the hash of its own history up to the same
 revision. If a member's hash differs, all members report theirs. There are two cases:
 
-- A majority of the voters has the same hash. A member with another hash is corrupt: it serves no more keys,
-  and rebuilds its store (`oarlock.server.api.background.corruption_handler`).
+- A majority of the voters has the same hash. A member with a different hash is corrupt: it stops serving
+  keys, and rebuilds its store (`oarlock.server.api.background.corruption_handler`).
 - There is no such majority, for example in a cluster of two members. The alarm is raised with member ID 0,
-  because nobody knows which member is wrong.
+  because the corrupt member cannot be identified.
 
-While the alarm is active, the cluster accepts no changes, but members that are not corrupt still serve reads.
+While the alarm is active, the cluster rejects writes, but healthy members still serve reads.
 
-Data can only differ because of a bug, or because a disk or memory has changed bits.
+Data can only diverge through a bug, or a bit flip on disk or in memory.
 
-**Compatibility.** Members of version 0.1 assume that every hash in the log comes from the leader. So the
-other members' hashes are in separate fields, which version 0.1 ignores.
+**Compatibility.** Members of 0.1 assume that every hash in the log comes from the leader, so the followers'
+hashes are in separate fields, which 0.1 ignores.
 """
 
 from __future__ import annotations
@@ -41,42 +41,42 @@ from oarlock.server.kv.results import HashReport, HistoryHash
 _log = logging.getLogger("oarlock.etcd")
 
 ROUNDS_MAX = 8
-"""Number of comparisons that are remembered. Minutes lie between two of them."""
+"""Number of recent checks to keep. Checks are minutes apart."""
 FIRST_TRIES = 3
-"""Attempts to compare before a member serves: others may be starting, too, or compacting meanwhile."""
+"""Attempts at the initial check: peers may still be starting, or may compact in between."""
 LACKS_REVISIONS = -1
-"""Stands for the hash of a member that has applied the log, yet lacks revisions that it should have."""
+"""Reported in place of a hash by a member whose revision is too low for its applied index."""
 
 
 class _Round(msgspec.Struct):
-    """One comparison between members: their hashes of the data up to the same revision."""
+    """One round of the check: the members' hashes up to the same revision."""
 
     revision: int
     compact_revision: int
     hashes: dict[int, int] = {}
     """Member → its hash."""
     asked: bool = False
-    """Whether a member has asked all others to report."""
+    """Whether a member has requested reports from all members."""
     reported: bool = False
     """Whether this member has reported its hash."""
     queued: bool = False
     awaits_reports: bool = False
     """Whether this member is waiting for others to report."""
     waited: bool = False
-    """Whether that wait is over: members that have not reported by now will not."""
+    """Whether the wait for reports has timed out."""
 
 
 class CorruptionCheck:
-    """One member's part in the corruption check: compares the hash of its data with those of the others.
+    """Runs the corruption check on one member: compares its hash with those of its peers.
 
     Args:
-        interval: seconds between two comparisons.
-        timeout: seconds that a comparison waits for the other members.
+        interval: seconds between checks.
+        timeout: seconds that a check waits for the other members.
 
     Attributes:
         corrupt: whether this member's data differs from the majority's.
-        on_corrupt: functions to call when `corrupt` becomes true.
-        heal: called then with the reason. None: the alarm is raised for this member.
+        on_corrupt: callbacks for when `corrupt` becomes true.
+        heal: called with the reason when `corrupt` becomes true. If None, the alarm is raised instead.
     """
 
     def __init__(self, store: Store, replica: ReplicaPort, interval: float, timeout: float) -> None:
@@ -94,16 +94,16 @@ class CorruptionCheck:
         store.on_compare = self._report_applied
 
     def _report_applied(self, said: HashReport, time: int) -> None:
-        """A member's report was applied. `time` is when it was logged, in ms of the cluster's clock."""
+        """Handle a committed hash report. `time` is its cluster time in ms."""
         if self._replica.cluster_time - time > 1000 * self._timeout:
             return  # this member is catching up: the data may have changed a lot since
         held = said.held or HistoryHash(said.hash, said.revision, said.compact_revision)
         found = self._round(held)
-        if said.held is None:  # a new comparison, maybe of a revision that was compared before
+        if said.held is None:  # a new round, possibly for a revision that was checked before
             found.hashes.clear()
             found.reported = found.waited = False
-        member = said.member or self._replica.leader_id  # version 0.1 does not name the member
-        if member != self._replica.node_id:  # this member computes its own: the report may predate a restart
+        member = said.member or self._replica.leader_id  # compat: 0.1 does not name the member
+        if member != self._replica.node_id:  # recompute the local hash: the report may predate a restart
             found.hashes[member] = held.hash
             found.asked |= said.asks
         self._report_arrived.set()
@@ -123,7 +123,7 @@ class CorruptionCheck:
             self._waiting.put_nowait(found)
 
     async def tell(self) -> None:
-        """Report this member's hash after each interval, while it leads. Runs until cancelled."""
+        """Periodically report this member's hash while it is the leader. Runs until cancelled."""
         while True:
             await asyncio.sleep(self._interval)
             if self._replica.leader_id == self._replica.node_id and not self.corrupt:
@@ -150,7 +150,7 @@ class CorruptionCheck:
                 await self._find_corrupt_member(found)
 
     async def _own_hash(self, found: _Round) -> int | None:
-        """This member's hash for that comparison; None if history was compacted since."""
+        """This member's hash for a round; None if history has been compacted since."""
         try:
             own = await asyncio.to_thread(self._store.hash_history, found.revision)
         except FutureRevision:
@@ -160,11 +160,11 @@ class CorruptionCheck:
         return own.hash if own.compact_revision == found.compact_revision else None
 
     async def _find_corrupt_member(self, found: _Round) -> None:
-        """Find out which member is wrong, after hashes have differed."""
+        """Identify the corrupt member after a hash mismatch."""
         own = self._replica.node_id
         right = agreed_value(self._replica.configuration, found.hashes)
         if own not in found.hashes or right == found.hashes[own]:
-            return  # the comparison was restarted, or others are wrong and find out themselves
+            return  # the round was restarted, or the corrupt peers will detect it themselves
         if right is not None:
             self.corrupt = True
             where = f"up to revision {found.revision}: hash {found.hashes[own]}, not {right}"
@@ -191,12 +191,12 @@ class CorruptionCheck:
         self._enqueue(found)
 
     async def check_first(self) -> None:
-        """Compare before this member starts to serve. `look` has to be running.
+        """Run the initial check, before this member starts serving. `look` must be running.
 
         Raises:
             StoreDamaged: this member's data differs from that of the majority of the voters.
         """
-        self._serves = False  # a member that will not serve is no reason for an alarm
+        self._serves = False  # no alarm for a member that will not serve anyway
         for _ in range(FIRST_TRIES):
             with suppress(RequestError, TimeoutError):
                 async with asyncio.timeout(self._timeout):
@@ -205,11 +205,11 @@ class CorruptionCheck:
                     _log.info("this member's data matches the majority's")
                     break
         else:
-            _log.warning("this member's data could not be compared: no majority of the members answers")
+            _log.warning("skipping the initial corruption check: no majority of the members responded")
         self._serves = True
 
     async def _agrees(self) -> bool:
-        """Ask all members for their hashes, and wait for a majority. Raises `RequestError`."""
+        """Request all members' hashes, and wait for a majority to agree. Raises `RequestError`."""
         await self._replica.barrier(self._timeout)
         own = await asyncio.to_thread(self._store.hash_history)
         found = self._round(own)
@@ -224,7 +224,7 @@ class CorruptionCheck:
     async def _raise_alarm(self, member: int) -> None:
         if (rpc_pb2.CORRUPT, member) in self._store.alarms:
             return
-        _log.error("the cluster accepts no changes until the alarm CORRUPT has been disarmed")
+        _log.error("the cluster rejects writes until the CORRUPT alarm is disarmed")
         await set_alarm(self._replica, member, True, self._timeout)
 
     async def _report(self, statement: HashReport) -> None:
@@ -232,4 +232,4 @@ class CorruptionCheck:
         try:
             await self._replica.submit(command, timeout=self._timeout)
         except RequestError as error:
-            _log.warning("could not send this member's part of the corruption check: %s", error)
+            _log.warning("could not report this member's hash for the corruption check: %s", error)

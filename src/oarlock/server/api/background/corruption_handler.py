@@ -1,12 +1,12 @@
-"""Takes a member out of service when its store is wrong. `oarlock.node.rules.remedy` decides what follows.
+"""Takes a member out of service when its store is corrupt. `oarlock.node.rules.remedy` picks the repair.
 
-1. At first, the log and the snapshot are assumed to be right. The member goes out of service, rebuilds its
-   store from them, and serves again.
-2. If a majority still contradicts the rebuilt store, the log or the snapshot is wrong. Then the member is
-   replaced: it keeps its data in quarantine, and gets that of the others.
+1. The log and the snapshot are first assumed to be intact. The member goes out of service, rebuilds its store
+   from them, and resumes serving.
+2. If the rebuilt store still differs from the majority's, the log or the snapshot is corrupt. The member is
+   then replaced: it quarantines its data and receives a copy from its peers.
 
-As soon as the whole rebuilt store has turned out to be right, the alarm CORRUPT is ended, in case it was
-raised before a majority could tell which member was wrong.
+Once the whole rebuilt store has been verified, the CORRUPT alarm is disarmed, in case it was raised before a
+majority could identify the corrupt member.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from oarlock.server.kv.errors import StoreDamaged
 _log = logging.getLogger("oarlock.etcd")
 
 NOBODY = 0
-"""The member for which the alarm is raised if no majority shows which one is wrong: as in etcd."""
+"""The alarm's member ID if no majority identifies the corrupt member; as in etcd."""
 DIFFERS = "this member's data differs from the majority's"
 
 
 class CorruptionHandler:
-    """Takes one member out of service when its store is wrong.
+    """Takes one member out of service when its store is corrupt.
 
     Args:
         leave: takes the member out of service. Its argument is a `StoreDamaged`.
-        after: the error for which the member went out of service before this start, if it did.
-        timeout: seconds that a request may take.
+        after: the error that caused the previous restart, if any.
+        timeout: the request timeout in seconds.
     """
 
     def __init__(
@@ -51,15 +51,15 @@ class CorruptionHandler:
         self._replica = replica
         self._leave = leave
         self.on_leave: list[Callable[[], None]] = []
-        """Functions to call before that."""
+        """Callbacks to run before the member goes out of service."""
         self._left = False
 
     def differs(self, where: str) -> None:
-        """Handle the news that a majority has different data."""
+        """Handle a mismatch between this member's data and the majority's."""
         self._go(StoreDamaged(f"{DIFFERS} {where}"))
 
     def damaged(self, error: Exception) -> bool:
-        """Handle an error that only damage in the store can cause. Return whether this member leaves."""
+        """Handle an error that indicates corruption. Return whether this member goes out of service."""
         if isinstance(self.after, StoreDamaged):
             _log.error("the store is damaged, although it was just rebuilt: %s", error)
             return False
@@ -74,7 +74,7 @@ class CorruptionHandler:
             self._leave(error)
 
     async def succeeded(self) -> None:
-        """Handle the news that the whole store agrees with the majority's."""
+        """Handle a consistency check in which the whole store matched the majority's."""
         if self.after is None:
             return
         self.after = None
@@ -85,10 +85,10 @@ class CorruptionHandler:
 
 
 async def set_alarm(replica: ReplicaPort, member: int, active: bool, timeout: float) -> None:
-    """Raise or end the alarm CORRUPT for a member."""
+    """Raise or disarm the CORRUPT alarm for a member."""
     action = rpc_pb2.AlarmRequest.ACTIVATE if active else rpc_pb2.AlarmRequest.DEACTIVATE
     alarm = rpc_pb2.AlarmRequest(action=action, memberID=member, alarm=rpc_pb2.CORRUPT)
     try:
         await replica.submit(ALARM + alarm.SerializeToString(), timeout=timeout)
     except RequestError as error:
-        _log.warning("could not %s the alarm CORRUPT: %s", "raise" if active else "end", error)
+        _log.warning("could not %s the CORRUPT alarm: %s", "raise" if active else "end", error)

@@ -1,13 +1,13 @@
-"""Checks quota and disk space, and raises the alarm NOSPACE for the whole cluster when they run out.
+"""Enforces the quota, monitors disk space, and raises the cluster-wide NOSPACE alarm.
 
-- **The quota** limits the size of the store. A member that has reached it refuses requests that would store
-  more, and raises NOSPACE. Then all members refuse such requests.
-- **A full disk** concerns only its own member, as long as a majority of the voters has space. The member
-  reports the full disk to the others, and hands over if it is the leader. It continues with the space that it
-  keeps in reserve (`oarlock.storage.space`). When the reserve is used up too, the member pauses until it has
-  space again.
-- **Full disks on half or more of the voters** concern the whole cluster: these members raise NOSPACE. They do
-  so before their reserves are used up, because deletions and compactions need the reserves.
+- **The quota** limits the size of the store. A member that has reached it rejects requests that add data, and
+  raises NOSPACE. All members then reject such requests.
+- **A full disk** affects only its own member, as long as a majority of the voters has space. The member
+  reports the full disk to its peers, and transfers leadership if it is the leader. It keeps running on its
+  reserved space (`oarlock.storage.space`). Once the reserve is exhausted, the member pauses until space is
+  freed.
+- **Full disks on half or more of the voters** affect the whole cluster: these members raise NOSPACE. They do
+  so before their reserves are exhausted, because deletions and compactions need the reserves.
 
 A member that has space again, after a compaction for example, clears its alarm.
 """
@@ -28,27 +28,27 @@ from oarlock.server.kv.alarm_table import DISK_FULL
 _log = logging.getLogger("oarlock.etcd")
 
 LOOK_SECONDS = 1.0
-"""Time between two checks of the disks and the store: how long an alarm may outlast its cause."""
+"""Poll interval for disk and store usage, and thus how long an alarm may outlast its cause."""
 SOME_ROOM = 0.98
-"""The part of the quota below which the alarm is cleared. While less is in use, a large write that does not
-fit is refused without an alarm."""
+"""Fraction of the quota below which the alarm is cleared. Below it, a large write that does not fit is
+rejected without an alarm."""
 PUT_BYTES = 256
-"""Space that a put needs in addition to its own bytes, as in etcd; or in addition to twice these, since pages
+"""Overhead charged per put, as in etcd. Near the quota, the put's own size counts twice, since pages
 may be only half full."""
 TELL_SECONDS = 10.0
-"""Time between two notices that a disk is full, and between two attempts to hand over leadership."""
+"""Interval between disk-full reports, and between attempts to transfer leadership."""
 BELIEVED_SECONDS = 2.5 * TELL_SECONDS
-"""How long a notice is valid without another one."""
+"""How long a disk-full report stays valid unless it is repeated."""
 PAUSE_SECONDS = 0.05
-"""Minimum time between two checks, however many puts are refused."""
+"""Minimum interval between checks, however many puts are rejected."""
 
 
 class Quota:
-    """Decides whether one member has room for a write, and raises and clears its alarm NOSPACE.
+    """Admits writes against one member's quota and disk space, and manages its NOSPACE alarm.
 
     Args:
         quota_bytes: size that the store may reach.
-        timeout: seconds that a change of an alarm or of the leader may take.
+        timeout: seconds allowed for an alarm change or a leadership transfer.
         log: the storage of the replica's log. Its disk is checked as well as the store's.
     """
 
@@ -62,22 +62,21 @@ class Quota:
         self._log = log
         self._quota: float = quota_bytes
         self._left = 0.0
-        """Bytes that free pages can take before they have to be counted again."""
+        """Bytes that may still be written before the free pages are counted again."""
         self._refused = False
-        """Whether a request was refused since the last check because it would exceed the quota."""
+        """Whether a request has been rejected for exceeding the quota since the last check."""
         self._check_now = asyncio.Event()
         self._disk_is_full = False
-        """Whether this member's disk is full."""
         self._full_disks: dict[int, float] = {}
-        """Member that has reported a full disk → until when the report is valid."""
+        """Member that has reported a full disk → expiry time of the report."""
         self._notified_at = self._handed_over_at = -math.inf
         store.on_disk = self._notice_applied
 
     def for_more(self, size: int) -> bool:
-        """Whether there is room for a request that stores something. Called before every put.
+        """Whether there is space for a request that adds data. Called before every put.
 
         Args:
-            size: of the request, in bytes.
+            size: the request's size in bytes.
         """
         store = self._store
         more = size + PUT_BYTES
@@ -102,7 +101,7 @@ class Quota:
         return True
 
     def for_deletion(self) -> bool:
-        """Whether a deletion may be logged. If not, it may soon: a snapshot is about to free space."""
+        """Whether a delete may be proposed. False only while a snapshot is about to free space."""
         return not self._log.awaits_snapshot
 
     @property
@@ -120,7 +119,7 @@ class Quota:
         return self._store.full or self._log.full or self._log.lacks(self._store.copy_bytes)
 
     def _notice_applied(self, member: int, full: bool) -> None:
-        """A member's notice was applied."""
+        """Handle a committed disk report."""
         if full:
             self._full_disks[member] = asyncio.get_running_loop().time() + BELIEVED_SECONDS
         else:
@@ -137,7 +136,7 @@ class Quota:
         return 2 * len(able) > len(voters)
 
     async def _check_disk(self) -> None:
-        """Tell the others whether this member's disk is full, and let a member with space lead."""
+        """Report this member's disk state to its peers, and transfer leadership if the disk is full."""
         full = self._disk_lacks_space()
         if full != self._disk_is_full:
             self._disk_is_full, self._notified_at = full, -math.inf
@@ -165,10 +164,10 @@ class Quota:
         for voter in able:
             try:
                 leader = await self._replica.transfer_leadership(voter, self._timeout)
-                _log.warning("this member's disk is full: %x leads now", leader)
+                _log.warning("this member's disk is full: transferred leadership to %x", leader)
                 return
             except RequestError as error:
-                _log.info("%x did not take over leadership: %s", voter, error)
+                _log.info("leadership transfer to %x failed: %s", voter, error)
 
     async def watch(self) -> None:
         """Raise and clear the alarm. Runs until cancelled."""
@@ -194,7 +193,7 @@ class Quota:
                 pass
 
     async def _clear_alarms_of_removed_members(self) -> None:
-        """Clear the alarms of members that were removed from the cluster: nobody else would."""
+        """Clear the alarms of removed members, which can no longer clear their own."""
         members = {member.id for member in self._replica.configuration.members}
         for kind, member in self._store.alarms:
             if kind == rpc_pb2.NOSPACE and member not in members:
@@ -204,9 +203,9 @@ class Quota:
         if not await self._change(kind, member, active=active):
             return
         if active:
-            _log.warning("out of space: raised NOSPACE; the cluster refuses puts until there is space again")
+            _log.warning("out of space: raised NOSPACE; the cluster rejects puts until space is freed")
         else:
-            _log.info("there is space again: cleared NOSPACE of %x", member)
+            _log.info("space is available again: cleared NOSPACE of %x", member)
 
     async def _change(self, kind: int, member: int, *, active: bool) -> bool:
         """Raise or clear an alarm. Returns whether the cluster has recorded the change."""

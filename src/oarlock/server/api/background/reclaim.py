@@ -20,11 +20,11 @@ _log = logging.getLogger("oarlock.etcd")
 Result = TypeVar("Result")
 
 SHARE = 4
-"""The sweeper takes at most 1/SHARE of the event loop's time, unless a defragmentation waits for it."""
+"""Reclaiming takes at most 1/SHARE of the event loop's time, unless a Defragment call is waiting."""
 PAUSE_SECONDS = 0.002
-"""Minimum time between two steps."""
+"""Minimum delay between steps."""
 LOOK_SECONDS = 1.0
-"""Time between two checks whether there is enough space."""
+"""Poll interval for the quota."""
 
 
 class SpaceReclaimer:
@@ -41,19 +41,19 @@ class SpaceReclaimer:
         store.on_compacted = self._wanted.set
 
     async def removed(self) -> None:
-        """Wait until everything that is compacted by now has been removed."""
+        """Wait until all history compacted so far has been removed."""
         removed = asyncio.Event()
         self._waiting.append(removed)
         self._wanted.set()
         await removed.wait()
 
     async def shrink(self, cancelled: Callable[[], bool]) -> None:
-        """Remove what is compacted, and return all free space to the disk. Raises `StorageError`."""
+        """Remove compacted history, and return free space to the file system. Raises `StorageError`."""
         async with self._shrinking:
             await self.removed()
-            if not cancelled():  # otherwise a client that retries would pile up pauses
+            if not cancelled():  # otherwise a retrying client would queue up write stalls
                 await self._store.rewrite()
-                await asyncio.sleep(LOOK_SECONDS / 10)  # the waiting writes go before the next copy
+                await asyncio.sleep(LOOK_SECONDS / 10)  # let blocked writes run before the next rewrite
 
     async def run(self) -> None:
         """Reclaim space whenever there is something to do. Runs until cancelled."""
@@ -91,6 +91,6 @@ class SpaceReclaimer:
         clock = asyncio.get_running_loop().time
         began = clock()
         result = work()
-        share = 1 if self._shrinking.locked() else SHARE  # a client waits, by default for five seconds
+        share = 1 if self._shrinking.locked() else SHARE  # a client is waiting, with a default timeout of 5 s
         await asyncio.sleep(max((share - 1) * (clock() - began), PAUSE_SECONDS))
         return result

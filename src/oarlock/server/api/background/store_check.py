@@ -1,16 +1,16 @@
-"""Compares this member's store with those of the others while they serve clients.
+"""The online consistency check: continuously compares this member's store with its peers'.
 
-The store is divided into small slices (`oarlock.server.kv.slices`), which are compared one after the other:
-see `oarlock.runtime.consistency_checks`. Each member begins with its whole store soon after its start,
-because its file may have been damaged meanwhile. After that, only the leader continues, so that all stores
-are compared again and again.
+The store is divided into small slices (`oarlock.server.kv.slices`), which are compared one at a time: see
+`oarlock.runtime.consistency_checks`. Each member checks its whole store soon after startup, because its file
+may have been corrupted while it was down. After that, the leader keeps cycling through the store on behalf of
+all members.
 
-A difference counts if a second comparison confirms it. A member that a majority contradicts then goes out of
-service (`oarlock.server.api.background.corruption_handler`). If no majority agrees, the alarm CORRUPT is
-raised, and all members continue. The cluster then accepts no changes, as in etcd.
+A mismatch must be confirmed by a second check. A member that differs from the majority then goes out of
+service (`oarlock.server.api.background.corruption_handler`). If no majority agrees, the CORRUPT alarm is
+raised and all members keep running, but the cluster rejects writes, as in etcd.
 
-Until the first comparison is complete, a member that started with data provides no snapshots for the others,
-so that damage does not spread.
+Until its first pass is complete, a member that started with data sends no snapshots to its peers, so that
+corruption does not spread.
 """
 
 from __future__ import annotations
@@ -34,33 +34,33 @@ from oarlock.server.kv.slices import Slice
 _log = logging.getLogger("oarlock.etcd")
 
 SHARE = 500
-"""Comparing takes at most 1/SHARE of a member's time."""
+"""The check takes at most 1/SHARE of a member's time."""
 FIRST_SHARE = 25
-"""For the first comparison after a start, the member takes a larger share."""
+"""Like `SHARE`, for the first pass after startup."""
 PAUSE_SECONDS = 0.1
-"""Minimum time between two slices."""
+"""Minimum delay between slices."""
 LONGEST_PAUSE_SECONDS = 10.0
-"""Maximum time between them: hashing may have had to wait for a long read."""
+"""Maximum delay between slices, in case hashing was blocked by a long read."""
 ROUND_SECONDS = 60.0
-"""Minimum time between the beginnings of two rounds through the store."""
+"""Minimum interval between the starts of two passes over the store."""
 RETRY_SECONDS = 1.0
 ATTEMPTS_MAX = 10
-"""Comparisons of a slice without a majority before the alarm is raised, if voters are missing: they may be
-about to start."""
+"""Attempts to reach a majority on a slice before raising the alarm. Only used while voters are missing,
+since they may be about to start."""
 
 
 _BEGINNING = Slice()
 _DAMAGED = b""
-"""Stands for the hash of a slice that cannot be read."""
+"""Reported in place of a hash for a slice that cannot be read."""
 
 
 class HashRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A slice that one member wants to compare."""
+    """A request to all members to hash a slice."""
 
     part: Slice
     asker: int
     time: int
-    """Microseconds on the asker's clock. An unchanged slice is compared again and again."""
+    """Microseconds on the requester's clock. Distinguishes repeated requests for an unchanged slice."""
     attempt: int
 
 
@@ -69,10 +69,10 @@ _decode = msgspec.msgpack.Decoder(HashRequest).decode
 
 
 class StoreCheck:
-    """One member's part in the comparison of all stores.
+    """Runs the online consistency check on one member.
 
     Args:
-        member: the member's `Runtime`, which exchanges notes with the others.
+        member: the member's `Runtime`, which exchanges out-of-band messages with its peers.
     """
 
     def __init__(
@@ -85,15 +85,15 @@ class StoreCheck:
         self._checks = ConsistencyChecks(member, self._read, self._found)
         self._chores: asyncio.TaskGroup
         self._place: Slice | None = _BEGINNING
-        """Where the leader's comparison continues."""
+        """Where the leader's pass resumes."""
         self._undecided = self._unconfirmed = 0
-        """This member's questions without a result, and those for which no majority has agreed with it."""
+        """This member's pending requests, and those on which no majority agreed with it."""
         self._decided = asyncio.Event()
         self._alarmed = False
-        """Whether this member has raised the alarm. It does that only once, so that operators can end it."""
+        """Whether this member has raised the alarm. It does so only once, so that operators can disarm it."""
 
     async def run(self) -> None:
-        """Compare slices, and answer the other members' questions. Runs until cancelled."""
+        """Check slices, and respond to the peers' hash requests. Runs until cancelled."""
         async with asyncio.TaskGroup() as self._chores:
             self._chores.create_task(self._checks.run())
             self._chores.create_task(self._ask())
@@ -122,7 +122,7 @@ class StoreCheck:
         return self._replica.leader_id == self._replica.node_id
 
     async def _is_confirmed(self) -> bool:
-        """Compare the whole store. Return whether a majority agrees with all of it."""
+        """Check the whole store. Return whether a majority agrees with all of it."""
         while True:
             try:
                 await self._replica.barrier(self._timeout)
@@ -137,7 +137,7 @@ class StoreCheck:
         return not self._unconfirmed
 
     async def _ask_about(self, place: Slice, share: int, attempt: int = 1) -> Slice | None:
-        """Compare the slice that begins at `place`. Return the next one, or None at the end of the store."""
+        """Check the slice that starts at `place`. Return the next one, or None at the end of the store."""
         clock = asyncio.get_running_loop().time
         while True:
             began = clock()
@@ -156,12 +156,12 @@ class StoreCheck:
         return following
 
     async def _hash(self, part: Slice) -> tuple[Slice, bytes, Slice | None] | None:
-        """Return what `Store.hash_slice` does. In a rebuilt store, a slice may be `_DAMAGED`."""
+        """Like `Store.hash_slice`, but report a corrupt slice of a rebuilt store as `_DAMAGED`."""
         try:
             return await asyncio.to_thread(self._store.hash_slice, part)
         except (*DAMAGE, IndexError) as error:
             if self.healing.damaged(error):
-                return None  # there is nothing to find out: this member knows that it is the wrong one
+                return None  # this member is already going out of service
             return part if part.applied else self._now(part), _DAMAGED, part.following(b"")
 
     def _now(self, part: Slice) -> Slice:
@@ -171,20 +171,20 @@ class StoreCheck:
         )
 
     async def _read(self, encoded: bytes) -> bytes | None:
-        """Return this member's hash for another member's question."""
+        """Return this member's hash for a peer's request."""
         try:
             question = _decode(encoded)
         except DECODE_ERRORS:
-            return None  # a question of a later version
+            return None  # a request from a newer version
         hashed = await self._hash(question.part)
         if hashed is None:
             return None
         if question.asker == self._replica.leader_id:
-            self._place = hashed[2]  # the next leader continues there
+            self._place = hashed[2]  # resume there if this member becomes leader
         return hashed[1]
 
     def _found(self, encoded: bytes, values: Mapping[int, bytes]) -> None:
-        """Judge this member by the hashes of all members that have answered."""
+        """Compare this member's hash with those of all members that responded."""
         question, own = _decode(encoded), self._replica.node_id
         asked = question.asker == own
         verdict = judge(self._replica.configuration, own, values)
@@ -201,19 +201,19 @@ class StoreCheck:
                 wrong = ", ".join(f"{member:x}" for member in values if values[member] != values[own])
                 _log.warning("the data of %s differs from the majority's (%s)", wrong, question.part)
             if asked:
-                # A table without history cannot be compared while there are many writes.
+                # A table without history cannot be compared under heavy write load.
                 agreed = verdict is Verdict.RIGHT or not question.part.table.has_history
                 self._decide(confirmed=agreed and values[own] != _DAMAGED)
 
     def _decide(self, *, confirmed: bool) -> None:
-        """Count the result of one of this member's questions."""
+        """Record the outcome of one of this member's requests."""
         self._undecided -= 1
         self._unconfirmed += not confirmed
         if not self._undecided:
             self._decided.set()
 
     async def _settle(self, question: HashRequest, values: Mapping[int, bytes]) -> None:
-        """Ask again if voters are missing, who may be about to start. Otherwise, raise the alarm."""
+        """Retry while voters are missing, since they may be about to start. Otherwise raise the alarm."""
         configuration = self._replica.configuration
         if question.attempt < ATTEMPTS_MAX and not values.keys() >= {*configuration.voters}:
             await asyncio.sleep(RETRY_SECONDS)
@@ -224,9 +224,9 @@ class StoreCheck:
             self._alarmed = True
             hashes = ", ".join(f"{member:x}: {value.hex()}" for member, value in sorted(values.items()))
             _log.error(
-                "the members' data differs (%s), and no majority agrees (hashes: %s). The cluster accepts no "
-                "changes until the alarm CORRUPT has been ended. Remove the member whose data is wrong, and "
-                "add it again",
+                "the members' data differs (%s), and no majority agrees (hashes: %s). The cluster "
+"rejects writes until the CORRUPT alarm is disarmed. Remove the member whose data is "
+"corrupt, and add it again",
                 *(question.part, hashes),
             )
             await set_alarm(self._replica, NOBODY, True, self._timeout)

@@ -1,4 +1,4 @@
-"""Looks after a member's store from one opening to the next: in a server, and in the simulator."""
+"""Manages a member's store across restarts, in the server and in the simulator."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ def _destroy(directory: DataDir) -> None:
 
 
 class StoreManager:
-    """Opens one member's store, has it compared with the others, and decides what its failures mean."""
+    """Opens one member's store, sets up its consistency check, and diagnoses its failures."""
 
     def __init__(self) -> None:
         self._opened: tuple[DataDir, Store] | None = None
         self._had_data = False
         self._after: StorageError | None = None
-        """The error for which the member was last closed, until a majority has confirmed its store."""
+        """The error that caused the last restart; cleared once a majority has verified the store."""
         self._healing: CorruptionHandler | None = None
         self._failed_entry = 0
         self._must_rebuild = False
@@ -57,8 +57,8 @@ class StoreManager:
         return store
 
     def watch(self, store: Store, runtime: Runtime, timeout: float) -> StoreCheck:
-        """Return the comparison of the open store with those of the other members, for the caller to run."""
-        # Data on the disk may have been damaged since it was written.
+        """Return the consistency check for the open store, for the caller to run."""
+        # Data on disk may have been corrupted since it was written.
         runtime.doubt_state(self._had_data or self._after is not None)
         self._healing = healing = CorruptionHandler(
             store, runtime, runtime.leave, after=self._after, timeout=timeout
@@ -72,7 +72,7 @@ class StoreManager:
         return StoreCheck(store, runtime, runtime, healing)
 
     async def diagnose(self, error: BaseException) -> BaseException:
-        """Return what an error means: see `oarlock.node.ports.Application`. The store is still open."""
+        """Classify an error while the store is still open: see `oarlock.node.ports.Application`."""
         opened, self._opened = self._opened, None
         if self._healing is not None:
             self._after, self._healing = self._healing.after, None
@@ -82,7 +82,7 @@ class StoreManager:
         if opened is None or isinstance(error, DiskFull | UsageError | Stopped):
             return error
         directory, store = opened
-        directory.doubt_store(f"{type(error).__name__}: {error}")  # or each start would repeat the error
+        directory.doubt_store(f"{type(error).__name__}: {error}")  # or every start would hit it again
         entry, rebuilt = store.failed_entry, isinstance(self._after, StoreDamaged)
         if isinstance(error, DiskFailure) or not (entry or isinstance(error, StoreDamaged)):
             return error
@@ -91,9 +91,9 @@ class StoreManager:
         what = f"entry {entry} cannot be applied: {type(error).__name__}: {error}" if entry else str(error)
         if remedy is Remedy.HALT:
             return Halt(
-                f"{what}. That has happened twice, also with a rebuilt store, so it is a bug. This member "
-                "keeps its data, and continues when it is started with a release that can apply the entry. "
-                "Please report this. If the others have applied it, see `oarlock member replace --help`"
+                f"{what}. It failed again with a rebuilt store, so this is a bug. This member keeps its "
+"data, and resumes when started with a release that can apply the entry. Please report "
+"this. If its peers have applied the entry, see `oarlock member replace --help`"
             )
         if remedy is Remedy.REPLACE:
             reason = f"{what}, although the store was rebuilt from the snapshot and log"

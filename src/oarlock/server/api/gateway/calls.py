@@ -1,4 +1,4 @@
-"""Call objects for requests in JSON, so that gRPC handlers can answer them.
+"""Call objects that let gRPC handlers serve JSON requests.
 
 These objects implement `oarlock.rpc.grpc.Call` and `oarlock.rpc.grpc.ServerStream`. A handler reads and
 writes protobuf bytes, as in a gRPC call, and the object converts them from and to JSON.
@@ -28,7 +28,7 @@ from oarlock.server.api.gateway.websocket import SocketExchange
 from oarlock.server.api.scheduling.worker import Worker
 
 INLINE_BYTES: Final = 64 << 10
-"""Messages up to this size are converted on the event loop, in some 2 ms; larger ones in a worker thread."""
+"""Messages up to this size are converted on the event loop, in about 2 ms; larger ones in a worker thread."""
 _JSON: Final = [("Content-Type", "application/json")]
 METADATA: Final = "grpc-metadata-"
 """Prefix of the HTTP headers that carry metadata. Authorization is metadata, too."""
@@ -48,19 +48,19 @@ _HTTP_STATUS: Final = {
     StatusCode.UNAVAILABLE: 503,
     StatusCode.UNAUTHENTICATED: 401,
 }
-"""The table of grpc-gateway; other codes become 500."""
+"""grpc-gateway's mapping; other codes become 500."""
 
 Result = TypeVar("Result")
 
 
 def refuse(exchange: Exchange, code: StatusCode, message: str) -> None:
-    """Answer with an error in the form of a unary method."""
+    """Respond with an error in the format of a unary method."""
     body = encode_plain({"error": message, "code": int(code), "message": message})
     exchange.respond(_HTTP_STATUS.get(code, 500), _JSON, body)
 
 
 def refuse_stream(exchange: Exchange, code: StatusCode, message: str) -> None:
-    """Answer with an error in the form of a streaming method, or end a running answer with it."""
+    """Respond with an error in the format of a streaming method, or end an open stream with it."""
     status = _HTTP_STATUS.get(code, 500)
     error: dict[str, Any] = {"grpc_code": int(code), "http_code": status, "message": message}
     body = encode_plain({"error": {**error, "http_status": HTTPStatus(status).phrase}})
@@ -73,10 +73,9 @@ def refuse_stream(exchange: Exchange, code: StatusCode, message: str) -> None:
 
 @lru_cache(maxsize=2)
 def _encode_end(decode: Callable[[bytes], Message], shared: bytes) -> bytes:
-    """Encode the last fields of a streamed message, and its end.
+    """Encode the trailing fields of a streamed message, and its terminator.
 
-    Cached: thousands of watchers may get the same data one after the other, which should be encoded, and held
-    in memory, only once.
+    Cached, because thousands of watchers may receive the same events in a row.
     """
     return encode(decode(shared))[1:] + b"}\n"
 
@@ -85,12 +84,11 @@ class Sender:
     """The sender of a JSON request, identified by the HTTP headers before the body is decoded.
 
     Args:
-        refuse: answers the request with an error. For a method that streams its responses, this is the
-            function `refuse_stream`.
+        refuse: responds with an error. `refuse_stream` for a server-streaming method.
     """
 
     certificate_name = ""
-    """Always empty: a browser would also send its certificate with requests that a foreign page makes."""
+    """Always empty: a browser would also send its certificate with cross-origin requests."""
     deadline: float | None = None
 
     def __init__(
@@ -140,7 +138,7 @@ class Sender:
         """Call `done(work())`, with `work` in a worker thread if `size` bytes would block the event loop.
 
         Args:
-            refusal: the answer if too much work waits already.
+            refusal: the status to respond with if the worker's queue is full.
         """
         if size <= INLINE_BYTES:
             return done(work())
@@ -150,7 +148,7 @@ class Sender:
             exchange.hold(-size)
             error = converted.exception()
             if exchange.over:
-                return  # a stream started now would never learn that its client has gone
+                return  # a stream started now would miss the disconnect
             try:
                 if isinstance(error, Busy):
                     self._refuse(exchange, *refusal)
@@ -189,7 +187,7 @@ class _GatewayCall(Sender):
         self._tally.elsewhere += 1
 
     def ended(self, code: StatusCode = StatusCode.OK) -> None:
-        """Stop counting the call as open: it was answered, or the client has gone."""
+        """Stop counting the call as open, after a response or a disconnect."""
         if self._bucket:
             self._server.wheel.discard(self, self._bucket)
             self._bucket = 0
@@ -218,7 +216,7 @@ class GatewayCall(_GatewayCall):
 
     def reply(self, message: bytes) -> None:
         if self._answers(StatusCode.OK):
-            # If the answer cannot be converted, the client must not think that nothing was done.
+            # If the response cannot be converted, report an unknown outcome: the request was executed.
             work = partial(self._encode, message)
             self.convert(self._worker, len(message), work, self._respond, refusal=TIMED_OUT)
 
@@ -228,7 +226,7 @@ class GatewayCall(_GatewayCall):
         return not isinstance(self.exchange, SocketExchange)
 
     async def reply_in_parts(self, size: int, parts: Iterator[bytes], held: int) -> None:
-        """Like `UnaryCall.reply_in_parts`, for a `RangeResponse`: its header, its pairs, and the rest."""
+        """Like `UnaryCall.reply_in_parts`, for a `RangeResponse`: its header, its `kvs`, and the rest."""
         if not self._answers(StatusCode.OK):
             return
         exchange, room = self.exchange, asyncio.Event()
@@ -254,7 +252,7 @@ class GatewayCall(_GatewayCall):
             exchange.end()
         finally:
             exchange.hold(-held)
-            exchange.crashed()  # cuts off an incomplete answer
+            exchange.crashed()  # aborts an incomplete response
 
     def _encode(self, message: bytes) -> bytes | Status:
         try:
@@ -267,7 +265,7 @@ class GatewayCall(_GatewayCall):
             refuse(self.exchange, code, message)
 
     def _answers(self, code: StatusCode) -> bool:
-        """Whether to send this answer: only the first one counts, and the client may have gone."""
+        """Whether to send this response: only the first is sent, and only if the client is still connected."""
         first, self._answered = not self._answered, True
         self.ended(code)
         return first and not self.exchange.over
@@ -282,7 +280,7 @@ class GatewayStream(StreamBase, _GatewayCall):
     """A streaming call that arrives as JSON. Each message of the handler becomes one line of JSON.
 
     Args:
-        messages: all messages of the client. They arrive before the call begins.
+        messages: all of the client's messages, which arrive before the call starts.
     """
 
     _begun = False
@@ -339,7 +337,7 @@ class GatewayStream(StreamBase, _GatewayCall):
             self.exchange.send(_encode_end(self.response.FromString, shared))
 
     def fail(self, code: StatusCode, message: str) -> None:
-        """End the call with an error, in the form of a streaming method."""
+        """End the call with an error, in the format of a streaming method."""
         self.ended(code)
         refuse_stream(self.exchange, code, message)
 
@@ -359,10 +357,11 @@ class GatewayStream(StreamBase, _GatewayCall):
 
 
 class SocketStream(GatewayStream):
-    """A streaming call through a WebSocket, whose client can send further messages at any time.
+    """A streaming call over a WebSocket, whose client can send further messages at any time.
 
     Args:
-        read: decodes further messages. As in etcd, everything from the first unreadable one on is ignored.
+        read: decodes further messages. As in etcd, the first malformed message and all later ones are
+            ignored.
     """
 
     def __init__(
@@ -397,7 +396,7 @@ class SocketStream(GatewayStream):
 
 
 class GatewayWait(GatewayStream):
-    """A call in JSON that gets one answer, perhaps after hours, such as a request for a lock."""
+    """A JSON call with a single response that may take hours, such as a lock request."""
 
     def write(self, message: bytes, shared: bytes = b"") -> None:
         self.ended()

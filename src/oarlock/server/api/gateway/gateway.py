@@ -1,7 +1,7 @@
 """The JSON gateway: serves the etcd v3 API as POSTs with JSON, for clients without gRPC, such as curl.
 
-The gateway turns a request into the call object that handlers expect, and calls the gRPC server's handler. So
-it serves every method that the gRPC server has.
+The gateway turns a request into the call object that handlers expect, and calls the gRPC server's handler. It
+therefore serves every gRPC method.
 
 ::
 
@@ -43,12 +43,12 @@ from oarlock.server.api.scheduling.worker import Worker
 
 _PREFIXES: Final = ("/v3/", "/v3beta/")
 _SMALL_BYTES: Final = 4096
-"""Size of a body up to which decoding it is less work than checking the caller first."""
+"""Bodies up to this size are decoded before authorization, which is cheaper than checking twice."""
 _TEXT: Final = [("Content-Type", "text/plain; charset=utf-8")]
 
 
 class Gateway:
-    """Answers ``POST /v3/…`` by calling the handlers of a gRPC server."""
+    """Serves ``POST /v3/…`` by calling the handlers of a gRPC server."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -95,12 +95,12 @@ class Gateway:
         sender = Sender(exchange, method, refuse_stream if descriptor.server_streaming else refuse)
         go_on = partial(sender.convert, self._worker, len(exchange.body), read, call)
         if len(exchange.body) <= _SMALL_BYTES:
-            return go_on()  # the gate checks the caller once the body is decoded
+            return go_on()  # the caller is authorized once the body is decoded
         self._server.admit(sender, go_on)
 
 
 def _said(exchange: Exchange, name: bytes) -> bytes:
-    """The metadata of this name, from the HTTP headers."""
+    """Return a gRPC metadata value from the HTTP headers."""
     return exchange.header(METADATA + name.decode()).encode("latin-1")
 
 
@@ -110,10 +110,10 @@ def _describe(service: str, name: str) -> MethodDescriptor:
 
 
 def _read(body: bytes, method: MethodDescriptor, limit: int) -> list[bytes] | Status:
-    """Decode the messages of a request; returns an error if none can be read.
+    """Decode the messages of a request, or return an error status if none is valid.
 
-    One message is enough unless the client streams, and a missing body is an empty message. In a client's
-    stream, everything from the first unreadable message on is ignored, as in etcd.
+    Only the first message is decoded unless the client streams, and a missing body is an empty message. In a
+    client stream, the first malformed message and all later ones are ignored, as in etcd.
     """
     kind = GetMessageClass(method.input_type)
     messages: list[bytes] = []

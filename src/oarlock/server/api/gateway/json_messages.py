@@ -1,11 +1,11 @@
 """Converts messages to and from JSON, in the same form as etcd's gateway.
 
 Field names are those of the .proto files; requests may also use camelCase. 64-bit integers are strings, bytes
-are base64, enums are names, and fields with default values are omitted. Clients compare error texts, so the
-common errors have the same texts as in etcd.
+are base64, enums are names, and fields with default values are omitted. Clients match on error messages, so
+the common ones are the same as etcd's.
 
-The protobuf library's own JSON codec is not used: it accepts more than etcd, has other error texts, and takes
-five times as long.
+The protobuf library's own JSON codec is not used: it accepts more than etcd, has different error messages,
+and takes five times as long.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from oarlock.server.kv.protobuf import varint
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _VALUES_MAX: Final = 100_000
-"""Limit of the JSON values in one body: 30 ms of work. The largest transaction has half as many. Without a
+"""Limit on the JSON values in one body: 30 ms of work. The largest transaction has half as many. Without a
 limit, 4 MiB of "[]," would block the event loop for a second, and take 100 MB."""
 _MESSAGE_VALUES: Final = 10
-"""Number of values that each top-level value counts as, because it becomes a separate message."""
+"""The weight of a top-level value towards that limit, because each becomes a separate message."""
 _URL_SAFE: Final = str.maketrans("-_", "+/", " \t\r\n\v\f")
 """Maps the URL-safe base64 alphabet to the standard one, and removes white space from wrapped lines."""
 _DIGITS_MAX: Final = 20
@@ -130,7 +130,7 @@ def _refused(text: str) -> RpcError:
 
 
 def _unexpected(rest: str, where: str) -> RpcError:
-    """The error for an unexpected character, in Go's words."""
+    """The error for an unexpected character, worded as in Go."""
     shown = "\\'" if rest[0] == "'" else rest[0]
     return _refused(f"invalid character '{shown}' {where}")
 
@@ -143,12 +143,12 @@ _scan = json.JSONDecoder(
     parse_int=_Number,
     parse_float=_Number,
     parse_constant=_constant,
-    strict=False,  # strings may contain line ends: `base64` wraps its lines, and shells keep the breaks
+    strict=False,  # strings may contain newlines: `base64` wraps its lines, and shells keep the breaks
 ).raw_decode
 
 
 def values(body: bytes) -> Iterator[Any]:
-    """Yield the JSON values in a request's body, which follow one another.
+    """Yield the concatenated JSON values in a request body.
 
     Raises:
         RpcError: INVALID_ARGUMENT, the next value is malformed.
@@ -305,7 +305,7 @@ def _bytes(value: Any) -> bytes:
 
 
 def _first_wrong(text: str) -> int:
-    """Where Go stops reading `text` as base64; an incomplete group of four counts from its start."""
+    """The offset at which Go's base64 decoder fails; for an incomplete group of four, the group's start."""
     good = re.match("[A-Za-z0-9+/]*", text)
     end = 0 if good is None else good.end()
     if end == len(text):

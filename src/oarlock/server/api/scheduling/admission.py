@@ -1,12 +1,10 @@
-"""Admission control: limits the expensive writes that are in the log and not applied yet.
+"""Admission control: limits the expensive writes that are in flight, logged but not yet applied.
 
-Every member applies every write, and cannot answer clients while it does so. So an expensive write
-(`oarlock.server.kv.apply.costly_writes`) enters the log only when enough of the earlier ones have been
-applied. Clients with waiting writes take turns, however many writes each of them has. Small writes do not
-wait here.
+Every member applies every write, and cannot serve clients while it does. An expensive write
+(`oarlock.server.kv.apply.costly_writes`) is therefore only proposed once enough earlier ones have been
+applied. Waiting clients are served round-robin. Small writes bypass the queue.
 
-Estimating the work of a large write can take nearly as long as the write itself. So there is a thread that
-only makes such estimates.
+Estimating a large write can take nearly as long as applying it, so estimates have a dedicated thread.
 """
 
 from __future__ import annotations
@@ -30,16 +28,16 @@ from oarlock.server.kv.apply.costly_writes import Write, is_trivial
 from oarlock.server.kv.commands import decode
 
 UNDER_WAY_MAX = 0.25
-"""Limit of the work that is in the log and not applied yet; at the limit, the next expensive write waits.
-A single write may be 1, so the total never exceeds 1.25: members may have to apply that in one go."""
+"""Limit on the total cost of the writes in flight; at the limit, the next expensive write waits.
+A single write may cost 1, so the total never exceeds 1.25, which members may have to apply in one batch."""
 SMALL = 1 / 4096
-"""Writes with less work than this are not counted: 60 keys, or 32 KiB of pairs. Receiving them costs more."""
+"""Cheaper writes (under 60 keys or 32 KiB) are not counted: receiving them costs more than applying them."""
 ON_LOOP = 1 / 256
-"""Work up to here is estimated on the event loop: that takes some 2 ms, which is not worth a thread."""
+"""Costs up to this are estimated on the event loop: about 2 ms, which is not worth a thread."""
 WAITING_BYTES_MAX = 64 << 20
-"""Limit of the commands that wait: half of what the log takes."""
+"""Limit on the bytes of queued commands: half the limit on pending proposals."""
 WAITING_BYTES_MIN = 8 << 10
-"""The least that a waiting command counts for, so that at most 8,192 of them wait."""
+"""Minimum size charged per queued command, which limits the queue to 8,192 commands."""
 
 OnDone = Callable[[Any, BaseException | None], None]
 
@@ -49,22 +47,22 @@ class _Waiting(msgspec.Struct):
     command: bytes
     on_done: OnDone
     decoded: Write | None
-    """The decoded command, for `ReplicaPort.propose`. None if the write found others waiting: decoding may
+    """The decoded command, for `ReplicaPort.propose`. None if the queue was not empty, since decoding may
     make it twenty times as large."""
     work: float | None
-    """None: it has yet to be estimated."""
+    """The estimated cost; None until it has been estimated."""
     always: bool
-    """Whether the write is accepted however much work it is."""
+    """Whether the write is accepted regardless of its cost."""
     until: float
     """When the write times out, in `loop.time()`."""
 
 
 class AdmissionControl:
-    """Delays a member's expensive writes while the log contains too many that are not applied yet.
+    """Delays a member's expensive writes while too many are in flight.
 
     Args:
-        timeout: seconds that a write may wait before it enters the log. It then has the same time again
-            to be applied.
+        timeout: seconds that a write may wait in the queue. It then gets the same timeout again to be
+            applied.
     """
 
     def __init__(self, store: Store, replica: ReplicaPort, timeout: float) -> None:
@@ -81,16 +79,16 @@ class AdmissionControl:
     def propose(
         self, call: Call, write: Write, command: bytes, on_done: OnDone, decoded: Write | None
     ) -> None:
-        """Replicate `command`, the encoded `write`, as `ReplicaPort.propose` does, possibly after a wait.
+        """Replicate `command`, the encoded `write`, as `ReplicaPort.propose` does, possibly after queuing.
 
-        `call` fails if the write is too much work, or if the queue is full and this client fills most of it.
+        `call` fails if the write is too expensive, or if the queue is full and this client fills most of it.
         """
         if is_trivial(write) or self._work_up_to(SMALL, write) is not None:
-            # The replica limits how many commands wait.
+            # The replica limits the number of pending proposals.
             return self._replica.propose(command, on_done, decoded, self._timeout)
         work = None
         if self._waiting:
-            decoded = None  # not estimated until its turn comes: thousands may wait
+            decoded = None  # estimated when dequeued: thousands may be queued
         else:
             work = self._work_up_to(ON_LOOP, write)
         # A client must be able to delete whatever is stored.
@@ -98,11 +96,11 @@ class AdmissionControl:
         until = asyncio.get_running_loop().time() + self._timeout
         waiting = _Waiting(call, command, on_done, decoded, work, always, until)
         for refused in self._waiting.add(call.peer, waiting, max(len(command), WAITING_BYTES_MIN)):
-            refused.call.fail(*status_of(Busy("too much work waits already: retry later")))
+            refused.call.fail(*status_of(Busy("too many expensive writes are queued: retry later")))
         self._next()
 
     def _work_up_to(self, at_most: float, write: Write) -> float | None:
-        """The work of `write`, or None if it is more than `at_most`."""
+        """The cost of `write`, or None if it exceeds `at_most`."""
         try:
             return self._store.work_of(write, at_most)
         except TooManyKeys:
@@ -116,7 +114,8 @@ class AdmissionControl:
             if waiting.call.cancelled:
                 continue
             if waiting.until < asyncio.get_running_loop().time():
-                # Without a quorum, writes in the log use up their whole timeout; each waiting one would, too.
+                # Without a quorum, each write in flight takes its whole timeout, so queued ones must expire
+                # too.
                 waiting.call.fail(*TIMED_OUT)
             elif waiting.work is not None:
                 self._begin(waiting, waiting.work)
@@ -126,7 +125,7 @@ class AdmissionControl:
                 work.add_done_callback(partial(self._estimated, waiting))
 
     def _estimate(self, waiting: _Waiting) -> float | None:
-        """Estimate the work, in the thread. None: it is too much."""
+        """Estimate the cost in the worker thread. None if the write is too expensive."""
         try:
             write = decode(waiting.command) if waiting.decoded is None else waiting.decoded
             return self._store.work_in_thread(write)

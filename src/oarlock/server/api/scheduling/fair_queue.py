@@ -1,8 +1,8 @@
-"""A queue that serves clients in turn, however much each of them asks for.
+"""A queue that serves clients round-robin, however many requests each of them has.
 
-The clients' addresses take turns, and so do the connections from one address. So a client cannot get ahead of
-other addresses by opening many connections. When the queue is full, the client that takes most space in it
-loses its latest request.
+Scheduling is round-robin over client addresses, and then over the connections of each address, so opening
+many connections gains a client nothing. When the queue is full, the newest request of the heaviest client is
+evicted.
 """
 
 from __future__ import annotations
@@ -19,25 +19,23 @@ class FairQueue(Generic[Item]):
     """The requests of all clients that wait for one resource, such as a worker thread.
 
     Args:
-        size_max: limit of the total size of the waiting requests. Each request has size 1, unless
-            `add` gets another size.
+        size_max: limit on the total size of the queued requests. A request's default size is 1.
 
     Attributes:
-        sizes: the total size of the waiting requests of each address, and of each connection.
+        sizes: the total size of the queued requests of each address, and of each connection.
     """
 
     def __init__(self, size_max: float = inf) -> None:
         self._left = size_max
         self._waiting: dict[str, dict[str, deque[tuple[Item, int]]]] = {}
-        """Address → connection → requests. The next to be served come first; no entry is empty."""
+        """Address → connection → requests. In service order; no entry is empty."""
         self.sizes: Counter[str] = Counter()
 
     def __bool__(self) -> bool:
-        """Whether a request is waiting."""
         return bool(self._waiting)
 
     def add(self, peer: str, item: Item, size: int = 1) -> list[Item]:
-        """Add `item`; returns the items that have to leave for it: usually none, possibly `item` itself.
+        """Add `item`, and return the evicted items: usually none, possibly `item` itself.
 
         Args:
             peer: the client's connection, as in `oarlock.rpc.grpc.Call.peer`.
@@ -47,7 +45,7 @@ class FairQueue(Generic[Item]):
         self._count(address, peer, size)
         refused = []
         while self._left < 0:
-            # Among equals, the latest to arrive loses.
+            # On a tie, evict from the most recent client.
             address = max(reversed(self._waiting), key=self.sizes.__getitem__)
             connections = self._waiting[address]
             peer = max(reversed(connections), key=self.sizes.__getitem__)
@@ -60,11 +58,11 @@ class FairQueue(Generic[Item]):
         """Remove and return the next request; None if there is none.
 
         Args:
-            is_ready: whether a request can be served now. If not, its connection misses this turn.
+            is_ready: whether a request can be served now. If not, its connection is skipped in this round.
         """
         for _ in range(len(self._waiting)):
             address, connections = next(iter(self._waiting.items()))
-            self._waiting[address] = self._waiting.pop(address)  # to the end
+            self._waiting[address] = self._waiting.pop(address)  # rotate to the end
             for _ in range(len(connections)):
                 peer, items = next(iter(connections.items()))
                 connections[peer] = connections.pop(peer)
@@ -75,7 +73,7 @@ class FairQueue(Generic[Item]):
         return None
 
     def _count(self, address: str, peer: str, size: int) -> None:
-        """Add `size`, which may be negative, to the totals. Addresses and connections without requests go."""
+        """Add `size`, which may be negative, to the totals. Drop empty addresses and connections."""
         self._left -= size
         for name, lines in ((peer, self._waiting[address]), (address, self._waiting)):
             self.sizes[name] += size

@@ -1,8 +1,8 @@
-"""Schedules reads on the event loop, a few milliseconds at a time, so that clients take turns.
+"""Schedules reads on the event loop fairly, in time slices of a few milliseconds.
 
-A single read is short, but one client may request thousands of them at once. So reads that do not fit into
-one iteration of the event loop wait for the next. A client that is slow to receive its answers has to wait,
-because further answers would fill the memory.
+A single read is short, but one client may pipeline thousands. Reads that do not fit into one iteration of the
+event loop wait for the next. A client that is slow to receive its responses also waits, because buffering
+more of them would use too much memory.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from oarlock.rpc.grpc.call_context import status_of_failure
 from oarlock.server.api.scheduling.fair_queue import FairQueue
 
 TURN_SECONDS = 0.010
-"""Time for reads in one iteration of the event loop. A read that starts within it is finished."""
+"""Time budget for reads per iteration of the event loop. A read that has started runs to completion."""
 READER_SECONDS = 0.010
-"""Time between checks whether clients have read on, when everything that waits depends on that."""
+"""Poll interval while all queued reads are blocked by slow clients."""
 
 Read = Callable[[], None]
 
 
 class ReadScheduler:
-    """Answers reads on the event loop, a few milliseconds at a time, so that clients take turns."""
+    """Runs reads on the event loop in short time slices, round-robin over clients."""
 
     def __init__(self) -> None:
         self._waiting = FairQueue[tuple[Call, Read]]()
@@ -34,11 +34,11 @@ class ReadScheduler:
         self._later: asyncio.TimerHandle | None = None
 
     def has_time(self, call: Call) -> bool:
-        """Return whether `take` would answer this call at once."""
+        """Return whether `take` would serve this call immediately."""
         return self._spent < TURN_SECONDS and call.writable and call.peer not in self._waiting.sizes
 
     def take(self, call: Call, read: Read) -> None:
-        """Answer `call` with `read`: now, if there is time, or when it is the client's turn."""
+        """Serve `call` with `read`: immediately if the time budget allows, or else through the queue."""
         if self.has_time(call):
             self._answer(call, read)
         else:

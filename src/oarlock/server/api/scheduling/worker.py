@@ -1,9 +1,9 @@
-"""Runs expensive jobs in worker threads, so that the event loop can serve others meanwhile.
+"""Runs expensive jobs in worker threads, so that they do not block the event loop.
 
-Each kind of job has its own `Worker`. So a login does not wait for a large read or a hash of the whole
-history, which may take minutes. Clients take turns (`fair_queue`), and each connection has at most one job in
-progress, so that it cannot occupy several threads. A job is skipped if its client has gone. It waits if its
-client is slow to receive earlier answers.
+Each kind of job has its own `Worker`, so a login does not wait for a large read or for a history hash, which
+may take minutes. Clients are served round-robin (`fair_queue`), and each connection has at most one job
+running. A job is skipped if its client has disconnected, and delayed while its client is slow to receive
+earlier responses.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from oarlock.server.api.scheduling.fair_queue import FairQueue
 from oarlock.server.api.scheduling.read_scheduler import READER_SECONDS
 
 WAITING_MAX = 256
-"""Jobs that may wait. Each may hold a request of the largest allowed size."""
+"""Maximum number of queued jobs. Each may hold a request of the largest allowed size."""
 
 Result = TypeVar("Result")
 
 
 class Client(Protocol):
-    """The client of a job: its address, and whether it still waits and reads its answers."""
+    """The client of a job: its address, and whether it is still connected and reading responses."""
 
     @property
     def peer(self) -> str: ...
@@ -40,7 +40,7 @@ _Job = tuple[Client, Callable[[], Any], asyncio.Future[Any]]
 
 
 class Worker:
-    """Runs one kind of expensive job in worker threads, for which clients take turns."""
+    """Runs one kind of expensive job in worker threads, round-robin over clients."""
 
     def __init__(self, threads: int = 1) -> None:
         self._threads = threads
@@ -56,14 +56,14 @@ class Worker:
         return bool(self._running)
 
     def run(self, client: Client, job: Callable[[], Result]) -> asyncio.Future[Result]:
-        """Run `job` in a worker thread. The future gets what it returns or raises.
+        """Run `job` in a worker thread, and return a future for its result.
 
-        It may also get `Busy`, if too many jobs wait and this client has most of them, or `RpcError`
-        (CANCELLED), if the client has gone.
+        The future fails with `Busy` if the job is evicted from a full queue, or with `RpcError` (CANCELLED)
+        if the client has disconnected.
         """
         answer: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         for _, _, refused in self._waiting.add(client.peer, (client, job, answer)):
-            _fail(refused, Busy("too many expensive requests wait already: retry later"))
+            _fail(refused, Busy("too many expensive requests are queued: retry later"))
         self._start_jobs()
         return answer
 
@@ -72,7 +72,7 @@ class Worker:
         while len(self._running) < self._threads and (taken := self._waiting.take(self._is_ready)):
             client, job, answer = taken
             if client.cancelled:
-                _fail(answer, RpcError(StatusCode.CANCELLED, "the client has gone"))
+                _fail(answer, RpcError(StatusCode.CANCELLED, "the client has disconnected"))
             elif not answer.done():
                 self._running.add(client.peer)
                 work = loop.run_in_executor(self._pool, job)
@@ -85,7 +85,7 @@ class Worker:
         return client.cancelled or (client.writable and client.peer not in self._running)
 
     def _look_again(self) -> None:
-        """Check whether clients have read their answers."""
+        """Retry the jobs that are blocked by slow clients."""
         self._later = None
         self._start_jobs()
 
@@ -97,7 +97,7 @@ class Worker:
             _fail(answer, error)
         elif not answer.done():
             answer.set_result(work.result())
-        # Only after the client has been answered is it known whether it can take another answer.
+        # Deferred, because the client's backpressure is only known once this response has been written.
         asyncio.get_running_loop().call_soon(self._start_jobs)
 
 

@@ -1,4 +1,4 @@
-"""Changes of keys as events, encoded only once for all watchers."""
+"""Watch events, encoded only once for all watchers."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Change:
         return self._event
 
     def event_with(self, previous: bytes | None) -> bytes:
-        """Return the change as an `events` field, with the encoded previous pair if there is one."""
+        """Return the change as an `events` field, with the encoded previous `KeyValue` if there is one."""
         event = field(_KV, self.record)
         if self.deleted:
             event = _DELETE + event
@@ -75,7 +75,7 @@ class Batch:
         return self._encoded
 
     def since(self, revision: int) -> Batch | None:
-        """The part of it from `revision` on, or None; the same object for all watchers at that revision."""
+        """The sub-batch from `revision` on, or None. Cached, so that watchers share the encoding."""
         start = bisect_left(self.changes, revision, key=_revision)
         if start == len(self.changes):
             return None

@@ -1,9 +1,9 @@
-"""The hub: delivers every change of a store to its watchers, soon after the change was applied.
+"""Delivers every change of a store to its watchers, soon after it is applied.
 
-Most watchers are up to date: they *follow*, and get new changes together, once per iteration of the event
-loop (`oarlock.server.api.watching.watcher_group`). The others are *behind*: they started at a past revision,
-or their client reads more slowly than changes happen. They get past changes from the store's history until
-they have caught up (`oarlock.server.api.watching.unsynced`).
+As in etcd, most watchers are *synced*: they receive new changes together, once per iteration of the event
+loop (`oarlock.server.api.watching.watcher_group`). The others are *unsynced*: they started at a past
+revision, or their client is too slow. They are served from the store's history until they have caught up
+(`oarlock.server.api.watching.unsynced`).
 
 The Lock and Election services wait for keys with `oarlock.server.api.watching.internal_watch`.
 """
@@ -27,22 +27,22 @@ class WatchHub:
         self._followers = WatcherGroup(store)
         self._revision = store.revision
         self._news: News = []
-        """Changes after `_revision`: applied, but not reported yet."""
+        """Changes after `_revision`: applied, but not yet delivered."""
         self._scheduled = False
         self._stragglers = UnsyncedWatchers(store, lambda: self.revision, self.add)
 
     @property
     def revision(self) -> int:
-        """The revision up to which all followers have been told everything."""
+        """The revision up to which all changes have been delivered to the synced watchers."""
         return self._revision if self._followers else self.store.revision
 
     def count(self) -> tuple[int, int]:
-        """The number of watchers, and how many of them are behind."""
+        """The number of watchers, and how many of them are unsynced."""
         behind = len(self._stragglers)
         return len(self._followers) + behind, behind
 
     def add(self, watcher: Watcher) -> None:
-        """Tell `watcher` about everything from its `next_revision` on, past or future."""
+        """Deliver all past and future changes to `watcher`, starting at its `next_revision`."""
         if watcher.next_revision <= self.revision:
             return self._stragglers.add(watcher)
         if not self._followers:
@@ -51,31 +51,31 @@ class WatchHub:
         self._followers.add(watcher)
 
     def remove(self, watcher: Watcher) -> None:
-        """Stop telling `watcher`. Idempotent."""
+        """Stop delivering changes to `watcher`. Idempotent."""
         if watcher in self._followers:
             self._leave(watcher)
         else:
             self._stragglers.remove(watcher)
 
     def is_behind(self, outlet: WatchSink) -> bool:
-        """Whether a watcher of `outlet` has yet to be told about an applied change."""
+        """Whether a watcher of `outlet` has yet to receive an applied change."""
         self._tell()
         return outlet in self._stragglers
 
     def is_told(self, watcher: Watcher) -> bool:
-        """Whether `watcher` has started, and has been told about every applied change."""
+        """Whether `watcher` has started, and has received every applied change."""
         self._tell()
         return watcher in self._followers and watcher.next_revision <= self.revision + 1
 
     def changed(self, news: News) -> None:
-        """The store has applied a batch. Its clients are answered first, then the watchers are told."""
+        """Queue the changes of an applied batch. They are delivered after the writers' responses."""
         self._news += news
         if not self._scheduled:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._tell_scheduled)
 
     def replaced(self) -> None:
-        """A snapshot was installed: followers must be told from history what happened in between."""
+        """Handle an installed snapshot: synced watchers have to catch up from history."""
         self._tell()
         told, self._revision = self._revision, self.store.revision
         for watcher in tuple(self._followers):
@@ -104,7 +104,7 @@ class WatchHub:
 
 
 def _pieces(news: News) -> Iterator[News]:
-    """Split `news` into pieces of whole revisions, so that no response becomes too large."""
+    """Split `news` into chunks of whole revisions, so that no response becomes too large."""
     if len(news) <= PIECE_COUNT and sum([len(record) for _, record in news]) <= PIECE_BYTES:
         if news:
             yield news

@@ -1,4 +1,4 @@
-"""Watches on keys for code in this process, such as the Lock and Election services."""
+"""In-process watches, for services such as Lock and Election."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from oarlock.server.api.watching.watcher_group import Watcher, WatchFilter
 from oarlock.server.kv import Compacted
 
 QUEUE_MAX = 1000
-"""Changes queued for a slow reader. Later ones are read from the history when the reader is ready."""
+"""Maximum changes queued for a slow reader. Later ones are read from history once the reader catches up."""
 
 
 class Subscription(Watcher):
-    """An asynchronous iterator over the changes of some keys. Each change comes once, in order.
+    """An asynchronous iterator over the changes to some keys. Yields each change exactly once, in order.
 
-    Wait until a key is gone::
+    Wait until a key is deleted::
 
-        with Subscription(hub, Interest(key, puts=False), revision) as changes:
+        with Subscription(hub, WatchFilter(key, puts=False), revision) as changes:
             await anext(changes)
 
     Args:
-        revision: the first revision whose changes are reported; 0 stands for the next one. To miss nothing
-            after a read, pass the revision of the read plus 1.
+        revision: the first revision to report; 0 means the next one. To miss nothing after a read, pass the
+            read's revision plus 1.
     """
 
     __slots__ = ("_end", "_hub", "_news", "_queue", "_room")
@@ -56,7 +56,7 @@ class Subscription(Watcher):
         return self
 
     async def __anext__(self) -> Change:
-        """The next change. Raises `Compacted` if it is no longer in the history."""
+        """The next change. Raises `Compacted` if it has been compacted."""
         while not self._queue:
             if self._end is not None:
                 raise self._end

@@ -1,9 +1,9 @@
-"""Ends calls that require a leader while this member has none.
+"""Fails calls that require a leader while this member has none.
 
-A member that is cut off from the others still serves watches, but they get no more events. A client that
-wants to notice this sends the metadata `hasleader: true` (in Go: `WithRequireLeader`). While the member knows
-no leader, it refuses new calls with this metadata. After some time without a leader, it also ends the open
-streams that have this metadata. The client can then continue on another member.
+A partitioned member still serves watches, but they receive no events. A client that wants to detect this
+sends the metadata `hasleader: true` (in Go: `WithRequireLeader`). While the member has no leader, it rejects
+new calls with this metadata, and after a timeout it also closes such streams, so that the client can fail
+over to another member.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from oarlock.server.api.handlers import OpenStreams
 from oarlock.server.api.ports import ReplicaPort
 
 LOOKS = 3
-"""Checks in a row without a leader after which streams end: a short election should not end them."""
+"""Consecutive polls without a leader before streams are closed, so that a short election does not close them."""
 
 
 class LeaderWatch:
-    """Refuses or ends calls that require a leader, while this member knows none.
+    """Rejects or closes calls that require a leader, while this member has none.
 
-    The periodic check for a leader runs only while streams that require one are open.
+    The leader is only polled while such streams are open.
 
     Args:
-        patience: seconds without a leader until streams end.
+        patience: seconds without a leader before streams are closed.
     """
 
     def __init__(self, replica: ReplicaPort, patience: float) -> None:

@@ -1,7 +1,7 @@
-"""Sends past changes to watchers that have fallen behind, until they are up to date again.
+"""Sends past changes to unsynced watchers, until they have caught up.
 
-The store's history is read piece by piece, as fast as a watcher's client accepts it. So nothing piles up in
-memory for a slow client, and the client still gets every change in order.
+History is read in chunks, only as fast as the client accepts it. A slow client thus causes no buffering, and
+still receives every change in order.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from oarlock.server.kv import Store
 _log = logging.getLogger("oarlock.etcd")
 
 PIECE_COUNT = 1000
-"""Records that are read or told at once: one to four milliseconds of work."""
+"""Maximum records read or delivered per chunk: 1 to 4 ms of work."""
 PIECE_BYTES = 1 << 20
-"""Limit of their size: the events for one watch have to fit into one response."""
+"""Maximum bytes per chunk: the events for one watch have to fit into one response."""
 
 
 class UnsyncedWatchers:
-    """The watchers that have fallen behind, which get their changes from the store's history.
+    """The watchers that have fallen behind, and are served from the store's history.
 
-    One task reads the history piece by piece, and delivers each piece to all watchers that lack its changes.
-    So a thousand watchers that continue from nearly the same revision cost little more than one. If a client
-    reads slowly, its watchers get the next piece later.
+    One task reads the history in chunks, and delivers each chunk to all watchers that need it, so a thousand
+    watchers at nearly the same revision cost little more than one. The watchers of a slow client get their
+    next chunk later.
 
     Args:
-        followed_revision: returns the revision that the up-to-date watchers have reached.
+        followed_revision: returns the revision that the synced watchers have reached.
         follow: called with each watcher that has caught up.
     """
 
@@ -42,18 +42,17 @@ class UnsyncedWatchers:
         self._followed_revision = followed_revision
         self._follow = follow
         self._line: dict[Watcher, None] = {}
-        """Watchers in line, the one that has waited longest first."""
+        """The watchers that are ready for a chunk, in FIFO order."""
         self._keys = WatcherGroup(store)
         self._ranges = WatcherGroup(store)
-        """Watchers of ranges. They are separate because their history is found in another way."""
+        """Range watchers, kept apart because they scan `revisions` while key watchers use the index."""
         self._blocked: dict[WatchSink, dict[Watcher, None]] = {}
         self._counts: dict[WatchSink, int] = {}
-        """Outlet → number of its watchers that are behind."""
+        """Sink → number of its unsynced watchers."""
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._working = False
 
     def __len__(self) -> int:
-        """The number of watchers that are behind."""
         return sum(self._counts.values())
 
     def __contains__(self, outlet: WatchSink) -> bool:
@@ -81,7 +80,7 @@ class UnsyncedWatchers:
         self._discount(watcher.outlet)
 
     def _discount(self, outlet: WatchSink) -> None:
-        """Count one watcher less for `outlet`."""
+        """Decrement the number of unsynced watchers of `outlet`."""
         self._counts[outlet] -= 1
         if not self._counts[outlet]:
             del self._counts[outlet]
@@ -100,7 +99,7 @@ class UnsyncedWatchers:
         try:
             await outlet.drain()
         except RpcError:
-            return  # the client has gone, and its handler removes its watchers
+            return  # the client has disconnected; its handler removes the watchers
         for watcher in self._blocked.pop(outlet, ()):
             self._line_up(watcher)
 
@@ -121,8 +120,7 @@ class UnsyncedWatchers:
         return self._ranges if watcher.interest.range_end else self._keys
 
     async def _work(self) -> None:
-        # Not in a thread: it would need the interpreter lock all the same, and the store's file cannot grow
-        # while a thread reads it.
+        # Not in a thread, which would still need the GIL and would keep the store's file from growing.
         while self._line:
             first = next(iter(self._line))
             try:
@@ -135,7 +133,7 @@ class UnsyncedWatchers:
         self._working = False
 
     def _read_on(self, first: Watcher) -> None:
-        """Read the next piece of history for `first`, and tell it to all watchers that it concerns."""
+        """Read the next chunk of history for `first`, and deliver it to all matching watchers."""
         start, stop = first.next_revision, self._followed_revision()
         if start < self._store.compact_revision:
             first.compacted(self._store.compact_revision)
@@ -145,7 +143,7 @@ class UnsyncedWatchers:
             news, end = self._store.history(start, stop, PIECE_COUNT, PIECE_BYTES)
             read_for = list(audience)
         else:
-            # The index leads directly to a key's changes, however old they are: nothing else has to be read.
+            # The index finds a key's changes directly, without scanning other records.
             next_few = islice(self._line, PIECE_COUNT)
             keys = {watcher.interest.key for watcher in next_few if not watcher.interest.range_end}
             news, end = self._store.history_of(keys, start, stop, PIECE_COUNT, PIECE_BYTES)
@@ -159,7 +157,7 @@ class UnsyncedWatchers:
                 self._move_on(watcher, caught_up=end == stop)
 
     def _move_on(self, watcher: Watcher, *, caught_up: bool) -> None:
-        """After a piece: let the watcher follow if it has caught up, otherwise put it last in line."""
+        """After a chunk, mark the watcher as synced if it has caught up, or move it to the end of the queue."""
         if caught_up:
             self._leave_line(watcher)
             self._follow(watcher)  # before `_discount` reports that the outlet has caught up

@@ -1,11 +1,11 @@
 """Finds the watchers of a changed key, and delivers the change to them.
 
-Watchers with the same interest (keys, kinds of changes, with or without etcd's `prev_kv`) form a group. Each
-response is built only once for all watchers of a group.
+Watchers with the same filter (keys, event types and `prev_kv`) form a group, for which each response is built
+only once.
 
 **Finding the watchers of a key.** Each watched range is stored under its *stem*, the common prefix of its
-start and end. Every key in the range begins with the stem. So the prefixes of a changed key are looked up,
-and the ranges found are compared with the key one by one.
+start and end. Every key in the range begins with the stem. The candidates for a changed key are found by
+looking up its prefixes, and then checked one by one.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ NO_END = b"\0"
 """As `range_end`: all keys from `key` on."""
 
 BATCH_BYTES = 1 << 20
-"""Size of the events with previous pairs in one response: many clients accept 4 MiB at most."""
+"""Size limit for a response whose events include `prev_kv`: many clients accept at most 4 MiB."""
 
 
 class WatchFilter(NamedTuple):
-    """The keys that a watcher wants to follow, and the kinds of changes: puts, deletions or both."""
+    """The keys and event types that a watcher subscribes to."""
 
     key: bytes
     range_end: bytes = b""
     """Empty: only `key`; `NO_END`: all keys from `key` on."""
     previous: bool = False
-    """Whether events include the previous pair."""
+    """Whether events include the previous key-value pair."""
     puts: bool = True
     deletes: bool = True
 
@@ -41,23 +41,23 @@ class WatchSink(Protocol):
 
     @property
     def writable(self) -> bool:
-        """Whether it accepts more now."""
+        """Whether the sink accepts more events."""
 
     async def drain(self) -> None:
-        """Wait until it accepts more. Raises `RpcError` if it never will."""
+        """Wait until the sink is writable. Raises `RpcError` if it is closed."""
 
     def caught_up(self) -> None:
-        """The last of its watchers that were behind has caught up."""
+        """Called when the sink's last unsynced watcher has caught up."""
 
     def broken(self, error: Exception) -> None:
-        """The history could not be read: watchers that are behind get no more events."""
+        """Called when history could not be read. The unsynced watchers get no more events."""
 
 
 class Watcher:
-    """Receives every change of some keys, in order. Subclasses pass the changes on, to a client for example.
+    """Receives every change to some keys, in order. Subclasses forward the changes, for example to a client.
 
     Attributes:
-        next_revision: the revision at which the watcher starts, or continues after it has fallen behind.
+        next_revision: the revision at which the watcher starts, or resumes after falling behind.
     """
 
     __slots__ = ("interest", "next_revision", "outlet")
@@ -68,16 +68,16 @@ class Watcher:
         self.outlet = outlet
 
     def tell(self, batch: Batch) -> None:
-        """Deliver changes. Each change comes once, in order."""
+        """Deliver changes. Each change is delivered exactly once, in order."""
         raise NotImplementedError
 
     def compacted(self, revision: int) -> None:
-        """The next changes were compacted: history begins at `revision`. The watcher gets no more events."""
+        """Called if the next changes were compacted; history starts at `revision`. No more events follow."""
         raise NotImplementedError
 
 
 class _Group:
-    """All watchers that want the same changes, so that these are encoded only once."""
+    """All watchers with the same filter, which share the encoding of their events."""
 
     __slots__ = ("interest", "watchers")
 
@@ -87,7 +87,7 @@ class _Group:
 
 
 class WatcherGroup:
-    """A set of watchers. It delivers each change to those that want it."""
+    """A set of watchers, indexed by key for delivering changes."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -154,10 +154,9 @@ class WatcherGroup:
         return groups
 
     def tell(self, news: News, start: int = 0) -> list[Watcher]:
-        """Tell the watchers that `news` concerns, except those before revision `start`: they would miss some.
+        """Deliver `news` to the matching watchers, except those before revision `start`, which would have a gap.
 
-        Returns the watchers whose client accepts no more for now. Their `next_revision` says where they
-        stopped.
+        Returns the watchers that are blocked by backpressure. Their `next_revision` says where they stopped.
         """
         if not news:
             return []
@@ -185,11 +184,11 @@ class WatcherGroup:
                         watcher.next_revision = own.changes[0].revision
                         late[watcher] = None
                 if late.keys() >= group.watchers.keys():
-                    break  # no watcher of the group accepts more
+                    break  # every watcher in the group is blocked
         return list(late)
 
     def _batches(self, group: _Group, changes: list[Change], revision: int) -> Iterator[Batch]:
-        """The batches for a group: several if the previous pairs make the response too large for one."""
+        """Yield a group's batches: several if `prev_kv` makes the events too large for one response."""
         if not group.interest.previous:
             yield Batch(revision, changes)
             return

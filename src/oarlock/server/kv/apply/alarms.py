@@ -1,4 +1,4 @@
-"""The command that raises, clears and lists alarms, and the check of what active alarms forbid."""
+"""Applies the alarm command, and rejects the requests that an active alarm forbids."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def check(active: Alarms, request: Any) -> None:
 
 
 def stores_something(request: Any) -> bool:
-    """Whether the request stores more than a deletion does: a put, a lease, or a put in a transaction."""
+    """Whether the request adds data: a put, a lease grant, or a transaction with a put."""
     if isinstance(request, Transaction):
         return Put in request.kinds()
     return isinstance(request, Put | rpc_pb2.LeaseGrantRequest)

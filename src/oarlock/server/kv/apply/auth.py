@@ -1,13 +1,12 @@
-"""The commands that change users, roles and tokens, and the check whether a user may run a command.
+"""Applies the commands that change users, roles and tokens, and authorizes all commands.
 
-Rights are checked when a command is applied, not when it is proposed. So a command is refused if its user has
-lost the right in the meantime. Commands that the members themselves propose, and those that need no right,
-are not checked.
+Permissions are checked when a command is applied, so a command is rejected if its user lost the permission
+after proposing it. Internal commands, and those that need no permission, are not checked.
 
-While access control is on, clients' commands carry their user's name for this check (`commands.sign`). If a
-command that needs a right has no name, it was proposed before access control was enabled, and is refused.
+While auth is enabled, a client's command carries the user name (`commands.sign`). An unsigned command that
+needs a permission was proposed before auth was enabled, and is rejected.
 
-A refused command raises `AuthRefused` and changes nothing.
+A rejected command raises `AuthRefused` and changes nothing.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from oarlock.server.kv.results import AuthResult
 
 
 def enable(writer: Writer, request: rpc_pb2.AuthEnableRequest) -> AuthResult:
-    """Enable access control. This does not raise the auth revision: earlier checks remain valid."""
+    """Enable auth. The auth revision is not incremented, so earlier checks remain valid."""
     accounts = writer.accounts
     enabled, revision = accounts.state()
     if not enabled:
@@ -73,7 +72,7 @@ def delete_user(writer: Writer, request: rpc_pb2.AuthUserDeleteRequest) -> AuthR
 
 
 def change_password(writer: Writer, request: rpc_pb2.AuthUserChangePasswordRequest) -> AuthResult:
-    """Change a user's password. All its tokens become invalid."""
+    """Change a user's password, and invalidate the user's tokens."""
     user = _user(writer, request.name)
     if not user.options.no_password:
         user.password = _password(request.hashedPassword)
@@ -83,7 +82,7 @@ def change_password(writer: Writer, request: rpc_pb2.AuthUserChangePasswordReque
 
 
 def grant_role(writer: Writer, request: rpc_pb2.AuthUserGrantRoleRequest) -> AuthResult:
-    """Grant a role to a user. The role root may do everything, and needs no record."""
+    """Grant a role to a user. The root role has all permissions, and needs no record."""
     user = _user(writer, request.user)
     if request.role != ROOT:
         _role(writer, request.role)
@@ -116,7 +115,7 @@ def add_role(writer: Writer, request: rpc_pb2.AuthRoleAddRequest) -> AuthResult:
 
 
 def delete_role(writer: Writer, request: rpc_pb2.AuthRoleDeleteRequest) -> AuthResult:
-    """Delete a role, and take it from all users that have it."""
+    """Delete a role, and revoke it from all users."""
     if writer.auth is not None and request.role == ROOT:
         raise AuthRefused(AuthReason.PROTECTED)
     writer.accounts.delete(_role(writer, request.role))
@@ -128,7 +127,7 @@ def delete_role(writer: Writer, request: rpc_pb2.AuthRoleDeleteRequest) -> AuthR
 
 
 def grant_permission(writer: Writer, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> AuthResult:
-    """Grant a permission to a role. It replaces one for the same range."""
+    """Grant a permission to a role, replacing any permission for the same range."""
     if not request.HasField("perm"):
         raise AuthRefused(AuthReason.PERMISSION_MISSING)
     given = request.perm
@@ -159,7 +158,7 @@ def revoke_permission(writer: Writer, request: rpc_pb2.AuthRoleRevokePermissionR
 
 
 def grant_token(writer: Writer, request: GrantToken) -> AuthResult:
-    """Add a token, unless users have changed since the password was compared: it may be outdated."""
+    """Add a token, unless the auth revision has changed since the password was verified."""
     if writer.auth is None:
         raise AuthRefused(AuthReason.NOT_ENABLED)
     if writer.auth.revision != request.revision:
@@ -179,7 +178,7 @@ def renew_token(writer: Writer, request: RenewToken) -> AuthResult:
 
 
 def _changed(writer: Writer, enabled: bool | None = None) -> AuthResult:
-    """Raise the auth revision, and enable or disable access control if asked to."""
+    """Increment the auth revision, and optionally enable or disable auth."""
     before, revision = writer.accounts.state()
     writer.accounts.set_state(before if enabled is None else enabled, revision + 1)
     writer.auth_changed()
@@ -244,7 +243,7 @@ _ALLOWED_BY: dict[type, Callable[[Access, Any], None]] = {
 
 
 def check(writer: Writer, request: Any, data: bytes) -> None:
-    """Raise `AuthRefused` unless the user that proposed `data` has the right to `request` now."""
+    """Raise `AuthRefused` unless the user who proposed `data` is currently permitted to run `request`."""
     allow = _ALLOWED_BY.get(type(request))
     if allow is not None and writer.auth is not None:
         allow(Access(writer.reader, writer.tables, writer.auth, Caller(*signature(data))), request)

@@ -1,13 +1,12 @@
 """Compaction: makes history up to a revision unreadable, and then reclaims its space.
 
-The command `compact` only moves `compact_revision`; from then on, reads below it fail. Each member then
-removes the unreadable records on its own, in small steps that do not block it (`remove`). The progress is
-stored in the table `meta`, under "removal". So the removal continues after a restart.
+The `compact` command only advances `compact_revision`; reads below it then fail. Each member removes the
+compacted records independently, in small steps (`remove`). Progress is stored in the `meta` table under
+"removal", so removal resumes after a restart.
 
-**Which records are removed.** The removal walks through the changes from the previous compaction to the new
-`compact_revision`. For each change, it removes the previous change of the same key. It also removes
-deletions, except those at exactly `compact_revision`, because a watch may start there. The next compaction
-removes these.
+Removal scans the changes between the previous and the new `compact_revision`. For each change, it removes the
+previous version of the same key. It also removes tombstones, except those at exactly `compact_revision`,
+where a watch may start. The next compaction removes those.
 """
 
 from __future__ import annotations
@@ -38,13 +37,13 @@ if TYPE_CHECKING:
 
 _REMOVAL = b"removal"
 _progress = struct.Struct(">QIQ")
-"""Progress: the next revision (main, sub), and the `compact_revision` of this walk. Sub `SUB_TOP` means that
-it is complete."""
+"""Progress: the next revision (main, sub), and the `compact_revision` of this scan. Sub `SUB_TOP` means that
+the scan is complete."""
 _NOT_BEGUN = _progress.pack(0, SUB_TOP, 0)
 
 
 def compact(writer: Writer, request: rpc_pb2.CompactionRequest) -> CompactResult:
-    """Move `compact_revision`. Raises `Compacted`, `FutureRevision`."""
+    """Advance `compact_revision`. Raises `Compacted`, `FutureRevision`."""
     revision = request.revision
     if revision <= writer.compacted:
         raise Compacted(revision, writer.compacted)
@@ -55,16 +54,16 @@ def compact(writer: Writer, request: rpc_pb2.CompactionRequest) -> CompactResult
 
 
 def is_due(txn: lmdb.Transaction[bytes], tables: Tables, compact_revision: int) -> bool:
-    """Whether there may be something to remove."""
+    """Whether compacted records may remain to be removed."""
     _, sub, walked = _progress.unpack(txn.get(_REMOVAL, _NOT_BEGUN, tables.meta))
     return bool(compact_revision > walked or sub != SUB_TOP)
 
 
 def remove(txn: lmdb.Transaction[memoryview], tables: Tables, compact_revision: int, at_most: int) -> bool:
-    """Visit the next `at_most` records and remove what they make invisible; returns whether more follow."""
+    """Scan up to `at_most` records, and remove the versions they supersede. Return whether more remain."""
     main, sub, walked = _progress.unpack(txn.get(_REMOVAL, _NOT_BEGUN, tables.meta))
     if walked != compact_revision:
-        sub = 0  # visit this revision again: the last walk ended here, and left its deletions
+        sub = 0  # rescan this revision: the last scan ended here and kept its tombstones
     records = _records(txn, tables, revision_key(main, sub), revision_key(compact_revision + 1, 0), at_most)
     with txn.cursor(tables.index) as index:
         for revision, key in records:
@@ -80,7 +79,7 @@ def remove(txn: lmdb.Transaction[memoryview], tables: Tables, compact_revision: 
 def _records(
     txn: lmdb.Transaction[memoryview], tables: Tables, start: bytes, end: bytes, at_most: int
 ) -> list[tuple[bytes, bytes]]:
-    """Revision and key of the next records. Their values may be large, and are not read."""
+    """Return the revision and key of the next records, without reading their possibly large values."""
     found = []
     with txn.cursor(tables.revisions) as cursor:
         if cursor.set_range(start):
@@ -100,12 +99,12 @@ def _remove_invisible(
     stored: bytes,
     compact_revision: int,
 ) -> None:
-    """Remove the key's previous change, and the change at `revision` itself if it is a deletion."""
+    """Remove the key's previous version, and the record at `revision` itself if it is a tombstone."""
     main, sub = unpack_revision(revision)
     there = index.set_range_dup(stored, revision_key(MAIN_TOP - main, SUB_TOP - sub))
     entry = bytes(index.value()) if there else b""
     if not entry or record_key(entry) != revision:
-        raise StoreDamaged("there is a record without its index entry")
+        raise StoreDamaged("a record has no index entry")
     if index.next_dup():
         before = bytes(index.value())
         index.delete()

@@ -1,10 +1,10 @@
-"""Estimates how much work a write is for the members.
+"""Estimates the cost of applying a write.
 
-While members apply a write, they answer nobody. Even a small request can cause much work, for example a
-transaction that reads millions of keys. It could block all members for minutes, or need more memory than they
-have. So the member that receives a write first estimates its work, based on its own data.
+A member serves no requests while it applies a write. Even a small request can be expensive: a transaction
+that reads millions of keys could block all members for minutes, or exhaust their memory. The member that
+receives a write therefore estimates its cost from local data first.
 
-Work is a number. The largest write that is accepted has work 1.
+The cost ("work") is normalized so that the largest acceptable write costs 1.
 """
 
 from __future__ import annotations
@@ -17,26 +17,26 @@ from oarlock.server.kv.requests import Put, Transaction
 from oarlock.server.kv.scan import Index, TooManyKeys
 
 KEYS_MAX = 250_000
-"""Keys that one write may visit, at 1 to 4 µs each. In total that stays below the second after which the
-others consider a member dead."""
+"""Maximum number of keys that one write may visit. At 1 to 4 µs each, the total stays below the
+election timeout of one second."""
 BYTES_MAX = 128 << 20
-"""Bytes of all pairs that one write may read."""
+"""Maximum bytes of key-value pairs that one write may read."""
 PUT_KEYS = 4
-"""A put counts as much as visiting this number of keys."""
+"""The cost of a put, in visited keys."""
 _FEW = 8
-"""Compares and puts that are not worth an estimate."""
+"""Transactions with at most this many compares and puts skip the estimate."""
 
 Write = Transaction | rpc_pb2.DeleteRangeRequest | Put
 Part = tuple[int, bytes, bytes, int, bool]
-"""Fixed cost in keys; key, range_end and revision of the range; and whether its pairs are read, not only
-found."""
+"""Fixed cost in keys; the range's key, range_end and revision; and whether its records are read, or
+only its index entries."""
 
 _BY_VALUE = (rpc_pb2.Compare.VALUE, rpc_pb2.Compare.LEASE)
-"""Targets of a compare that has to read pairs."""
+"""Compare targets that are not in the index, and require reading the record."""
 
 
 def is_trivial(write: Write) -> bool:
-    """Whether a write is a transaction of a few compares and puts that read no pairs, whatever is stored."""
+    """Whether a write is a transaction of a few compares and puts that never reads a record."""
     if type(write) is not Transaction or write.failure or len(write.compares) + len(write.success) > _FEW:
         return False
     for compare in write.compares:
@@ -51,14 +51,14 @@ def is_trivial(write: Write) -> bool:
 def work_of(
     view: Callable[[], Index], write: Write, revision: int, compacted: int, at_most: float = 1.0
 ) -> float:
-    """Estimate the work of `write`. Takes about as long as work of that size.
+    """Estimate the cost of `write`. Estimating takes about as long as applying it.
 
     Args:
         view: returns the store's current index.
-        revision, compacted: the store's.
+        revision, compacted: the store's current and compacted revisions.
 
     Raises:
-        TooManyKeys: it is more than `at_most`.
+        TooManyKeys: the cost exceeds `at_most`.
     """
     keys_max, bytes_max = int(at_most * KEYS_MAX), int(at_most * BYTES_MAX)
     keys, size = keys_max, bytes_max
@@ -67,8 +67,7 @@ def work_of(
         if keys <= 0:
             raise TooManyKeys
         if is_read:
-            # A revision that does not exist yet may exist when the write is applied; the current one is the
-            # best guess.
+            # A future revision may exist by the time the write is applied; estimate from the current one.
             size -= _size(view(), key, range_end, at if compacted < at < revision else 0, size)
             if size <= 0:
                 raise TooManyKeys
@@ -76,7 +75,7 @@ def work_of(
 
 
 def _size(index: Index, key: bytes, range_end: bytes, revision: int, at_most: int) -> int:
-    """Size of the pairs in a range, in bytes."""
+    """The size in bytes of the key-value pairs in a range."""
     if range_end or revision:
         return sum(map(len, index.records(index.find(key, range_end, revision), at_most)))
     entry = index.current(key)  # the most common case
@@ -91,10 +90,10 @@ def _parts_of(write: Any) -> Iterator[Part]:
         for operation in (*write.success, *write.failure):
             yield from _parts_of(operation)
     elif kind is Put:
-        # The previous pair is read if it is returned, or partly kept.
+        # The previous version is read if it is returned, or if its value or lease is kept.
         yield PUT_KEYS, write.key, b"", 0, write.prev_kv or write.ignore_value or write.ignore_lease
     elif kind is rpc_pb2.RangeRequest:
         yield 1, write.key, write.range_end, write.revision, not write.count_only
     else:
-        # A deletion visits its whole range, even if an earlier one has left nothing there.
+        # A delete scans its whole range, even if an earlier delete has emptied it.
         yield PUT_KEYS, write.key, write.range_end, 0, write.prev_kv

@@ -1,4 +1,4 @@
-"""Applies a command from the log to the store, by calling the function for that type of request."""
+"""Dispatches a committed command to the handler for its request type."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ _CARRIED_OUT_BY: dict[type, Callable[[Writer, Any], Any]] = {
     **leases.CARRIED_OUT_BY,
     **auth.CARRIED_OUT_BY,
 }
-"""Type of request → function. Each raises `KvError` before it writes anything, or returns the result."""
+"""Request type → handler. A handler returns the result, or raises `KvError` before it writes anything."""
 
 
 def execute(writer: Writer, command: Command) -> Any:
-    """The result of one command, or the `KvError` that refuses it."""
+    """Apply one command. Return its result, or the `KvError` that rejects it."""
     writer.time = command.time
     try:
         request = decode(command.data) if command.request is None else command.request
         carry_out = _CARRIED_OUT_BY.get(type(request))
         if carry_out is None:
-            return MalformedCommand(f"{type(request).__name__} is no command")
+            return MalformedCommand(f"{type(request).__name__} is not a command")
         if writer.alarms:
             alarms.check(writer.alarms, request)
         if writer.auth is not None:

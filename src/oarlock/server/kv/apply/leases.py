@@ -1,9 +1,9 @@
 """The commands that grant, renew and revoke leases.
 
-A lease ends only when a command in the log ends it, so all members agree on which leases exist. The leader
-proposes such a command for the leases that it considers expired. Each command in the log carries the time of
-the cluster's clock. When members apply the command, they end only leases whose deadline had passed at that
-time. So no lease ends early, even if the leader was wrong.
+Leases are only removed by committed commands, so all members agree on which leases exist. The leader proposes
+an `Expire` command for the leases that it considers expired. Every command is stamped with the cluster clock,
+and `Expire` only revokes leases whose deadline had passed at that time. A lease therefore never expires
+early, even if the leader was wrong.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from oarlock.server.kv.errors import LeaseExists
 from oarlock.server.kv.results import DeleteResult, LeaseResult
 
 EXPIRED_KEYS = 10_000
-"""Once a command has deleted this number of keys, its remaining leases wait for the next command: some 50 ms,
-in which a member answers nobody. Only a single lease may have more keys."""
+"""After deleting this many keys (about 50 ms, during which the member serves no requests), `Expire` leaves
+its remaining leases to the next command. The keys of a single lease are never split."""
 
 
 def _grant(writer: Writer, request: rpc_pb2.LeaseGrantRequest) -> LeaseResult:
-    """Grant a lease. The member that received the request has validated its ID and TTL."""
+    """Grant a lease. The member that received the request has validated the ID and TTL."""
     if writer.leases.get(request.ID) is not None:
         raise LeaseExists(request.ID)
     writer.leases.grant(request.ID, request.TTL, writer.time)
@@ -31,7 +31,7 @@ def _grant(writer: Writer, request: rpc_pb2.LeaseGrantRequest) -> LeaseResult:
 
 
 def _keep_alive(writer: Writer, request: KeepAlive) -> LeaseResult:
-    """Renew leases, including expired ones that no command has ended yet: their keys still exist, too."""
+    """Renew leases, including those past their deadline that have not been revoked yet."""
     return LeaseResult(writer.revision, writer.time, writer.leases.renew(request.ids, writer.time))
 
 
@@ -48,7 +48,7 @@ def _expire(writer: Writer, request: Expire) -> None:
             break
         lease = writer.leases.get(lease_id)
         if lease is None:
-            continue  # it was revoked meanwhile
+            continue  # already revoked
         if lease.deadline > writer.time:
             writer.leases.refile(lease_id)
         else:

@@ -1,9 +1,8 @@
-"""Transactions: compare, then run one of two lists of operations, all at one revision.
+"""Transactions: evaluate the compares, then run one of two branches at a single revision.
 
-The order is etcd's. First, the comparisons are evaluated against the state before the transaction. This
-includes the comparisons of nested transactions that will run. Then everything that could fail is checked.
-Then the operations run, and each one sees the effects of those before it. So a transaction that is refused
-has changed nothing.
+The order is etcd's. First the compares are evaluated against the state before the transaction, including
+those of nested transactions that will run. Then everything that could fail is checked. Finally the operations
+run, each seeing the effects of the previous ones. A rejected transaction therefore changes nothing.
 
 Errors that do not depend on the store's state are found earlier, when the request arrives: see
 `oarlock.server.kv.apply.txn_rules`.
@@ -28,7 +27,7 @@ from oarlock.server.kv.scan import NO_END, Index, TooManyKeys
 
 _Compare = rpc_pb2.Compare
 
-_MOD, _VALUE = _Compare.MOD, _Compare.VALUE  # protobuf searches for these on each use
+_MOD, _VALUE = _Compare.MOD, _Compare.VALUE  # cached: protobuf's attribute lookup is slow
 _Range = rpc_pb2.RangeRequest
 _decode = kv_pb2.KeyValue.FromString
 
@@ -49,10 +48,10 @@ _TESTS: dict[int, Callable[[Any, Any], bool]] = {
 
 
 class _Branch(NamedTuple):
-    """The part of a transaction that runs."""
+    """The branch of a transaction that was selected to run."""
 
     succeeded: bool
-    """Whether its compares held."""
+    """Whether the compares succeeded."""
     operations: Sequence[Any]
     """As in `Transaction`, but with a `_Branch` for each nested transaction."""
 
@@ -67,12 +66,12 @@ def read(
     answer_max: int = 0,
     budget: ReadBudget | None = None,
 ) -> TxnResult:
-    """Run a transaction that consists of ranges only. `revision` and `compacted` are the store's.
+    """Run a read-only transaction, given the store's current and compacted revisions.
 
     Raises:
         KvError: FutureRevision, Compacted.
-        TooManyKeys: one of its parts has more than its share of `at_most` keys or `bytes_max` bytes, or the
-            whole answer has more than `answer_max` bytes (each unless 0).
+        TooManyKeys: an operation exceeds its share of `at_most` keys or `bytes_max` bytes, or the response
+            exceeds `answer_max` bytes. 0 disables a limit.
     """
     parts = len(transaction.compares) + max(len(transaction.success), len(transaction.failure), 1)
     at_most, bytes_max = -(-at_most // parts), -(-bytes_max // parts)
@@ -95,7 +94,7 @@ def carry_out(writer: Writer, transaction: Transaction) -> TxnResult:
     succeeded = _holds(writer.reader, transaction)
     chosen = transaction.success if succeeded else transaction.failure
     if len(chosen) == 1 and type(chosen[0]) is Put and not chosen[0].ignore_value:
-        # The most common case: such a put checks everything itself before it writes.
+        # Fast path: a single put validates itself before it writes.
         result = writer.put(chosen[0])
         return TxnResult(result.revision, succeeded, [result])
     branch, operations = _Branch(succeeded, chosen), chosen
@@ -110,11 +109,11 @@ def carry_out(writer: Writer, transaction: Transaction) -> TxnResult:
 
 
 def _choose(index: Index, transaction: Transaction, succeeded: bool, operations: list[Any]) -> _Branch:
-    """Find what will run, which depends on the compares of nested transactions.
+    """Select the branch to run, recursing into nested transactions.
 
     Args:
         succeeded: whether the compares of `transaction` hold.
-        operations: gets all operations that will run, in order and without nesting.
+        operations: output list; receives the selected operations, flattened and in order.
     """
     branch: list[Any] = []
     for operation in transaction.success if succeeded else transaction.failure:
@@ -134,9 +133,9 @@ def _holds(index: Index, transaction: Transaction, at_most: int = 0, bytes_max: 
 
 
 def _compare_holds(index: Index, compare: rpc_pb2.Compare, at_most: int, bytes_max: int) -> bool:
-    """Whether the compare holds for every pair in its range.
+    """Whether the compare holds for every key in its range.
 
-    If there is none, it is compared with zeros; a compare of values then never holds.
+    An empty range is compared as zeros, except that a value compare always fails.
     """
     target, result = compare.target, compare.result
     entries = index.find(compare.key, compare.range_end, 0, at_most)
@@ -154,7 +153,7 @@ def _compare_holds(index: Index, compare: rpc_pb2.Compare, at_most: int, bytes_m
         if len(entries) == 1:
             return test(history_of(entries[0])[target], wanted)
         return all(test(history_of(entry)[target], wanted) for entry in entries)
-    # These may be all pairs of the store: too many for the memory at once.
+    # The range may cover the whole store, so decode the records lazily.
     records = index.records(entries, bytes_max) if bytes_max else map(index.record, entries)
     return all(test(getattr(_decode(record), name), wanted) for record in records)
 
@@ -166,7 +165,7 @@ def _check(writer: Writer, operations: Sequence[Any]) -> None:
         KvError: KeyNotFound and LeaseNotFound for puts, then FutureRevision and Compacted for ranges.
     """
     deleted_from = None
-    """The first key that earlier deletions remove: only deletions without an end can overlap a later put."""
+    """The lowest key removed by an earlier open-ended delete; no other delete can overlap a later put."""
     for operation in operations:
         if type(operation) is Put:
             if operation.ignore_value or operation.ignore_lease:

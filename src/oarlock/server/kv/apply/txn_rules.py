@@ -1,11 +1,11 @@
-"""Checks a transaction once, before it is replicated, for errors that do not depend on the store's state.
+"""Validates a transaction before it is proposed, without looking at the store.
 
-Such errors are too many operations, empty keys, and keys that are written twice. A transaction may put a key
-only once, and may not delete it as well, since both would happen at one revision. Only one branch of
-a transaction is executed, so both branches may write the same keys.
+Validation rejects too many operations, empty keys, and keys that are written twice. A transaction may put a
+key only once, and may not delete it as well, since both would happen at one revision. Only one branch is
+executed, so both branches may write the same keys.
 
-The rules are etcd's, including their gaps. A nested transaction may delete what an earlier one puts. A
-deletion without an upper end (`range_end` is a zero byte) never conflicts with a put.
+The rules are etcd's, including their gaps. A nested transaction may delete what an earlier one puts. An
+open-ended delete (`range_end` is a zero byte) never conflicts with a put.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from oarlock.server.kv.ranges import check_range
 from oarlock.server.kv.requests import Put, Transaction
 
 NESTED_FACTOR = 64
-"""Limit of all operations of a transaction, as a multiple of the limit for one list. Members answer nobody
-while they apply a transaction; etcd has no such limit."""
+"""Limit on all operations of a transaction, as a multiple of the limit for one list. etcd has no such
+limit, but a member serves no requests while it applies a transaction."""
 
 
 def decode_txn(message: bytes, operations_max: int) -> Transaction:
-    """Decode and check a client's `TxnRequest`.
+    """Decode and validate a client's `TxnRequest`.
 
     Args:
-        operations_max: limit for one list of operations or compares. The limit for a nested transaction is
-            what the longest list of its parent leaves, and so on.
+        operations_max: limit for one list of operations or compares. A nested transaction's limit is its
+            parent's limit minus the length of the parent's longest list.
 
     Raises:
-        DecodeError: it is malformed.
+        DecodeError: the message is malformed.
         KvError: TooManyOperations, DuplicateKey, KeyNotFound for an operation without a request, and the
             errors of single requests: KeyNotProvided, ValueProvided, LeaseProvided, InvalidSortOption.
     """
@@ -44,7 +44,7 @@ def decode_txn(message: bytes, operations_max: int) -> Transaction:
 
 
 def _check_operations(transaction: Transaction, operations_max: int) -> int:
-    """Check each operation separately. Return the largest number of writes that can be executed together."""
+    """Validate each operation. Return the number of writes in the branch that has the most."""
     compares, success, failure = transaction.compares, transaction.success, transaction.failure
     longest = max(len(compares), len(success), len(failure))
     if longest > operations_max:
@@ -101,7 +101,7 @@ class _Keys:
             bounds[first:last] = [start] * (first % 2 == 0) + [end] * (last % 2 == 0)
 
     def union(self, other: _Keys) -> _Keys:
-        """The union of both sets. Reuses, and so may change, either of them."""
+        """Return the union of both sets. May modify either operand."""
         larger, smaller = (self, other) if len(self) >= len(other) else (other, self)
         bounds = smaller._bounds
         for start, end in zip(bounds[::2], bounds[1::2], strict=True):
@@ -130,7 +130,7 @@ def _written(operations: Iterable[Any]) -> _Written:
         elif type(operation) is Transaction:
             nested.append(operation)
         elif type(operation) is rpc_pb2.DeleteRangeRequest:
-            # A deletion without an end is [key, "\0"), which is empty: the gap described above.
+            # An open-ended delete becomes the empty interval [key, "\0"), as in etcd.
             deleted.add(operation.key, operation.range_end or operation.key + b"\0")
     for transaction in nested:
         more, more_deleted = _written_by(transaction)
@@ -148,7 +148,7 @@ def _check_apart(keys: Iterable[bytes], puts: set[bytes], deleted: _Keys) -> Non
 
 
 def _union(one: set[bytes], other: set[bytes]) -> set[bytes]:
-    """The union of both sets. Reuses, and so may change, either of them."""
+    """Return the union of both sets. May modify either operand."""
     larger, smaller = (one, other) if len(one) >= len(other) else (other, one)
     larger |= smaller
     return larger

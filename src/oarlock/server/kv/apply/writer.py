@@ -1,11 +1,11 @@
 """Puts and deletes keys in the store, inside one LMDB write transaction.
 
-Each function checks everything before it writes anything. So a refused command leaves no trace, and the same
-transaction can apply the commands after it.
+Each method validates its request before writing, so a rejected command leaves no trace and the LMDB
+transaction can continue with the next command.
 
-As in etcd, each change has a main revision and a sub revision. A command that changes anything raises the
-main revision by one, and all its changes share that number. The sub revision counts them from 0. (A command
-that ends several leases counts as one command for each lease.)
+As in etcd, each change has a main revision and a sub revision. A command that changes anything increments the
+main revision, and all its changes share that number. The sub revision numbers them from 0. (A command that
+expires several leases counts as one command for each lease.)
 """
 
 from __future__ import annotations
@@ -45,20 +45,20 @@ if TYPE_CHECKING:
 _decode = kv_pb2.KeyValue.FromString
 
 _DELETED_AT_ONCE = 1000
-"""Deletions written with one call: enough to be efficient, and few enough to need little memory."""
+"""Tombstones per LMDB call: enough to amortize the call, and few enough to bound memory."""
 _DELETION_BYTES = 250
-"""How much the file may grow for each deleted pair, in addition to `_DELETION_KEYS` times its key: the
-record, and the index page with a second entry, which is rewritten. Measured with keys of 10 to 400 bytes."""
+"""File growth per deleted key, in addition to `_DELETION_KEYS` times the key's length: the tombstone
+and the rewritten index page. Measured with keys of 10 to 400 bytes."""
 _DELETION_KEYS = 4
 
-# The tags of the fields of a record, which is a `KeyValue`. Fields that are empty or 0 are left out.
+# Protobuf field tags of `KeyValue`. Empty and zero fields are omitted.
 _KEY, _CREATED, _MODIFIED, _VERSION, _VALUE, _LEASE = b"\x0a", b"\x10", b"\x18", b"\x20", b"\x2a", b"\x30"
 
 
 def check_put(request: Put) -> None:
-    """Raise the errors of a put that do not depend on the state.
+    """Validate a put without looking at the store.
 
-    They are `KeyNotProvided`, `ValueProvided` and `LeaseProvided`.
+    Raises `KeyNotProvided`, `ValueProvided` or `LeaseProvided`.
     """
     if not request.key:
         raise KeyNotProvided
@@ -73,17 +73,16 @@ class Writer:
 
     Attributes:
         tables: the store's LMDB tables, for commands that change more than keys.
-        time: the time of the current command on the cluster's clock, in milliseconds.
+        time: the time of the current command on the cluster clock, in milliseconds.
         revision: the store's main revision before the current command.
         alarms: the active alarms.
         sub: number of changes that the current command has made so far.
         reader: reads keys, including the changes of this batch.
         compacted: the revision of the latest compaction; -1 if there was none.
-        statements: the members' reports for the corruption check in this batch, each with its time on the
-            cluster's clock.
-        disks: the reports about disks in this batch: a member's ID, and whether its disk is full.
-        news: the changes of keys for watchers. They are only collected if `keeps_news` is set.
-        auth: the users' rights, including changes of this batch; None while access control is off.
+        statements: the hash reports in this batch, each with its cluster time, for the corruption check.
+        disks: the disk reports in this batch, as (member ID, whether its disk is full).
+        news: the changes to deliver to watchers. Only collected if `keeps_news` is set.
+        auth: the users' permissions, including changes in this batch; None while auth is disabled.
         make_room: called before a large change with its rough size in bytes, so that the file can grow first.
     """
 
@@ -149,26 +148,26 @@ class Writer:
         return Tokens(self.txn, self.tables.auth)
 
     def auth_changed(self) -> None:
-        """Reload access control after a change, for the next command."""
+        """Reload the permissions after a change, for the next command."""
         self.auth = Auth.of(self.accounts)
 
     @property
     def current(self) -> int:
-        """The revision that the current command sees: its own as soon as it has changed something."""
+        """The revision that the current command sees, including its own changes."""
         return self.revision + 1 if self.sub else self.revision
 
     def finish(self) -> None:
-        """End the current command: the next one's changes get a revision of their own."""
+        """Finish the current command, so that the next one gets a new revision."""
         if self.sub:
             self.revision += 1
             self.sub = 0
 
     def compare(self, said: HashReport) -> None:
-        """Keep a member's reported hash, to be compared with this member's after the batch."""
+        """Record a member's hash report, to be compared with the local hash after the batch."""
         self.statements = (*self.statements, (said, self.time))
 
     def put(self, request: Put) -> PutResult:
-        """Put a pair. Raises `KvError` before anything is written."""
+        """Put a key-value pair. Raises `KvError` before anything is written."""
         key, keep_value, keep_lease = request.key, request.ignore_value, request.ignore_lease
         wants_previous, lease = request.prev_kv, request.lease
         if not key or keep_value or keep_lease:
@@ -176,7 +175,7 @@ class Writer:
         if lease:
             self.leases.check(lease)
         stored = key if len(key) <= SHORT_KEY else stored_key(key)
-        entry = self._index.get(stored)  # the cursor stays there, so the new entry needs no second search
+        entry = self._index.get(stored)  # positions the cursor, which saves a second lookup for the put
         main, sub = self.revision + 1, self.sub
         created, version = main, 1
         previous = None
@@ -225,10 +224,10 @@ class Writer:
         return DeleteResult(self.current, len(found), previous)
 
     def delete(self, found: Sequence[tuple[bytes, bytes]]) -> None:
-        """Delete live pairs, given as (stored key, entry) of `index`.
+        """Delete live keys, given as (stored key, index entry).
 
-        These may be all pairs of the store. So their values are not read, which would take too much memory,
-        and LMDB gets many deletions per call, which takes half as long as one by one.
+        The keys may cover the whole store, so values are not read. Tombstones are written in batches, which
+        is twice as fast as one by one.
         """
         if len(found) > _DELETED_AT_ONCE:
             keys = sum([len(stored) for stored, _ in found])
@@ -242,7 +241,7 @@ class Writer:
             if entry[CREATED_AT] & 0x80:  # the highest bit of create_revision is `LEASED`
                 self.leases.detach(_decode(reader.record(entry)).lease, stored)
         keys = [item[0] if len(item[0]) <= SHORT_KEY else reader.key(*item) for item in found]
-        modified = _MODIFIED + varint(main)  # a deletion's record has only the key and this
+        modified = _MODIFIED + varint(main)  # a tombstone has only the key and mod_revision
         graves = [
             (revision_key(main, sub), field(_KEY, key) + modified) for sub, key in enumerate(keys, first)
         ]

@@ -11,9 +11,9 @@ from oarlock.server.kv.errors import KvError
 
 
 class AuthReason(enum.Enum):
-    """The reasons why access control refuses a request. Each value is an error message."""
+    """The reasons why access control rejects a request. Each value is an error message."""
 
-    NO_ROOT_USER = "the user root does not exist: without it, nobody could disable access control again"
+    NO_ROOT_USER = "the user root does not exist: without it, access control could never be disabled"
     NO_ROOT_ROLE = "the user root does not have the role root"
     NOT_ENABLED = "access control is not enabled, so there is no login"
     USER_EXISTS = "a user with this name already exists"
@@ -34,7 +34,7 @@ class AuthReason(enum.Enum):
 
 
 class AuthRefused(KvError):
-    """Access control refused a request, or a change of users and roles is invalid. `reason` says why."""
+    """Access control rejected a request, or a change to users or roles is invalid. `reason` says why."""
 
     def __init__(self, reason: AuthReason) -> None:
         self.reason = reason

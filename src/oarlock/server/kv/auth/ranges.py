@@ -1,6 +1,6 @@
-"""`Ranges`: the keys that a user's permissions cover, taking all roles together.
+"""`Ranges`: the keys that the permissions of all of a user's roles cover.
 
-As in etcd, ranges that touch or overlap count as one: a user that may read [a, c) through one role and [c, e)
+As in etcd, adjacent and overlapping ranges are merged: a user who may read [a, c) through one role and [c, e)
 through another may request [b, d).
 """
 
@@ -12,16 +12,16 @@ from collections.abc import Iterable
 from oarlock.server.kv.scan import NO_END
 
 ENDLESS = b""
-"""The end of a merged range without an end."""
+"""The end of an open-ended range."""
 
 
 def is_sound(key: bytes, range_end: bytes) -> bool:
-    """Whether a permission for this range could ever apply: it has a key, and its end comes after the key."""
+    """Whether a permission's range is valid: the key is not empty, and the end comes after the key."""
     return bool(key) and (not range_end or range_end == NO_END or key < range_end)
 
 
 class Ranges:
-    """A set of keys, stored as sorted ranges that neither overlap nor touch.
+    """A set of keys, stored as sorted, disjoint, non-adjacent ranges.
 
     Args:
         permissions: pairs (key, range_end), as in etcd's requests.
@@ -44,8 +44,8 @@ class Ranges:
     def covers(self, key: bytes, range_end: bytes = b"") -> bool:
         """Whether the set contains every key of a request.
 
-        A range whose end does not come after its key is empty, and judged by the key alone; in etcd the
-        result depends on the other permissions.
+        An empty range (its end does not come after its key) is checked by the key alone; in etcd the result
+        depends on the other permissions.
         """
         end = self.end_from(key)
         return end is not None and (end == ENDLESS or (range_end != NO_END and range_end <= end))

@@ -1,6 +1,6 @@
-"""Checks what a user may do, before a read is answered and when a write is applied.
+"""Checks a user's permissions, before a read is served and when a write is applied.
 
-While access control is on, `Auth` caches the rights of each user until users or roles change. The checks are
+While auth is enabled, `Auth` caches the permissions of each user until users or roles change. The checks are
 those of etcd's latest 3.5 releases. A user needs read permission for what a request returns, and write
 permission for what it changes. To use a lease, a user needs write permission for all keys attached to it. In
 a transaction, the comparisons and the operations of both branches are checked.
@@ -30,20 +30,20 @@ _WRITE = (auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE)
 
 
 class Caller(msgspec.Struct, frozen=True):
-    """The user that makes a request. The name is empty if the client did not identify itself."""
+    """The user who makes a request. The name is empty if the client did not authenticate."""
 
     name: str = ""
     revision: int = 0
-    """The auth revision at which the user was identified. 0: the request did not name one."""
+    """The auth revision at which the user was authenticated; 0 if the request is anonymous."""
 
 
 class Rights:
-    """The rights of one user, from all its roles together.
+    """The combined permissions of all of a user's roles.
 
     Attributes:
-        root: whether the user has the role root, and so may do everything.
+        root: whether the user has the root role, which permits everything.
         roles: the names of the user's roles.
-        read, write: the keys that the user may read, and those that it may write.
+        read, write: the keys that the user may read and write.
     """
 
     __slots__ = ("read", "roles", "root", "write")
@@ -58,7 +58,7 @@ class Rights:
 
 
 class Auth:
-    """The rights of all users while access control is on, cached until users or roles change."""
+    """Caches all users' permissions while auth is enabled, until users or roles change."""
 
     __slots__ = ("_rights", "revision")
 
@@ -68,12 +68,12 @@ class Auth:
 
     @classmethod
     def of(cls, accounts: Accounts) -> Auth | None:
-        """The stored state; None if access control is off."""
+        """Load the auth state; None if auth is disabled."""
         enabled, revision = accounts.state()
         return cls(revision) if enabled else None
 
     def rights(self, name: str, accounts: Accounts) -> Rights | None:
-        """The rights of a user, or None if it does not exist."""
+        """A user's permissions, or None if the user does not exist."""
         rights = self._rights.get(name)
         if rights is None:
             user = accounts.user(name)
@@ -102,12 +102,12 @@ class Access:
         return self._auth.rights(self._caller.name, Accounts(self._view.txn, self._tables.auth))
 
     def named(self) -> None:
-        """Require a name, of any user."""
+        """Require an authenticated user."""
         if not self._caller.name:
             raise AuthRefused(AuthReason.USER_EMPTY)
 
     def root(self) -> None:
-        """Require the role root."""
+        """Require the root role."""
         self.named()
         rights = self._rights
         if rights is None:
@@ -116,12 +116,12 @@ class Access:
             raise AuthRefused(AuthReason.DENIED)
 
     def user(self, name: str) -> None:
-        """Require the right to look up a user: the caller itself, or any user with the role root."""
+        """Require permission to look up a user: the caller itself, or anyone if the caller is root."""
         if name != self._caller.name:
             self.root()
 
     def role(self, name: str) -> None:
-        """Require the right to look up a role: one of the caller's, or any role with the role root."""
+        """Require permission to look up a role: callers may look up their own, and root may look up any."""
         rights = self._rights
         if rights is None or name not in rights.roles:
             self.root()
@@ -137,9 +137,9 @@ class Access:
             raise AuthRefused(AuthReason.DENIED)
 
     def _current_rights(self) -> Rights:
-        """The caller's rights, provided that nothing has changed since the caller was identified.
+        """The caller's permissions, provided that the auth revision is unchanged since authentication.
 
-        Otherwise a token that names its own user would outlive that user.
+        Without this check, a JWT would remain valid after its user was deleted.
         """
         if not self._caller.revision:
             raise AuthRefused(AuthReason.USER_EMPTY)
@@ -166,24 +166,24 @@ class Access:
         self.read(request.key, request.range_end)
 
     def txn(self, request: Transaction) -> None:
-        """Check everything in a transaction. The protobuf decoder limits how deeply it can be nested."""
+        """Authorize every part of a transaction. The protobuf decoder bounds the nesting depth."""
         for compare in request.compares:
             self.read(compare.key, compare.range_end)
         for operation in (*request.success, *request.failure):
             _IN_TXN[type(operation)](self, operation)
 
     def lease(self, lease_id: int) -> None:
-        """Require the right to attach a key to a lease, or to revoke the lease."""
+        """Require permission to attach a key to a lease, or to revoke the lease."""
         self._attached(lease_id, lambda rights: rights.write)
 
     def lease_keys(self, lease_id: int) -> None:
-        """Require the right to list the keys attached to a lease."""
+        """Require permission to list the keys attached to a lease."""
         self._attached(lease_id, lambda rights: rights.read)
 
     def _attached(self, lease_id: int, ranges: Callable[[Rights], Ranges]) -> None:
         """Require that the caller's `ranges` cover all keys attached to a lease.
 
-        There may be very many, so the search jumps from the end of one range to the first key after it.
+        A lease may have many keys, so the cursor skips to the end of each permitted range.
         """
         lease = pack_id(lease_id)
         with self._view.txn.cursor(self._tables.attached) as cursor:
@@ -199,8 +199,7 @@ class Access:
                     raise AuthRefused(AuthReason.DENIED)
                 if end == ENDLESS:
                     return
-                # The stored forms of long keys are not in the order of the keys, so those are checked one by
-                # one.
+                # Stored long keys are not in key order, so they are checked one by one.
                 leap = len(stored) <= SHORT_KEY and len(end) <= SHORT_KEY
                 found = cursor.set_range_dup(lease, end) if leap else cursor.next_dup()
 

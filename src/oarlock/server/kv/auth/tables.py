@@ -1,10 +1,10 @@
-"""Users and roles for access control, as the store keeps them.
+"""Stores users and roles.
 
 The `auth` table has one record for each user (`authpb.User`) and each role (`authpb.Role`). The table also
-holds the login tokens (`oarlock.server.kv.auth.tokens`). One more record contains the auth revision, and
-whether access control is on. As in etcd, every change of users or roles raises the auth revision by one.
+holds the auth tokens (`oarlock.server.kv.auth.tokens`). One more record contains the auth revision, and
+whether auth is enabled. As in etcd, every change to users or roles increments the auth revision.
 
-`oarlock.server.kv.auth.rights` derives the rights of a user from these records.
+`oarlock.server.kv.auth.rights` derives a user's permissions from these records.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     import lmdb
 
 ROOT = "root"
-"""The user that must exist before access control can be enabled, and the role that may do everything."""
+"""The user that must exist before auth can be enabled, and the role that has all permissions."""
 FIRST_AUTH_REVISION = 1
 
 _USER = b"u"
@@ -34,7 +34,7 @@ Record = TypeVar("Record", auth_pb2.User, auth_pb2.Role)
 
 
 class Accounts:
-    """Reads users and roles, and changes them, within one LMDB transaction of the store."""
+    """Reads and writes users and roles within one LMDB transaction."""
 
     __slots__ = ("_table", "_txn")
 
@@ -43,7 +43,7 @@ class Accounts:
         self._table = table
 
     def state(self) -> tuple[bool, int]:
-        """Whether access control is on, and the auth revision."""
+        """Whether auth is enabled, and the auth revision."""
         enabled, revision = _state.unpack(self._txn.get(_STATE, db=self._table) or _OFF)
         return enabled, revision
 

@@ -1,12 +1,12 @@
-"""Login tokens, replicated in the store so that every member knows which clients are logged in.
+"""Simple auth tokens, replicated in the store so that every member accepts them.
 
-A client can log in at one member and continue at another. A token expires if it is not renewed during its
-lifetime. If a client uses a token in the second half of its lifetime, the member renews the token with a
-command in the log (`oarlock.server.api.access.authenticator`).
+A client can authenticate on one member and use the token on another. A token expires after its TTL. When a
+token is used in the second half of its TTL, the member proposes a renewal
+(`oarlock.server.api.access.authenticator`).
 
-Lifetimes are measured by the times of the commands in the log (`Command.time`), not by a member's own clock.
-The `auth` table has two records for each token: one to look it up, and one to find expired tokens. Expired
-tokens are removed when a new token is granted.
+TTLs are measured on the cluster clock (`Command.time`), not on a member's local clock. The `auth` table has
+two records for each token: one to look it up, and one to find expired tokens. Expired tokens are removed when
+a new token is granted.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _time = struct.Struct(">Q")
 
 
 class Tokens:
-    """Reads login tokens, and changes them, within one LMDB transaction of the store."""
+    """Reads and writes auth tokens within one LMDB transaction."""
 
     __slots__ = ("_table", "_txn")
 
@@ -34,7 +34,7 @@ class Tokens:
         self._table = table
 
     def find(self, token: str) -> tuple[str, int] | None:
-        """The token's user, and when it expires. An expired token may still be found for a while."""
+        """The token's user and expiry time. May return a token that has expired but is not yet removed."""
         found = self._txn.get(stored_key(_TOKEN + token.encode()), db=self._table)
         return None if found is None else (found[_time.size :].decode(), _time.unpack_from(found)[0])
 

@@ -1,7 +1,7 @@
 """The layout of a bbolt file: pages of equal size, which form a B+ tree for each bucket.
 
-A page begins with a header: its number, its kind, how many elements it has, and how many pages directly after
-it belong to it (the *overflow*), because an element may be larger than a page. All numbers are little-endian.
+A page starts with a header: page number, type, element count, and the number of *overflow* pages that follow
+it, because an element may be larger than a page. All integers are little-endian.
 
 ======== ============================================================================================
 meta     pages 0 and 1: where the tree of buckets begins, with a transaction number and a checksum; of the
@@ -11,7 +11,7 @@ branch   for each child page its first key and its number
 leaf     keys with their values; the value of a bucket says where its own tree begins
 ======== ============================================================================================
 
-A small bucket has no pages of its own: a leaf page in its value has all of its keys.
+A small bucket is inline: its value contains a leaf page with all of its keys.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ VERSION = 2
 PAGE_BYTES = 4096
 """Size of the pages in new files."""
 PAGE_SIZES = tuple(1 << shift for shift in range(9, 17))
-"""Sizes that a file may have: bbolt uses the page size of the machine."""
+"""Valid page sizes: bbolt uses the page size of the OS."""
 
 page_header = struct.Struct("<QHHI")
 """Number, kind, elements, overflow."""
 leaf_element = struct.Struct("<IIII")
-"""Flags, position of the key relative to the element, and the sizes of key and value, which follow."""
+"""Flags, key offset relative to the element, key size and value size."""
 branch_element = struct.Struct("<IIQ")
-"""Position of the key, relative to the element, its size, and the number of the child page."""
+"""Key offset relative to the element, key size, and child page number."""
 bucket_header = struct.Struct("<QQ")
-"""Number of the root page, or 0 if a leaf page follows; and a sequence that etcd does not use."""
+"""Root page number (0 for an inline bucket), and a sequence that etcd does not use."""
 meta = struct.Struct("<IIIIQQQQQ")
 """Magic, version, page size, flags, root page, sequence, freelist, number of pages, transaction. A checksum
 of these fields follows."""

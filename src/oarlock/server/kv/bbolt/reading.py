@@ -37,20 +37,20 @@ class Database:
         data: the bytes of the file, usually a memory map of it.
 
     Raises:
-        InvalidFile: it is no bbolt file, or is damaged. Damage outside of the first pages only shows when it
-        is read.
+        InvalidFile: the data is not a bbolt file, or is corrupt. Corruption beyond the meta pages is only
+        detected on access.
     """
 
     def __init__(self, data: bytes) -> None:
         self._data = data
         found = [state for number in (0, 1) if (state := self._meta(number)) is not None]
         if not found:
-            raise InvalidFile("not a file of bbolt, or both of its first pages are damaged")
+            raise InvalidFile("not a bbolt file, or both of its meta pages are damaged")
         _, self._page_bytes, self._root, self._pages = max(found)
 
     @staticmethod
     def recognizes(start: bytes) -> bool:
-        """Return whether a file with these first bytes may be one of bbolt."""
+        """Return whether `start` looks like the beginning of a bbolt file."""
         if len(start) < page_header.size + meta.size:
             return False
         return bool(meta.unpack_from(start, page_header.size)[0] == MAGIC)
@@ -60,7 +60,7 @@ class Database:
         return [element.key for element in self._elements(self._root) if element.flags & BUCKET]
 
     def items(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys and values of a bucket, in the order of the keys. A missing bucket is empty."""
+        """Yield the keys and values of a bucket, in key order. A missing bucket is empty."""
         found = (each for each in self._elements(self._root) if each.flags & BUCKET and each.key == bucket)
         for value in (each.value for each in found):
             root, _ = bucket_header.unpack_from(value)
@@ -94,10 +94,10 @@ class Database:
             number = following.pop()
             begin = number * self._page_bytes
             if not 1 < number < self._pages or begin + self._page_bytes > len(self._data):
-                raise InvalidFile(f"the file is damaged, or was cut off: page {number} is missing")
+                raise InvalidFile(f"the file is damaged, or truncated: page {number} is missing")
             own, kind, count, overflow = page_header.unpack_from(self._data, begin)
             end = begin + (1 + overflow) * self._page_bytes
-            left -= 1 + overflow  # a damaged tree may have the same pages again and again
+            left -= 1 + overflow  # a corrupt tree may contain cycles
             if own != number or kind & META or end > len(self._data) or left < 0:
                 raise InvalidFile(f"page {number} of the file is damaged")
             if kind & LEAF:

@@ -44,7 +44,7 @@ def write_database(file: BinaryIO, buckets: Iterable[tuple[bytes, Iterable[tuple
 
 
 class _Writer:
-    """Appends pages to a file, and gives them their numbers."""
+    """Appends pages to a file and numbers them."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
@@ -121,7 +121,7 @@ class _Writer:
         return number
 
     def finish(self, root: int) -> None:
-        """Write the first pages, which name the root of the buckets."""
+        """Write the meta pages, which point to the root bucket, and an empty freelist."""
         self._file.seek(0)
         for transaction in (0, 1):
             fields = meta.pack(

@@ -1,9 +1,8 @@
-"""Defragments the store's file: frees pages by writing the records closer together.
+"""Defragments the store's file in place, by repacking records into fewer pages.
 
 LMDB merges neighbouring pages only if one of them is less than a quarter full. So after a compaction, the
-remaining records may take several times the space that they need. Defragmentation removes a few records at a
-time and writes them again in order, so that they fill one page after the other. The content of the store
-stays the same.
+remaining records may take several times the space that they need. Defragmentation deletes a few records at a
+time and reinserts them in order, which fills the pages. The content of the store stays the same.
 """
 
 from __future__ import annotations
@@ -18,13 +17,13 @@ if TYPE_CHECKING:
     from oarlock.server.kv.records import Tables
 
 VALUE_MAX = 1900
-"""Larger values have pages of their own, so moving them gains nothing."""
+"""Larger values live on overflow pages, so moving them gains nothing."""
 HISTORY_MAX = 64
-"""Longer histories of a key have pages of their own, too."""
+"""Keys with more versions have their own subtree, so moving them gains nothing."""
 
 
 class ResumePoint(msgspec.Struct, frozen=True):
-    """The key at which defragmentation continues after a pause."""
+    """The key at which defragmentation resumes."""
 
     in_index: bool = False
     """Whether the pass has reached the table `index`, which comes after `revisions`."""
@@ -34,7 +33,7 @@ class ResumePoint(msgspec.Struct, frozen=True):
 def defragment(
     txn: lmdb.Transaction[memoryview], tables: Tables, place: ResumePoint, at_most: int
 ) -> ResumePoint | None:
-    """Rewrite the records at the next `at_most` keys. Returns where to continue, or None at the end."""
+    """Rewrite the records at the next `at_most` keys. Returns the resume point, or None when done."""
     table = tables.index if place.in_index else tables.revisions
     found: dict[bytes, list[bytes]] = {}
     following: ResumePoint | None = None if place.in_index else ResumePoint(in_index=True)

@@ -1,9 +1,8 @@
 """Opens the LMDB environment of a store, and reserves disk space for its whole memory map.
 
-LMDB usually writes the file through the memory map. If the disk had no space for a page, the process would be
-killed with SIGBUS, so the space is allocated first. On file systems that never overwrite a page in place,
-allocating space in advance does not help. There, LMDB writes with system calls, which report a full disk as
-an error.
+LMDB normally writes through the memory map, where a full disk would kill the process with SIGBUS, so the
+space is preallocated. Preallocation does not help on copy-on-write file systems. There LMDB writes with
+system calls, which report ENOSPC.
 """
 
 from __future__ import annotations
@@ -26,47 +25,47 @@ LOCK_FILE = "lock.mdb"
 LOCK_BYTES = 8192
 """Size that LMDB gives the lock file, for 126 readers."""
 INITIAL_MAP_BYTES = 16 << 20
-"""Small enough for a demonstration on a laptop, large enough for about 40,000 small keys."""
+"""Small enough for a demo on a laptop, large enough for about 40,000 small keys."""
 MAX_TABLES = 16
-"""More than the store has: an unused handle costs nothing."""
+"""More than the store needs; unused handles are free."""
 
 _ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
-"""Selects LMDB 0.9, whatever LMDB_DEFAULT_LIB_VERSION says, because snapshots have its file format."""
+"""Pins LMDB 0.9 regardless of LMDB_DEFAULT_LIB_VERSION, because snapshots use its file format."""
 _FILLED_AT_ONCE = 1 << 20
 _READ_AT_ONCE = 128 << 10
-"""Linux cuts a request to load pages down to its readahead limit, which is usually at least this."""
+"""Linux truncates POSIX_FADV_WILLNEED to the readahead limit, which is usually at least this size."""
 _HEAD_BYTES = 2 << 16
-"""Size of both of LMDB's meta pages, whatever the page size."""
+"""Covers both of LMDB's meta pages at any page size."""
 
 
 class DirtyMarker(Protocol):
-    """Records that a store's file is changing, so that the next start can tell whether the file is complete.
+    """Marks a store's file as dirty during a write, so that the next start can tell whether it is intact.
 
     `oarlock.storage.dirty_marker` implements it.
     """
 
     def writing(self, nanoseconds: int = ...) -> None:
-        """The file is about to change, for at most this long; the default fits a usual transaction."""
+        """Mark the file dirty for at most this long; the default suits a typical transaction."""
 
     def written(self) -> None:
-        """The file has changed, and will not change again for now."""
+        """Record that the write has finished."""
 
 
 class NoDirtyMarker:
-    """The default `DirtyMarker` of a store: it does not record that the store's file is changing."""
+    """The default `DirtyMarker`, which records nothing."""
 
     def writing(self, nanoseconds: int = 0) -> None: ...
     def written(self) -> None: ...
 
 
 def open_at(path: Path, map_bytes: int = INITIAL_MAP_BYTES) -> lmdb.Environment:
-    """Open the environment in directory `path`, with a map as large as its file, all of it allocated.
+    """Open the environment in directory `path`, with a fully preallocated map as large as the file.
 
     Args:
         map_bytes: minimum size of the map.
 
     Raises:
-        DataDirError: the file is not LMDB's, or cannot be read or written.
+        DataDirError: the file is not an LMDB file, or cannot be read or written.
         DiskFull: there is no space for the map.
     """
     file = path / DATA_FILE
@@ -89,7 +88,7 @@ def open_at(path: Path, map_bytes: int = INITIAL_MAP_BYTES) -> lmdb.Environment:
                 **_ENGINE,
             )
             on_failure.callback(env.close)
-            reserve(file, size)  # only now, because LMDB takes any file with content for an existing store
+            reserve(file, size)  # after opening: LMDB takes any non-empty file for an existing store
         except (lmdb.Error, OSError) as error:
             raise DataDirError(f"{path}: cannot open the key-value store: {error}") from error
         invariant(env.max_key_size() >= MAX_STORED_KEY, "this LMDB was built with shorter keys")
@@ -98,14 +97,13 @@ def open_at(path: Path, map_bytes: int = INITIAL_MAP_BYTES) -> lmdb.Environment:
 
 
 def read_in(fd: int, start: int, end: int) -> None:
-    """Ask the system to load a part of a store's file into memory, as single pages.
+    """Prefetch part of a store's file into the page cache, as single pages.
 
-    If Linux loads pages that are used one after the other, or gets a large write, it keeps them in pieces of
-    up to 2 MiB. For one changed page, it then writes a whole piece to the disk, and a few hundred puts
-    rewrite a whole store.
+    On sequential access or a large write, Linux caches a file in folios of up to 2 MiB. One dirty page then
+    causes writeback of the whole folio, so a few hundred puts rewrite the whole store.
     """
     if hasattr(os, "posix_fadvise"):
-        with suppress(OSError):  # it is only advice
+        with suppress(OSError):  # advisory only
             for offset in range(start, end, _READ_AT_ONCE):
                 os.posix_fadvise(fd, offset, min(end - offset, _READ_AT_ONCE), os.POSIX_FADV_WILLNEED)
 
@@ -117,7 +115,7 @@ def clear(directory: Path) -> None:
 
 
 def sync_names(directory: Path) -> None:
-    """Make the file names durable: an installed store got its names by renaming. Raises `OSError`."""
+    """Fsync `directory`, because a store is installed by renaming. Raises `OSError`."""
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
@@ -126,7 +124,7 @@ def sync_names(directory: Path) -> None:
 
 
 def _discard_unfinished(file: Path) -> None:
-    """Remove a file whose creation was interrupted by a kill: it has a size, but no first pages."""
+    """Remove a file whose creation was interrupted: it has a size, but no meta pages."""
     if file.exists():
         with file.open("rb") as opened:
             head = opened.read(_HEAD_BYTES)
@@ -150,7 +148,7 @@ def reserve(path: Path, size: int) -> int:
         return size
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
-            os.ftruncate(fd, before)  # part of it may be allocated, and others need the space
+            os.ftruncate(fd, before)  # release any partial allocation
             raise DiskFull(f"{path}: no space left for the key-value store ({size >> 20} MiB)") from error
         raise
     finally:
@@ -158,7 +156,7 @@ def reserve(path: Path, size: int) -> int:
 
 
 def _allocate(fd: int, size: int) -> None:
-    """Call posix_fallocate, or do the same by hand if the system or file system lacks it."""
+    """Call posix_fallocate, or emulate it if the OS or file system lacks it."""
     try:
         return os.posix_fallocate(fd, 0, size)
     except AttributeError:
@@ -169,8 +167,8 @@ def _allocate(fd: int, size: int) -> None:
     os.ftruncate(fd, size)
     at = 0
     while (at := _next_hole(fd, at, size)) < size:
-        # Nobody else writes to the file now. This reads zeros, unless a file system reports a hole where the
-        # data is still in memory only.
+        # There is no concurrent writer. Write back what is read, rather than zeros, because a file system may
+        # report a hole where data is still only in the page cache.
         at += os.pwrite(fd, os.pread(fd, min(size - at, _FILLED_AT_ONCE), at), at)
 
 

@@ -1,10 +1,10 @@
-"""Reads the write-ahead log of a stopped etcd member, mainly to find writes that its database lacks.
+"""Reads the WAL of a stopped etcd member, mainly to find writes that its database lacks.
 
-etcd writes its database some time after its log. So after a crash, the last acknowledged writes may only be
-in the log, `member/wal`, and not in `member/snap/db`.
+etcd commits its database some time after its WAL, so after a crash the last acknowledged writes may be only
+in `member/wal`, and not in `member/snap/db`.
 
-The database says which entry it contains last. etcd 3.4 only updates that when an entry changes a key, a user
-or a role. So entries that change nothing may follow, even after a clean shutdown.
+The database records the last applied entry as its consistent index. etcd 3.4 only advances that index when an
+entry changes a key, a user or a role, so no-op entries may follow it even after a clean shutdown.
 """
 
 from __future__ import annotations
@@ -19,64 +19,64 @@ from google_crc32c import extend
 from oarlock.errors import StorageError
 
 _HEAD_BYTES = 8
-"""The size of a record. If the highest bit is set, the next ones count the bytes of padding after it."""
+"""A record's length field. If its top bit is set, the top byte also holds the padding length."""
 _SIZE = (1 << 56) - 1
 _LEAD_BYTES = 16
-"""The bytes of a record that precede its data, at most."""
+"""Maximum size of the record fields that precede the data."""
 _SECTOR_BYTES = 512
-"""An interrupted write ends at a multiple of this."""
+"""A torn write ends at a sector boundary."""
 _FILE_BYTES = 64_000_000
-"""etcd begins the next file as soon as one has this many bytes of records."""
+"""etcd starts a new segment once the current one holds this many bytes of records."""
 _METADATA, _ENTRY, _STATE, _CHAIN, _SNAPSHOT = range(1, 6)
-"""The kinds of records. A file begins with `_CHAIN`, which has the checksum of all earlier data."""
+"""Record types. A segment starts with `_CHAIN`, which holds the running checksum of all earlier data."""
 _KIND, _CHECKSUM, _DATA = 1, 2, 3
 """Fields of a record."""
 _ENTRY_KIND, _INDEX, _REQUEST = 1, 3, 4
-"""Fields of an entry: what it is, 0 for a request; its position; and the request, empty at a new term."""
+"""Fields of an entry: its type (0 for a request), its index, and the request (empty at a new term)."""
 _MEMBER = 4
-"""The field of a change of the membership that describes the member."""
+"""The field of a configuration change that describes the member."""
 _VARINT, _BYTES = 0, 2
 _VARINT_BITS = 63
-"""A longer number is damaged."""
+"""A longer varint is corrupt."""
 _NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 _ID = (1 << 64) - 1
-"""Lease IDs are signed, but numbers in the log are read as unsigned ones."""
+"""Lease IDs are signed, but varints in the WAL are decoded as unsigned."""
 _ACCESS = 0
-"""Stands for access control where other numbers stand for leases: no lease has this ID."""
+"""A pseudo lease ID that tracks whether auth is enabled. No real lease has this ID."""
 
 _OLD_REQUEST = 2
-"""The field of a request of etcd 2, with which etcd 3.4 stores members. An entry may also consist of one:
-then this field is its method, such as PUT."""
+"""The field for an etcd v2 request, which etcd 3.4 uses to store members. If the whole entry is a v2
+request, the same field number holds its method, such as PUT."""
 _LEASES = {8: 2, 9: 1}
 """Fields of a request that grants or revokes a lease, and the field of the lease's ID in it."""
 _GRANT = 8
 _ENABLE, _DISABLE = 1000, 1011
-"""Fields of a request that turns access control on or off."""
+"""Fields of a request that enables or disables auth."""
 _NO_DATA = frozenset(
     {
-        *(1, 100),  # the request's number, and its user
-        *(3, 1012, 1013, 1102, 1106, 1107, 1202),  # reads, and logins
-        *(10, 11),  # alarms, and the leases' remaining times
+        *(1, 100),  # request ID and header
+        *(3, 1012, 1013, 1102, 1106, 1107, 1202),  # reads and authentication
+        *(10, 11),  # alarms and lease checkpoints
         *(1300, 1301, 1302),  # versions and members
     }
 )
-"""Fields of a request that changes nothing of what a backup contains."""
+"""Request fields that do not affect the data in a backup."""
 
 _Fields = dict[int, int | bytes]
 
 
 def missing_writes(directory: Path, reached: int, leases: Collection[int], access_control: bool) -> int:
-    """Return how many writes in the log the database may lack.
+    """Return how many writes in the WAL the database may lack.
 
-    They may be acknowledged although the log does not say yet that they are committed.
+    A write may have been acknowledged even if the WAL does not yet record it as committed.
 
     Args:
-        reached: the last entry that the database contains, as it says.
-        leases: those in the database.
-        access_control: whether it is on in the database.
+        reached: the database's consistent index.
+        leases: the lease IDs in the database.
+        access_control: whether auth is enabled in the database.
 
     Raises:
-        StorageError: the log is damaged or incomplete, so the number is unknown.
+        StorageError: the WAL is corrupt or incomplete, so the number is unknown.
     """
     requests: dict[int, _Fields] = {}
     last = 0
@@ -89,7 +89,7 @@ def missing_writes(directory: Path, reached: int, leases: Collection[int], acces
                 raise StorageError(f"{directory}: the entries before {index} are missing")
             last = index
             while requests and next(reversed(requests)) >= index:
-                requests.popitem()  # a new leader had other entries from here on
+                requests.popitem()  # overwritten by a new leader
             if index > reached:
                 request = _fields(None if _number(content, _ENTRY_KIND) else content.get(_REQUEST))
                 requests[index] = {name: value if name in _LEASES else 0 for name, value in request}
@@ -100,7 +100,7 @@ def missing_writes(directory: Path, reached: int, leases: Collection[int], acces
 
 
 class RestoredCluster(NamedTuple):
-    """The new cluster that `etcdutl snapshot restore` has written to a member's log."""
+    """The new cluster that `etcdutl snapshot restore` has written to a member's WAL."""
 
     member_id: int
     members: list[bytes]
@@ -108,10 +108,10 @@ class RestoredCluster(NamedTuple):
 
 
 def restoration(directory: Path) -> RestoredCluster | None:
-    """Return the cluster of a log that a restore has made; None if etcd has used the log since, or made it.
+    """Return the cluster in a freshly restored WAL; None if etcd created the WAL or has run on it since.
 
     Raises:
-        StorageError: the log is damaged.
+        StorageError: the WAL is corrupt.
     """
     owner: _Fields = {}
     members: list[bytes] = []
@@ -126,12 +126,12 @@ def restoration(directory: Path) -> RestoredCluster | None:
             if covered or not _number(content, _ENTRY_KIND) or not isinstance(described, bytes):
                 return None
             members.append(described)
-    # A restore adds each member with an entry, and ends the log with a snapshot of these.
+    # A restore writes one entry per member, followed by a snapshot that covers them.
     return RestoredCluster(_number(owner, 1), members) if 0 < covered == len(members) else None
 
 
 def _files(directory: Path, index: int) -> list[Path]:
-    """Return the files that may have this entry or later ones. Their names say where each begins."""
+    """Return the segments that may hold entries from `index` on, judging by their names."""
     files = sorted(file for file in directory.glob("*.wal") if _NAME.fullmatch(file.name))
     begins = [int(file.stem.partition("-")[2], 16) for file in files]
     return files[max(sum(begin <= index for begin in begins) - 1, 0) :]
@@ -141,7 +141,7 @@ def _count(requests: Iterable[_Fields], known: Mapping[int, bool]) -> int:
     """Return how many of the requests have changed something that the database lacks.
 
     Args:
-        known: the leases that exist in the database, and `_ACCESS`: whether access control is on.
+        known: the leases in the database, plus `_ACCESS` for whether auth is enabled.
     """
     found, latest = 0, dict[int, bool]()
     for request in requests:
@@ -180,7 +180,7 @@ def _records(files: list[Path]) -> Iterator[tuple[int, _Fields]]:
             if not (is_known and fits and checksum == record.get(_CHECKSUM, 0)):
                 written = min(-(-used // _SECTOR_BYTES) * _SECTOR_BYTES, len(log))
                 if file == files[-1] and written < begin + size and (fits or written < begin + _LEAD_BYTES):
-                    return  # the write was interrupted, so nothing in it was acknowledged
+                    return  # a torn write, which was never acknowledged
                 raise StorageError(f"{file}: damaged at offset {at}")
             yield kind, content
             at = begin + size + (head >> 56 & 7 if head >> 63 else 0)
@@ -219,7 +219,7 @@ def _fields(message: int | bytes | None) -> Iterator[tuple[int, int | bytes]]:
         elif tag & 7 == _VARINT:
             yield tag >> 3, value
         else:
-            return  # etcd's log has no other types
+            return  # etcd's WAL uses no other wire types
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:

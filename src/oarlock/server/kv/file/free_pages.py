@@ -1,4 +1,4 @@
-"""Finds the free pages of a store's file, because LMDB has no function that does this.
+"""Finds the free pages of a store's file, for which LMDB has no API.
 
 LMDB lists its free pages in a separate tree. Each key is a transaction's ID. The value says how many pages
 that transaction freed, followed by their page numbers. This module reads the tree from the file.
@@ -18,13 +18,13 @@ from pathlib import Path
 
 from oarlock.errors import invariant
 
-# LMDB's statistics of all tables, added up, would count too many pages in use: LMDB forgets to subtract some
-# when a key with a long history is removed.
+# Summing LMDB's per-table statistics would overcount the pages in use: LMDB fails to subtract some when a key
+# with a long history is removed.
 
 _HEADER = 16
 _MAGIC = 0xBEEFC0DE, 1
 _meta = struct.Struct(f"={_HEADER}x II 56x Q 56x Q")
-"""Magic and version, root of the free list, transaction ID. The newer of the first two pages is valid."""
+"""Magic and version, root of the free list, transaction ID. The newer meta page wins."""
 _flags_and_end = struct.Struct("=10x HH").unpack_from
 """Fields of a page header: the page's flags, and where the offsets of its nodes end."""
 _node = struct.Struct("=HHHH").unpack_from
@@ -34,7 +34,7 @@ _number = struct.Struct("=Q").unpack_from
 _NO_PAGE = (1 << 64) - 1
 _BRANCH = 0x01
 _ELSEWHERE = 0x01
-"""Flag of a node whose value has pages of its own; the node contains their number."""
+"""Node flag: the value is on overflow pages, and the node holds the first page number."""
 
 Read = Callable[[int, int], bytes]
 """Reads the file, with the size and the offset as in `os.pread`."""
@@ -54,10 +54,10 @@ def count(file: Path, page_size: int) -> int:
 
 
 def freed(read: Read, head: bytes, page_size: int, after: int = -1) -> array[int]:
-    """The numbers of the free pages as of `head`, or only of those that were freed after a transaction.
+    """The numbers of the pages that are free as of `head`, optionally only those freed after a transaction.
 
-    Works in any thread, as long as a read transaction pins that state. For pages after a transaction, one has
-    to pin the state of that transaction, too: otherwise some may be in use again. Raises `OSError`.
+    Safe in any thread while a read transaction pins that state. With `after`, the state of that transaction
+    must be pinned too, or some pages may have been reused. Raises `OSError`.
     """
     root = _root(head, page_size)
     numbers = array("Q")
@@ -72,7 +72,7 @@ def freed(read: Read, head: bytes, page_size: int, after: int = -1) -> array[int
 def _root(head: bytes, page_size: int) -> int:
     metas = [_meta.unpack_from(head, page * page_size) for page in (0, 1)]
     *kind, root, _ = max(metas, key=lambda meta: meta[3])
-    invariant(tuple(kind) == _MAGIC, "this LMDB has another layout than the one we read")
+    invariant(tuple(kind) == _MAGIC, "unsupported LMDB file layout")
     return int(root)
 
 
@@ -82,7 +82,7 @@ def _value(read: Read, offset: int, count: int) -> array[int]:
 
 
 def _places(read: Read, page_size: int, number: int) -> Iterator[tuple[int, int]]:
-    """Yield the transaction and the file offset of each value below this page, the newest first."""
+    """Yield the transaction and the file offset of each value below this page, newest first."""
     page = read(page_size, number * page_size)
     flags, end = _flags_and_end(page)
     for offset in reversed(array("H", page[_HEADER:end])):

@@ -1,4 +1,4 @@
-"""Creates a store from a backup of Oarlock, a snapshot of etcd, or the database of an etcd member.
+"""Creates a store from an Oarlock backup, an etcd snapshot, or an etcd member's database.
 
 A snapshot ends with the SHA-256 of everything before it. The database of a stopped etcd member,
 `member/snap/db`, has no such digest.
@@ -30,20 +30,20 @@ _log = logging.getLogger("oarlock.kv")
 
 DIGEST_BYTES = hashlib.sha256().digest_size
 _SECTOR_BYTES = 512
-"""etcd's database is a multiple of this, so the rest shows whether a digest follows."""
+"""The size of an etcd database is a multiple of this, so the remainder shows whether a digest follows."""
 _HASHED_BYTES = 256 << 10
-"""How much of a database `fingerprint` reads. It never changes, because cluster IDs depend on it."""
+"""Bytes of a database that `fingerprint` reads. Must never change, because cluster IDs depend on it."""
 
 
 def create_store(backup: Path, directory: Path, *, verify: bool = True) -> Store:
     """Create a store in an empty directory from a backup, and open it.
 
     Args:
-        verify: whether to check the digest at the end of a snapshot of etcd. `etcdutl hashkv` makes it wrong.
+        verify: whether to check the digest at the end of an etcd snapshot. `etcdutl hashkv` invalidates it.
 
     Raises:
-        StorageError: The file is no backup, is damaged, or lacks acknowledged writes; or the disk is full.
-        OSError: It cannot be read.
+        StorageError: The file is not a backup, is corrupt, or lacks acknowledged writes; or the disk is full.
+        OSError: The file cannot be read.
     """
     with backup.open("rb") as file:
         is_etcd = Database.recognizes(file.read(PIECE_BYTES))
@@ -61,7 +61,7 @@ def create_store(backup: Path, directory: Path, *, verify: bool = True) -> Store
 
 
 def fingerprint(backup: Path) -> int:
-    """Return a number that differs between backups, from their digests."""
+    """Return a fingerprint of a backup, derived from its digest."""
     with backup.open("rb") as file:
         if backup.stat().st_size % _SECTOR_BYTES == 0:
             return int.from_bytes(hashlib.sha256(file.read(_HASHED_BYTES)).digest()[:8], "big")
@@ -70,10 +70,10 @@ def fingerprint(backup: Path) -> int:
 
 
 def content_fingerprint(path: Path) -> int:
-    """Return a number that is equal for databases of etcd with the same data, wherever their pages lie.
+    """Return a fingerprint of the data in an etcd database, independent of its page layout.
 
     Raises:
-        StorageError, OSError: The file is damaged, or cannot be read.
+        StorageError, OSError: The file is corrupt, or cannot be read.
     """
     digest = hashlib.sha256()
     with _database(path) as (database, _):
@@ -85,7 +85,7 @@ def content_fingerprint(path: Path) -> int:
 
 def _from_etcd(backup: Path, directory: Path, verify: bool) -> None:
     size = backup.stat().st_size
-    if excess := size % _SECTOR_BYTES:  # a digest, unless bytes were added or cut off
+    if excess := size % _SECTOR_BYTES:  # a digest, unless bytes were added or truncated
         size -= excess
         if verify:
             _verify(backup)
@@ -97,7 +97,7 @@ def _from_etcd(backup: Path, directory: Path, verify: bool) -> None:
 
 @contextmanager
 def _database(path: Path) -> Iterator[tuple[Database, mmap.mmap]]:
-    """Open a database of etcd, and report damage that is found meanwhile as `StorageError`."""
+    """Open an etcd database, and raise `StorageError` for corruption found while it is open."""
     if not path.stat().st_size:
         raise StorageError(f"{path}: is empty")
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
@@ -107,11 +107,11 @@ def _database(path: Path) -> Iterator[tuple[Database, mmap.mmap]]:
         except InvalidFile as error:
             raise StorageError(f"{path}: {error}") from error
         except (DecodeError, struct.error, IndexError) as error:
-            raise StorageError(f"{path}: this database of etcd is damaged: {error}") from error
+            raise StorageError(f"{path}: this etcd database is damaged: {error}") from error
 
 
 def _check_unused(path: Path, file: BinaryIO) -> None:
-    """Raise `StorageError` if an etcd member uses the file: it may overwrite what has not been read yet."""
+    """Raise `StorageError` if a running etcd member holds the file, and could overwrite it."""
     try:
         fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -124,11 +124,11 @@ def _check_unused(path: Path, file: BinaryIO) -> None:
 
 
 def _verify(backup: Path) -> None:
-    """Raise `StorageError` if the digest of a snapshot of etcd is wrong."""
+    """Raise `StorageError` if the digest of an etcd snapshot is wrong."""
     if backup.stat().st_size % _SECTOR_BYTES != DIGEST_BYTES:
         raise StorageError(
-            f"{backup}: this snapshot is damaged: bytes were added or cut off, so its checksum is wrong. "
-            "Copy it again, or restore it unchecked with --skip-hash-check"
+            f"{backup}: this snapshot is damaged: bytes were added or truncated, so its checksum is "
+"wrong. Copy it again, or restore it unchecked with --skip-hash-check"
         )
     try:
         for _ in _pages(backup):
@@ -141,7 +141,7 @@ def _verify(backup: Path) -> None:
 
 
 def _check_log(path: Path, database: Database) -> None:
-    """Raise `StorageError` if the log of an etcd member has writes that its database lacks."""
+    """Raise `StorageError` if an etcd member's WAL has writes that its database lacks."""
     directory = path.absolute().parent.parent
     log = directory / "wal"
     if not any(log.glob("*.wal")):

@@ -1,10 +1,10 @@
-"""Creates a store from a database of etcd: a snapshot, or the file `member/snap/db` of a stopped member.
+"""Creates a store from an etcd database: a snapshot, or `member/snap/db` of a stopped member.
 
-etcd keeps its data in buckets of a bbolt file. They have almost the layout of the store's tables
-(`oarlock.server.kv.records`): the changes of all keys in the order of their revisions, leases, users and
-roles. What concerns the old cluster's members is left out.
+etcd keeps its data in buckets of a bbolt file. Their layout is close to that of the store's tables
+(`oarlock.server.kv.records`): the changes of all keys in revision order, leases, users and roles. The old
+cluster's membership is not imported.
 
-The changes are copied one after the other, so memory is only needed for the keys that have a lease.
+Changes are streamed, so only the keys attached to leases are held in memory.
 """
 
 from __future__ import annotations
@@ -44,20 +44,20 @@ if TYPE_CHECKING:
 _revision = struct.Struct(">QxQ")
 _number = struct.Struct(">Q")
 _AT_ONCE = 100
-"""Number of changes that are written with one call. Each may have megabytes."""
+"""Changes per LMDB call. A single change may be several megabytes."""
 _GROWTH = 2
-"""How much larger the store's file may become than etcd's, because each change also has an index entry."""
+"""Ratio of the store's file size to etcd's, allowing for one index entry per change."""
 _ROOM_BYTES = 64 << 20
 _PIECE_BYTES = 32 << 20
-"""Changes that are written in one transaction."""
+"""Bytes of changes per transaction."""
 _ENTRY_BYTES = 200
-"""Memory that the entry of a small change takes."""
+"""Memory overhead of one index entry."""
 
 _Pairs = list[tuple[bytes, bytes]]
 
 
 def consistent_index(database: Database) -> int:
-    """Return the last index of etcd's log that the database contains."""
+    """Return the database's consistent index: the last WAL entry applied to it."""
     meta = dict(database.items(b"meta"))
     return int(_number.unpack(meta.get(b"consistent_index", _number.pack(0)))[0])
 
@@ -68,21 +68,21 @@ def lease_ids(database: Database) -> set[int]:
 
 
 def access_control(database: Database) -> bool:
-    """Return whether access control is on in the database."""
+    """Return whether auth is enabled in the database."""
     return dict(database.items(b"auth")).get(b"authEnabled") == b"\1"
 
 
 def import_database(
     database: Database, size: int, directory: Path, release: Callable[[], None] = lambda: None
 ) -> None:
-    """Create a store in a directory with the keys, leases, users and roles of etcd.
+    """Create a store in `directory` from the keys, leases, users and roles of an etcd database.
 
     Args:
-        size: the number of bytes of etcd's file.
-        release: called now and then, to free the memory of what has been read.
+        size: the size of etcd's file in bytes.
+        release: called periodically to free the memory of the data read so far.
 
     Raises:
-        StorageError: the file is damaged, or the disk is full.
+        StorageError: the file is corrupt, or the disk is full.
     """
     room = _GROWTH * size + _ROOM_BYTES
     while True:
@@ -100,7 +100,7 @@ def import_database(
 
 
 def _import(work: _Import, directory: Path, room: int, release: Callable[[], None]) -> None:
-    """Write a store in pieces. Closing it after each one frees the memory that its map has taken."""
+    """Write the store in chunks, closing it after each one to release the mapped memory."""
     complete, used = False, 0
     while not complete:
         env = environment.open_at(directory, room)
@@ -112,12 +112,12 @@ def _import(work: _Import, directory: Path, room: int, release: Callable[[], Non
         finally:
             env.close()
         release()
-    # LMDB only makes its file larger, so others could not use the rest of the room.
+    # LMDB never shrinks its file, so return the unused space to the file system.
     os.truncate(directory / environment.DATA_FILE, used + min(used // 2, ROOM_BYTES))
 
 
 class _Import:
-    """Copies one database of etcd, in several LMDB transactions."""
+    """Imports one etcd database, over several LMDB transactions."""
 
     _txn: lmdb.Transaction[bytes]
     _tables: Tables
@@ -129,14 +129,14 @@ class _Import:
         self._entries = self._index.entries()
         self._leases = lease_ids(source)
         self._leased: dict[bytes, int] = {}
-        """The lease of each key that has one now."""
+        """The current lease of each key that has one."""
         self._revision = state.FIRST_REVISION
 
     def close(self) -> None:
         self._index.close()
 
     def write(self, txn: lmdb.Transaction[bytes], tables: Tables) -> bool:
-        """Write another piece. Returns whether it was the last one."""
+        """Write the next chunk. Return whether it was the last."""
         self._txn, self._tables = txn, tables
         entries: _Pairs = []
         left = _PIECE_BYTES
@@ -154,7 +154,7 @@ class _Import:
         return left > 0
 
     def _finish(self) -> None:
-        """Write everything but the changes."""
+        """Write the leases, users, roles and metadata."""
         leases = Leases(self._txn, self._tables)
         for _, lease in self._source.items(b"lease"):
             # The fields of leasepb.Lease are ID, TTL and remaining TTL. This message has the same first two.
@@ -178,18 +178,18 @@ class _Import:
             main, sub = _revision.unpack_from(key)
             self._revision = main
             if not record:
-                continue  # `etcdutl snapshot restore --bump-revision` marks the new revision with this
+                continue  # the marker written by `etcdutl snapshot restore --bump-revision`
             pair = kv_pb2.KeyValue.FromString(record)
             start, end = key_span(record)
             if not pair.key or record[start:end] != pair.key:
                 raise DecodeError("a change does not begin with its key")
             stored = stored_key(pair.key)
             created, version, lease = pair.create_revision, pair.version, pair.lease
-            if len(key) > _revision.size:  # a "t" follows: the key was deleted
+            if len(key) > _revision.size:  # a "t" suffix marks a tombstone
                 record = record[:end] + kv_pb2.KeyValue(mod_revision=main).SerializeToString()
                 created = version = lease = 0
             elif pair.mod_revision != main:
-                raise DecodeError("a change has another revision than its record")
+                raise DecodeError("a change's mod_revision does not match its key")
             if lease in self._leases:
                 self._leased[stored] = lease
                 created += LEASED

@@ -1,16 +1,15 @@
-"""Manages LMDB's file while it is in use: its disk space, its readers and its copies, but not its content.
+"""Manages an open LMDB file: its disk space, readers and snapshots, but not its content.
 
-**Disk space.** The file is written through a memory map. If the disk had no space for a page, the process
-would be killed with SIGBUS. So space is allocated *before* it is mapped, and the map grows before it is full.
-If the disk has no space for a larger map, and the file has too few free pages, `full` is set. The server then
-refuses new requests that would store data (`oarlock.server.api.background.quota`). The rest of the map is
-left for commands in progress. A transaction that needs more than this rest raises `DiskFull`, and the member
-cannot continue.
+**Disk space.** The file is written through a memory map, where a full disk would kill the process with
+SIGBUS. Space is therefore allocated *before* it is mapped, and the map grows before it is full. If the map
+cannot grow and the file has too few free pages, `full` is set, and the server rejects new requests that add
+data (`oarlock.server.api.background.quota`). The remaining headroom is reserved for commands in flight. A
+transaction that exceeds the headroom raises `DiskFull`, and the member cannot continue.
 
 **Snapshots.** `capture` pins the current state: LMDB does not overwrite the pages of a pinned state. A worker
-thread then copies the file (`oarlock.server.kv.file.snapshot`). Freed pages are reused later during a copy,
-so the file may grow. If the map has to grow during a copy, the copy is abandoned, so that writes never wait.
-To make that rare, the file gets extra space before a copy.
+thread then copies the file (`oarlock.server.kv.file.snapshot`). Page reuse is delayed during a copy, so the
+file may grow. If the map has to grow during a copy, the copy is aborted, so that writes never wait. To make
+that rare, the file gets extra space before a copy.
 """
 
 from __future__ import annotations
@@ -34,19 +33,19 @@ from oarlock.server.kv.records import Tables
 from oarlock.server.kv.scan import Index
 
 LARGEST_GROWTH_BYTES = 256 << 20
-"""The map doubles in steps of up to this size: small stores grow quickly, large ones reserve little in
-vain."""
+"""The map doubles, in steps of at most this size: small stores grow quickly, and large ones waste little
+space."""
 MOST_HEADROOM_BYTES = 64 << 20
-"""The map grows when less than a quarter of it is left, or for large maps, less than this."""
+"""The map grows when the space left falls below a quarter of its size or this value, whichever is smaller."""
 LONG_WRITE_NS = 60_000_000_000
-"""Longest time that a large command may take in its worker thread, in nanoseconds."""
+"""Upper bound on the time that a large command takes in its worker thread."""
 FREE_PARTS = 8
-"""A growing map takes at most 1/FREE_PARTS of the free disk space, or its headroom."""
+"""One growth step takes at most 1/FREE_PARTS of the free disk space, but at least the headroom."""
 _STEP_BYTES = 1 << 20
 READ_IN_BYTES_MAX = 512 << 20
-"""Most bytes that a start loads into memory, which takes a slow disk some seconds."""
+"""Maximum bytes prefetched at startup, which takes a slow disk a few seconds."""
 HOLD_OFF_SECONDS = 0.2
-"""How long reading threads let a store that has to grow go first."""
+"""How long reader threads back off while the map is waiting to grow."""
 
 Result = TypeVar("Result")
 
@@ -60,13 +59,13 @@ class _MapFull(Exception):
 
 
 class MappedFile:
-    """Manages the LMDB file of a store in use: its disk space and its copies. The base class of `Store`.
+    """Manages the disk space and snapshots of an open store's LMDB file. The base class of `Store`.
 
-    The methods are for the event loop's thread. Other threads may only use `_reading`, to read the store.
+    Call the methods on the event loop's thread. Other threads may only read, through `_reading`.
     """
 
     size: int
-    """Bytes of the file, without the part at its end that was never used."""
+    """The file size in bytes, excluding the preallocated tail."""
     awaits_snapshot = False
     """For `oarlock.server.api.ports.Disk`: a store without a log writes no snapshots."""
     _env: lmdb.Environment
@@ -77,15 +76,15 @@ class MappedFile:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.mark: DirtyMarker = NoDirtyMarker()
-        """Is told when the file changes."""
+        """Notified of every write to the file."""
         self.full = False
-        """Whether the disk had no space when the file last tried to grow ahead of need."""
+        """Whether the last attempt to grow ahead of need found the disk full."""
         self._refused_at = 0
-        """The file's size when the disk last had no space: no new attempt before the size has changed."""
+        """The file size at the last ENOSPC. Growing is not retried until the size has increased."""
         self._closed = False
         self._reader: lmdb.Transaction[bytes] | None = None
-        # Growing the map moves it, so no thread may be reading then. The one thread that reads holds this
-        # lock.
+        # Growing remaps the file, so no thread may be reading at that time. The active reader thread holds
+        # this lock.
         self._mapping = threading.Lock()
         # The other threads queue here, so that they do not compete with the event loop for `_mapping`.
         self._readers = threading.Lock()
@@ -93,15 +92,15 @@ class MappedFile:
         self._may_read.set()
         self._captures: list[StoreCapture] = []
         self._capture_room = 0
-        """Space that copies need in addition to the usual headroom, learned from abandoned ones."""
+        """Extra headroom for copies, estimated from those that were aborted."""
         self._busy = False
         """Whether a worker thread is writing."""
         self._made_room = False
-        """Whether the current transaction has been given the space that it asked for, as far as there was
-        any."""
+        """Whether the current transaction has already asked for more space, which it may do only
+        once."""
 
     def _use(self, env: lmdb.Environment) -> None:
-        """Work with `env` from now on."""
+        """Switch to `env`."""
         self._env = env
         self._tables = Tables.of(env)
         self._page_size = int(env.stat()["psize"])
@@ -111,16 +110,16 @@ class MappedFile:
         self._read_in(self.size)
 
     def _read_in(self, start: int) -> None:
-        """Load the file from `start` on, and the pages that LMDB will add next: see `environment.read_in`."""
+        """Prefetch the file from `start` on, including the next unused pages: see `environment.read_in`."""
         self._read_up_to = self.size + 2 * _STEP_BYTES
         with suppress(OSError), (self.path / DATA_FILE).open("rb", buffering=0) as file:
             environment.read_in(file.fileno(), max(start, self.size - READ_IN_BYTES_MAX), self._read_up_to)
 
     def close(self) -> None:
-        """Sync to disk and release everything. Idempotent.
+        """Fsync and close the file. Idempotent.
 
         Raises:
-            DiskFailure: syncing failed, so what the disk holds is unknown.
+            DiskFailure: fsync failed, so the state on disk is unknown.
         """
         with self._alone():
             if self._closed:
@@ -140,9 +139,9 @@ class MappedFile:
 
     @property
     def in_use(self) -> int:
-        """Size of the pages that hold data. The others are reused, so quotas are based on this number.
+        """Bytes in pages that hold data. Free pages are reused, so quotas are based on this number.
 
-        Takes some 0.1 ms. Raises `DiskFailure`.
+        Takes about 0.1 ms. Raises `DiskFailure`.
         """
         try:
             return self.size - free_pages.count(self.path / DATA_FILE, self._page_size) * self._page_size
@@ -151,12 +150,12 @@ class MappedFile:
 
     @property
     def copy_bytes(self) -> int:
-        """Rough disk space of a copy: free pages that lie between others may take space, too."""
+        """Estimated disk space of a copy, allowing for free pages between used ones."""
         return min(self.size, self.in_use * 5 // 4)
 
     def _transact(self, work: Callable[[], Result]) -> Result:
-        """Run `work`, which is one write transaction, and let the file grow if needed."""
-        invariant(not self._busy, "one writes at a time")
+        """Run `work`, which is one write transaction, growing the file if needed."""
+        invariant(not self._busy, "only one write transaction at a time")
         self.mark.writing()
         self._drop_reader()
         self._made_room = False
@@ -173,14 +172,14 @@ class MappedFile:
     async def _transact_beside(self, work: Callable[[], Result], in_thread: InThread) -> Result:
         """Like `_transact`, but in a worker thread, while the event loop keeps reading the previous state.
 
-        Meanwhile the file is neither copied nor defragmented, and only grows between two attempts.
+        Until it finishes, the file is neither copied nor defragmented, and only grows between attempts.
         """
 
         def alone() -> Result:
             with self._reading():  # keeps the map in place
                 return work()
 
-        invariant(not self._busy, "one writes at a time")
+        invariant(not self._busy, "only one write transaction at a time")
         self.mark.writing(LONG_WRITE_NS)
         self._busy = True
         try:
@@ -188,7 +187,7 @@ class MappedFile:
             more = 0
             while True:
                 self._drop_reader()
-                self._current_view()  # opened now and kept: a later one might see changes too early
+                self._current_view()  # open it now: a later view could see the changes too early
                 try:
                     result: Result = await in_thread(alone)
                     break
@@ -211,7 +210,7 @@ class MappedFile:
         self.mark.written()
 
     def _grow_or_raise(self, error: Exception, more: int) -> int:
-        """Grow if a transaction failed for lack of space. `more` is as in `_grow_again`."""
+        """Grow the file if `error` means that the map is full, or raise. `more` is as in `_grow_again`."""
         if isinstance(error, _MapFull):
             self._made_room = True
             with suppress(DiskFull):  # the size was an estimate: less may be enough
@@ -228,17 +227,18 @@ class MappedFile:
     def _make_room(self, size: int) -> None:
         """Announce that a transaction is about to write roughly `size` bytes.
 
-        If they do not fit, the transaction restarts after the file has grown: now, while that costs little.
+        If that much does not fit, the transaction restarts after growing the file, before it has done much
+        work.
         """
         lacking = size - (self._map_size - self.in_use)
         if lacking > 0 and not self._made_room:
             raise _MapFull(lacking)
 
     def _grow_again(self, more: int) -> int:
-        """Grow for a transaction that lacks space, by `more` if possible. Returns the size to try next.
+        """Grow after a transaction filled the map, by `more` if possible. Return the size to try next.
 
-        Each attempt doubles: the transaction starts from scratch each time, and emptying a large store may
-        take gigabytes.
+        The step doubles with each attempt, because the transaction restarts from scratch and deleting all
+        keys of a large store may take gigabytes.
         """
         try:
             self._grow(more)
@@ -252,15 +252,15 @@ class MappedFile:
         """Grow ahead of need if space is tight, and set `full`. Returns whether there is space.
 
         Raises:
-            DiskFailure: it failed for another reason than a full disk.
+            DiskFailure: growing failed for a reason other than a full disk.
         """
         if self._busy:
             return not self.full
         self.full = False
         if self._is_tight():
             if self._mapping.locked():
-                # A thread is reading. There is time until a later call, because this is ahead of need; until
-                # then the next thread holds off for a moment, so that the map is free.
+                # A thread is reading. Growing can wait for a later call; make the next reader back off so
+                # that the map is free by then.
                 self._may_read.clear()
                 return True
             try:
@@ -274,9 +274,9 @@ class MappedFile:
         return not self.full
 
     def _has_free_pages(self) -> bool:
-        """Whether the store can do without growing, as after a compaction.
+        """Whether the store has enough free pages without growing, for example after a compaction.
 
-        Some space at the end of the file is kept in any case: not every value finds adjacent free pages.
+        Some space is always kept at the end of the file, because large values need contiguous pages.
         """
         headroom = self._headroom()
         return self._map_size - self.size >= headroom // 2 and self._map_size - self.in_use >= headroom
@@ -284,7 +284,7 @@ class MappedFile:
     def _is_tight(self) -> bool:
         headroom = self._headroom()
         if self._captures and any(capture.open for capture in self._captures):
-            headroom //= 2  # growing would end the copy, so it waits for as long as possible
+            headroom //= 2  # growing would abort the copy, so postpone it
         return self._map_size - self.size < headroom
 
     def _headroom(self) -> int:
@@ -297,12 +297,12 @@ class MappedFile:
     def _grow(self, at_least: int = 0) -> None:
         try:
             step = min(self._map_size, LARGEST_GROWTH_BYTES)
-            # On a small disk, others need the space, too: the log, and copies of this file.
+            # On a small disk, leave space for the Raft log and snapshots.
             step = min(step, max(environment.free_bytes(self.path) // FREE_PARTS, self._headroom()))
             size = self._map_size + -(-max(step, at_least) // _STEP_BYTES) * _STEP_BYTES
             size = environment.reserve(self.path / DATA_FILE, size)
             if self._busy:
-                self.mark.writing(LONG_WRITE_NS)  # the file has changed, and will change further
+                self.mark.writing(LONG_WRITE_NS)  # the worker thread's write continues
             else:
                 self.mark.writing()
         except OSError as error:
@@ -310,7 +310,7 @@ class MappedFile:
         with self._alone():
             self._drop_reader()
             for capture in self._cancel_captures():
-                # As much as the store would have grown until the end of this copy, and half as much again.
+                # Extrapolate the store's growth to the end of this copy, and add 50 %.
                 grown = (self.size - capture.size) * capture.size // max(capture.copied, PIECE_BYTES)
                 room = max(2 * self._capture_room, self._headroom(), grown + grown // 2)
                 self._capture_room = min(room, self.size)
@@ -325,8 +325,8 @@ class MappedFile:
     def capture(self) -> StoreCapture:
         """Pin the state as of `applied_index`, to be copied in a worker thread.
 
-        The copy is abandoned if the map has to grow meanwhile: its `chunks` then raise `CaptureFailed`.
-        Growing ahead, as done here, makes that rare, and rarer each time that it happens.
+        The copy is aborted if the map has to grow meanwhile: its `chunks` then raise `CaptureFailed`. To make
+        that rare, the map is grown in advance, by more after each aborted copy.
         """
         invariant(not self._closed, "the store is closed")
         if self._busy:
@@ -337,7 +337,7 @@ class MappedFile:
             try:
                 self._grow(lacking)
             except DiskFull:
-                pass  # try with the space that there is
+                pass  # try with the available space
         try:
             pin = self._env.begin()
         except lmdb.Error as error:
@@ -352,14 +352,14 @@ class MappedFile:
 
     @property
     def _in_use_elsewhere(self) -> bool:
-        """Whether upkeep has to wait for a copy or for a writing thread.
+        """Whether maintenance must wait for a copy or a writer thread.
 
-        During a copy, the pages that upkeep frees would have to be rescued, or would make the file grow.
+        During a copy, the pages that maintenance frees would have to be rescued, or would make the file grow.
         """
         return self._busy or any(capture.open for capture in self._captures)
 
     def _cancel_captures(self) -> list[StoreCapture]:
-        """Abandon all running copies, and return them."""
+        """Abort all copies in progress, and return them."""
         ended = [capture for capture in self._captures if capture.open]
         for capture in ended:
             capture.cancel()
@@ -375,26 +375,26 @@ class MappedFile:
         return self._view
 
     def _drop_reader(self) -> None:
-        """End the read transaction: it shows an old state, whose pages cannot be reused until it ends."""
+        """Close the read transaction, which keeps the pages of an old state from being reused."""
         if self._reader is not None:
             self._reader.abort()
             self._reader = None
-            # LMDB has places for 126 readers, and frees one only when the last reference to its transaction
-            # is gone. An error that somebody keeps may hold one, through its traceback and the view.
+            # LMDB has 126 reader slots, and frees one only when the last reference to its transaction is
+            # gone. A stored exception could keep the view alive through its traceback.
             del self._view.txn
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
-        """Let this thread read, one thread at a time."""
+        """Acquire the map for reading. Only one thread reads at a time."""
         with self._readers:
             if not self._may_read.wait(HOLD_OFF_SECONDS):
-                self._may_read.set()  # no write came in the meantime: do not hold off any longer
+                self._may_read.set()  # no write arrived: stop backing off
             with self._mapping:
                 yield
 
     @contextmanager
     def _alone(self) -> Iterator[None]:
-        """Give the event loop exclusive access, ahead of all threads but the one that is reading."""
+        """Give the event loop exclusive access to the map, ahead of all queued readers."""
         self._may_read.clear()
         try:
             with self._mapping:

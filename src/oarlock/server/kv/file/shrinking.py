@@ -1,6 +1,6 @@
-"""Makes the file of a store smaller: when a client asks for it, and at a start if most of it is free.
+"""Shrinks a store's file: on a client's request, and at startup if most of the file is free.
 
-LMDB never makes its file smaller. So the records are copied into a new file.
+LMDB never shrinks its file, so the records are copied into a new one.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from oarlock.server.kv.file.snapshot import StagedStore
 from oarlock.server.kv.records import Tables
 
 SHRINK_BYTES = 64 << 20
-"""A file with less free space is left as it is."""
+"""Minimum free space for which a file is shrunk at startup."""
 ROOM = 1.25
 """Size of the new file, relative to the pages in use. The copy is denser; if it does not fit, the original
 stays."""
@@ -33,9 +33,9 @@ _log = logging.getLogger("oarlock.kv")
 
 
 def shrink(path: Path, staging: Path, map_bytes: int, check: Callable[[lmdb.Environment], object]) -> None:
-    """Rewrite the file in directory `path` if that is worth it. Takes some seconds for a million keys.
+    """Rewrite the file in directory `path` if worthwhile. Takes a few seconds per million keys.
 
-    One of the two files is in place whenever the process dies.
+    Crash-safe: either the old or the new file is in place.
 
     Args:
         staging: a directory for the new file, which must not exist.
@@ -67,10 +67,10 @@ def shrink(path: Path, staging: Path, map_bytes: int, check: Callable[[lmdb.Envi
 
 
 class Rewrite:
-    """A copy of a store's records in a new file, made in steps. The store must not change meanwhile.
+    """Copies a store's records into a new file, in steps. The store must not change during the copy.
 
     Raises:
-        StorageError, OSError, lmdb.Error: here or in `step`. `close` the copy then.
+        StorageError, OSError, lmdb.Error: from the constructor or `step`. Call `close` after `step` fails.
     """
 
     def __init__(self, source: lmdb.Environment, directory: Path, map_bytes: int) -> None:
@@ -96,7 +96,7 @@ class Rewrite:
 
 def _copy(source: lmdb.Environment, target: lmdb.Environment, file: Path) -> Generator[bool]:
     """Copy all records in order, which fills the pages completely."""
-    # LMDB can also copy a file without its free pages, but 0.9.36 may crash on keys with a long history.
+    # LMDB's own compacting copy may crash in 0.9.36 on keys with a long history.
     old, new = Tables.of(source), Tables.of(target)
     with source.begin() as reading, file.open("rb", buffering=0) as opened:
         for name in Tables.__struct_fields__:
@@ -106,7 +106,7 @@ def _copy(source: lmdb.Environment, target: lmdb.Environment, file: Path) -> Gen
                 environment.read_in(opened.fileno(), end, end + 4 * _STEP_BYTES)
                 # Before version 3, lmdb only appends duplicates to the transaction's default table.
                 with target.begin(getattr(new, name), write=True) as writing, writing.cursor() as copy:
-                    if copy.putmulti(some, append=True)[1] < len(some):  # it skips what it cannot append
+                    if copy.putmulti(some, append=True)[1] < len(some):  # skips unsorted records
                         raise StoreDamaged(f"the key-value store is damaged: table {name} is out of order")
                 yield True
 

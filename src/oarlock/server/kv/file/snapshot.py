@@ -1,20 +1,20 @@
-"""Copies a store's file while it is in use, and turns such a copy into a store again.
+"""Takes a snapshot of a store's file while it is in use, and restores a store from one.
 
 **A snapshot is a store.** It is a copy of LMDB's file as it was at one moment, up to the last page in use.
 LMDB never changes a page that a read transaction can see, so an open read transaction *pins* the state of
-that moment. A worker thread reads the pages from the file, one after the other, while the store applies
-further commands. The first two pages are an exception: LMDB changes them in place, so they are read before
-the store applies anything else. In place of free pages, the copy has zeros, which take no disk space.
+that moment. A worker thread reads the pages sequentially while the store applies further commands. The two
+meta pages are an exception: LMDB changes them in place, so they are read before the store applies anything
+else. In place of free pages, the copy has zeros, which take no disk space.
 
-**The pin moves on.** LMDB reuses no page that was freed after the pinned state, and a put frees about one.
-So a busy store would grow by gigabytes during a copy, and the next copy would take even longer. Instead, the
-event loop pins a newer state, too. The worker thread *rescues* the pages that were freed between the two, as
-far as it still has to copy them: it keeps them in memory. Then the event loop ends the older pin. So each
-page of the snapshot is copied, rescued, or still part of the pinned state.
+**The pin advances.** LMDB reuses no page that was freed after the pinned state, and a put frees about one. So
+a busy store would grow by gigabytes during a copy, and the next copy would take even longer. Instead, the
+event loop pins a newer state, too. The worker thread *rescues* the pages that were freed between the two, by
+keeping in memory those that it has yet to copy. Then the event loop releases the older pin. So each page of
+the snapshot is copied, rescued, or still part of the pinned state.
 
-**A write never waits for a copy.** When the memory map has to grow, the event loop ends the read transaction,
-and the state is no longer pinned. The worker thread checks this after each piece of the file that it reads,
-and raises `CaptureFailed`. To keep that rare, `Store.capture` makes space before the copy begins.
+**A write never waits for a copy.** When the memory map has to grow, the event loop aborts the read
+transaction, and the state is no longer pinned. The worker thread checks this after each chunk that it reads,
+and raises `CaptureFailed`. To keep that rare, `Store.capture` grows the file before the copy begins.
 
 **Restoring a snapshot** builds a complete store in a separate directory, opens it and checks it. One rename
 of the data file then puts it in place. So even if the process dies, the store's directory contains either the
@@ -43,17 +43,17 @@ from oarlock.server.kv.file.environment import DATA_FILE, INITIAL_MAP_BYTES, LOC
 PIECE_BYTES = 1 << 20
 """Size of one chunk. Reading it from the page cache takes well under a millisecond.
 
-With smaller chunks, the copying thread would have to wait for the interpreter lock more often.
+With smaller chunks, the copying thread would wait for the GIL more often.
 """
 ROOM_BYTES = 128 << 20
-"""Maximum free space in a prepared store's file, so that it need not grow right after it is installed."""
+"""Maximum headroom in a staged store's file, so that it need not grow right after it is installed."""
 RESCUED_BYTES_MAX = 64 << 20
-"""Limit of the rescued pages. While more would be needed, the pin stays where it is, and the store grows."""
+"""Memory limit for rescued pages. Beyond it, the pin does not advance and the store grows."""
 SYNC_BYTES = 8 << 20
-"""How often to sync a prepared store. It need not be durable, but the system would later write all of it at
-once, and the log would wait for seconds."""
+"""Bytes between fsyncs of a staged store. It need not be durable, but one large writeback would stall
+the Raft log's fsync for seconds."""
 _PIECES_UNTIL_RETRY = 4
-"""Pieces to copy after a rescue found no room. Each leaves fewer pages to rescue."""
+"""Chunks to copy before retrying a rescue that hit the limit. Each leaves fewer pages to rescue."""
 META_PAGES = 2
 
 
@@ -87,7 +87,7 @@ class StoreCapture:
         self._head = self._read_head()
         self._newer_pin: lmdb.Transaction[bytes] | None = None
         self._to_rescue: tuple[int, bytes] | None = None
-        """The transaction of `_pin`, and the first two pages as of `_newer_pin`. The event loop sets this,
+        """The transaction of `_pin`, and the meta pages as of `_newer_pin`. The event loop sets this,
         and the worker thread clears it when it no longer needs `_pin`."""
 
     def _read_head(self) -> bytes:
@@ -97,7 +97,7 @@ class StoreCapture:
     def move_pin(self, env: lmdb.Environment) -> None:
         """Let the store reuse the pages that the copy no longer needs. Call it between two batches."""
         if self._to_rescue is not None:
-            return  # without waiting for the lock, which the worker thread may hold now
+            return  # do not wait for the lock, which the worker thread may hold
         with self._ending:
             if self._pin is None:
                 return
@@ -108,17 +108,17 @@ class StoreCapture:
                 head = self._read_head()
                 self._newer_pin = env.begin()
             except (OSError, lmdb.Error):
-                return  # the copy is just as good with the pin that it has
+                return  # the current pin remains valid
             self._to_rescue = self._pin.id(), head
 
     @property
     def open(self) -> bool:
-        """Whether it still pins the state, and so keeps the store from reusing freed pages."""
+        """Whether the capture still pins a state, which keeps the store from reusing freed pages."""
         return self._pin is not None
 
     def chunks(self) -> Iterator[bytes]:
-        # The reading thread opens and closes the file itself: if another thread closed it, its descriptor
-        # might already belong to a socket.
+        # The reading thread opens and closes the file itself: if another thread closed it, the descriptor
+        # could be reused for a socket.
         try:
             with self._file.open("rb", buffering=0) as opened:
                 opened.seek(len(self._head))
@@ -139,11 +139,11 @@ class StoreCapture:
             raise DiskFailure(f"{self._file}: cannot read the key-value store: {error}") from error
 
     def _rescue(self, pages: _Pages) -> bool:
-        """Rescue what only the older pin protects. Return False if there is no room for that yet."""
+        """Rescue the pages that only the older pin protects. Return False if they exceed the memory limit."""
         if self._to_rescue is None:
             return True
         after, head = self._to_rescue
-        with self._ending:  # without the pins, the list of free pages could be overwritten while it is read
+        with self._ending:  # the pins keep the free list from being overwritten during the read
             self._check(head)
             numbers = pages.freed(head, after)
         if rescued := pages.rescue(numbers, self.copied):
@@ -151,7 +151,7 @@ class StoreCapture:
         return rescued
 
     def _check(self, piece: bytes) -> None:
-        """Raise unless the pin still holds: only then is the piece that was just read valid."""
+        """Raise unless the pin still holds: only then is the chunk that was just read valid."""
         if self._pin is None:
             why = "the store needed the space" if self._cancelled else "it was closed"
             raise CaptureFailed(f"{self._file}: the copy was abandoned: {why}")
@@ -163,19 +163,19 @@ class StoreCapture:
             pins, self._pin, self._newer_pin = (self._pin, self._newer_pin), None, None
             for pin in pins:
                 if pin is not None:
-                    pin.abort()  # at any moment: the copying thread uses neither a transaction nor LMDB's map
+                    pin.abort()  # always safe: the copying thread uses neither a transaction nor LMDB's map
 
     def cancel(self) -> None:
-        """Abandon the copy: its next chunk raises `CaptureFailed`. Callable from any thread."""
+        """Abort the copy: its next chunk raises `CaptureFailed`. Callable from any thread."""
         self._cancelled = True
         self.close()
 
 
 class _Pages:
-    """Knows where a snapshot differs from the file: in pages that were free, and in rescued ones.
+    """Tracks the pages in which a snapshot differs from the file: free pages and rescued pages.
 
-    It reads pages that were just in use through a map of its own. With a system call for each, the thread
-    would wait for the interpreter lock thousands of times.
+    Recently used pages are read through a separate mmap. With one system call per page, the thread would wait
+    for the GIL thousands of times.
     """
 
     def __init__(self, fd: int, head: bytes, size: int, page_size: int) -> None:
@@ -184,7 +184,7 @@ class _Pages:
         self._differs = bytearray(size // page_size)
         """For each page of the snapshot, whether it was free or is rescued."""
         for number in free_pages.freed(partial(os.pread, fd), head, page_size):
-            if number < len(self._differs):  # unless the list is damaged, or the pin has ended
+            if number < len(self._differs):  # unless the free list is corrupt or the pin was released
                 self._differs[number] = True
         self._rescued: dict[int, bytes] = {}
 
@@ -194,7 +194,7 @@ class _Pages:
             return free_pages.freed(lambda size, at: file[at : at + size], head, self._page_size, after)
 
     def rescue(self, numbers: Iterable[int], offset: int) -> bool:
-        """Keep those of these pages that the snapshot needs from `offset` on, unless they are too many."""
+        """Keep the given pages from `offset` on in memory. Return False if there are too many."""
         size, first = self._page_size, offset // self._page_size
         differs = self._differs
         needed = [number for number in numbers if first <= number < len(differs) and not differs[number]]
@@ -208,7 +208,7 @@ class _Pages:
         return True
 
     def as_captured(self, piece: bytes, offset: int) -> bytes:
-        """Return a piece of the file as it belongs in the snapshot."""
+        """Return a chunk of the file as of the snapshot: rescued pages restored, and free pages zeroed."""
         size, first = self._page_size, offset // self._page_size
         if len(piece) % size:
             raise OSError("the file is shorter than it should be")
@@ -230,7 +230,7 @@ class StagedStore:
         self.applied_index = applied_index
 
     def move_to(self, directory: Path) -> lmdb.Environment:
-        """Replace the files in `directory`. Its old environment stays usable until it is closed.
+        """Replace the files in `directory`. The old environment stays usable until it is closed.
 
         The data file is moved last. LMDB resets its lock file whenever no other process has it open, so after
         a crash between the two moves it does not matter which lock file is there.
@@ -244,7 +244,7 @@ class StagedStore:
         return env
 
     def drop(self) -> None:
-        """Delete it without installing it. Idempotent."""
+        """Delete the staged store. Idempotent."""
         env, self.env = self.env, None
         if env is not None:
             env.close()
@@ -252,10 +252,10 @@ class StagedStore:
 
 
 def staging_directory(path: Path) -> Path:
-    """Return the directory in which a store for `path` is prepared.
+    """Return the directory in which a store for `path` is staged.
 
-    It is inside `path`, and so on the same disk, even if `path` is a link or a volume. Anything that is there
-    at a start is unfinished, and useless.
+    The directory is inside `path`, so it is on the same file system even if `path` is a symlink or a mount
+    point. Anything found there at startup is incomplete.
     """
     return path / "new"
 
@@ -270,7 +270,7 @@ def prepare(
 
     Args:
         applied_index_of: reads the applied index from the store. Raises `DataDirError`.
-        map_bytes: minimum size of its map.
+        map_bytes: minimum size of the map.
 
     Raises:
         StorageError: the chunks are not a complete store, or there is no space.
@@ -285,7 +285,7 @@ def prepare(
             with (directory / DATA_FILE).open("xb", buffering=0) as file:
                 os.fchmod(file.fileno(), 0o600)
                 for chunk in chunks:
-                    # The pages are loaded before the write, so that the system keeps them single.
+                    # Prefetch before writing, so that the page cache does not use large folios.
                     os.ftruncate(file.fileno(), written + len(chunk))
                     environment.read_in(file.fileno(), written, written + len(chunk))
                     written += _write_all(file.fileno(), chunk)
@@ -310,7 +310,7 @@ def prepare(
 def _write_all(fd: int, chunk: bytes) -> int:
     """Write the whole chunk.
 
-    If a write is cut short, by a full disk for example, the next one raises the reason.
+    After a short write, for example on a full disk, the next write raises the error.
     """
     rest = memoryview(chunk)
     while rest:

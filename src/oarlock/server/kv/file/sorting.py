@@ -1,7 +1,7 @@
-"""Sorts the entries of a table that may be larger than the memory, with temporary files.
+"""External merge sort for table entries that may not fit in memory.
 
-LMDB writes sorted entries one page after the other. Unsorted ones would touch all pages of the table again
-and again, and keep them in memory.
+LMDB writes sorted entries to consecutive pages. Unsorted inserts would touch all pages of the table
+repeatedly, and keep them resident.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Sorter:
     """Collects entries in any order, and yields them sorted by key and value.
 
     Args:
-        directory: where to put temporary files. They have no names, so they disappear even after a crash.
+        directory: where to put temporary files. They are unlinked, so they disappear even after a crash.
     """
 
     def __init__(self, directory: Path) -> None:

@@ -1,7 +1,7 @@
-"""Writes the content of a store as a database of etcd.
+"""Exports a store as an etcd database.
 
-etcd's tools can read it, and a cluster of etcd can start with it. This is the opposite of `from_etcd`. The
-store is a copy of a running one, so it does not change meanwhile.
+etcd's tools can read the result, and an etcd cluster can be restored from it. This is the inverse of
+`from_etcd`. The source is a snapshot, so it does not change during the export.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ _number = struct.Struct(">Q").pack
 _lease_id = struct.Struct(">q").pack
 
 _CLUSTER_VERSION = b"3.5.0"
-"""Members of etcd that are older refuse the data."""
+"""Older etcd versions reject the data."""
 _PIECE_BYTES = 32 << 20
-"""Changes that are read before the store is closed and opened again."""
+"""Bytes of changes to read before reopening the store."""
 _Pair = tuple[bytes, bytes]
 
 
@@ -41,17 +41,17 @@ def export_store(directory: Path, file: BinaryIO, abandoned: Callable[[], bool] 
     """Write the store in a directory to an empty file, in etcd's format.
 
     Args:
-        abandoned: returns whether to stop, because the file is no longer needed.
+        abandoned: returns whether to cancel the export.
 
     Raises:
-        StorageError: the export was abandoned.
+        StorageError: the export was cancelled.
     """
     write_database(file, _buckets(directory, abandoned))
 
 
 @contextmanager
 def _opened(directory: Path) -> Iterator[tuple[lmdb.Transaction[bytes], Tables]]:
-    """Read the store. Closing it frees the memory that its map has taken."""
+    """Open the store for reading. Closing it releases the mapped memory."""
     env = environment.open_at(directory)
     try:
         tables = Tables.of(env)
@@ -75,9 +75,9 @@ def _buckets(directory: Path, abandoned: Callable[[], bool]) -> Iterator[tuple[b
     if reached.compacted >= 0:
         compacted = _revision(reached.compacted, b"_", 0)
         if last < reached.revision:
-            # The last changes were compacted. Without this, etcd 3.5.1 would use their revisions again.
+            # The last changes were compacted. Without this marker, etcd 3.5.1 would reuse their revisions.
             meta.append((b"finishedCompactRev", compacted))
-        # Removed or not: a member of etcd completes the compaction when it starts.
+        # etcd finishes a scheduled compaction at startup, so compacted records may remain.
         meta.append((b"scheduledCompactRev", compacted))
     meta.append((b"term", _number(1)))
     yield b"alarm", ()
@@ -93,7 +93,7 @@ def _buckets(directory: Path, abandoned: Callable[[], bool]) -> Iterator[tuple[b
 
 
 def _changes(directory: Path, abandoned: Callable[[], bool]) -> Iterator[_Pair]:
-    """Yield every change of a key, in the order of revisions."""
+    """Yield every change in revision order."""
     begin = revision_key(0, 0)
     while begin:
         with _opened(directory) as (txn, tables), txn.cursor(tables.revisions) as cursor:
