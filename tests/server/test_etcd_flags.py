@@ -145,9 +145,9 @@ def test_etcds_log_levels_are_accepted(level: str) -> None:
 
 
 def test_the_initial_data_comparison_can_be_enabled_in_two_ways() -> None:
-    assert not load().compare_first
-    assert load("--experimental-initial-corrupt-check").compare_first
-    assert load("--feature-gates", "LeaseCheckpoint=true,InitialCorruptCheck=true").compare_first
-    assert load("--feature-gates", "LeaseCheckpoint=true, InitialCorruptCheck=True").compare_first
-    assert not load("--feature-gates=InitialCorruptCheck=false").compare_first
+    assert not load().initial_corrupt_check
+    assert load("--experimental-initial-corrupt-check").initial_corrupt_check
+    assert load("--feature-gates", "LeaseCheckpoint=true,InitialCorruptCheck=true").initial_corrupt_check
+    assert load("--feature-gates", "LeaseCheckpoint=true, InitialCorruptCheck=True").initial_corrupt_check
+    assert not load("--feature-gates=InitialCorruptCheck=false").initial_corrupt_check
     assert not load("--feature-gates=InitialCorruptCheck=true").warnings

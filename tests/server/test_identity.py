@@ -310,8 +310,8 @@ async def test_the_first_list_of_members_has_the_client_addresses_of_all(place: 
 
 
 async def test_the_list_of_members_does_not_wait_long_for_a_founding_member(place: Place) -> None:
-    settings = place.settings("a", "--unsafe-skip-founding-check")
-    other = place.settings("b", "--unsafe-skip-founding-check")
+    settings = place.settings("a", "--unsafe-skip-bootstrap-check")
+    other = place.settings("b", "--unsafe-skip-bootstrap-check")
     absent = place.settings("c")  # it has its own port, and is never started
     founders = [(each.name, each.advertise_peer_urls) for each in (settings, other, absent)]
     for each in (settings, other):

@@ -80,7 +80,7 @@ async def test_a_long_running_batch_is_counted(store: CountedStore) -> None:
 
 
 async def test_keys_are_counted_in_steps(store: CountedStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(operations, "KEYS_AT_ONCE", 3)
+    monkeypatch.setattr(operations, "INLINE_KEYS_MAX", 3)
     monkeypatch.setattr(operations, "PAUSE_SECONDS", 0)
     assert store.count_keys() == 0
     apply(store, *(put(b"%d" % number) for number in range(10)), put(b"1"))

@@ -21,6 +21,18 @@ def load(*arguments: str, **environment: str) -> Settings:
     return load_settings(arguments, environment)
 
 
+@pytest.mark.parametrize("flag", ["unsafe-skip-bootstrap-check", "unsafe-skip-founding-check"])
+def test_the_bootstrap_check_is_skipped_by_either_name_of_its_flag(flag: str, tmp_path: Path) -> None:
+    (file := tmp_path / "oarlock.yaml").write_text(f"{flag}: yes\n")
+    for settings in (
+        load(f"--{flag}", "--name", "a"),
+        load("--config-file", str(file)),
+        load(**{flag_table.environment_names(flag)[0]: "true"}),
+    ):
+        assert (settings.unsafe_skip_bootstrap_check, settings.warnings) == (True, ())
+    assert not load(f"--{flag}=false").unsafe_skip_bootstrap_check
+
+
 def test_the_defaults_are_a_cluster_of_one_on_the_usual_ports() -> None:
     settings = load()
     assert (settings.name, settings.data_dir) == ("default", Path("default.oarlock"))
@@ -79,7 +91,7 @@ def test_the_environment_can_name_the_file_which_may_hold_lists_and_booleans(tmp
     file.write_text('listen-client-urls = ["http://a:1", "http://b:2"]\npre-vote = true\n')
     settings = load(OARLOCK_CONFIG_FILE=str(file))
     assert [address.port for address in settings.listen_client] == [1, 2]
-    assert settings.warnings == ("--pre-vote has no effect: an election always begins with a pre-vote",)
+    assert settings.warnings == ("--pre-vote has no effect: PreVote is always enabled",)
 
 
 @pytest.mark.parametrize(

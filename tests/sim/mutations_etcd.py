@@ -55,7 +55,7 @@ _MUTATIONS = (
     Mutation(
         "renewed_lease_never_looked_at_again",
         "a lease that is not renewed expires",
-        Leases.refile,
+        Leases.reschedule,
         'self._txn.put(_due.pack(deadline, lease_id), b"", db=self._due)',
         "pass",
     ),
@@ -121,7 +121,7 @@ _RIGHTS = (
     Mutation(
         "rights_as_when_it_was_asked",
         "a user authenticated before a change of users or roles must authenticate again",
-        Access._current_rights,
+        Access._current_permissions,
         "if self._caller.revision < self._auth.revision:",
         "if False:",
     ),
@@ -214,7 +214,7 @@ _UNLOGGED = (
     Mutation(
         "lease_expired_by_the_leaders_clock",
         "a leader compares deadlines with the time in the log",
-        UnloggedRenewals._look,
+        UnloggedRenewals._poll,
         "now = await self._now(term)",
         "now = self._replica.cluster_time",
     ),

@@ -20,7 +20,7 @@ from oarlock.transport.addresses import format_host
 _WILDCARDS = ("0.0.0.0", "::")
 
 
-def with_both_families(settings: Settings) -> Settings:
+def with_dual_stack(settings: Settings) -> Settings:
     """Return settings in which `0.0.0.0` and `[::]` each listen on both IPv4 and IPv6, as in etcd.
 
     An address family that the machine lacks is skipped. A wildcard is not expanded if another address uses
@@ -54,7 +54,7 @@ def _has_family_of(host: str) -> bool:
     return True
 
 
-async def places_of(address: Address) -> list[tuple[str, int]]:
+async def resolve(address: Address) -> list[tuple[str, int]]:
     """Resolve a listen address to numeric socket addresses.
 
     Addresses that this machine does not have are skipped rather than treated as errors: in a container,
@@ -88,7 +88,7 @@ async def check_free(flag: str, addresses: Sequence[Address]) -> None:
         UsageError: An address cannot be bound.
     """
     for address in addresses:
-        await listen(flag, [address], _take(await places_of(address)))
+        await listen(flag, [address], _take(await resolve(address)))
 
 
 async def _take(places: Sequence[tuple[str, int]]) -> None:

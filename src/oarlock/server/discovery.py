@@ -43,7 +43,9 @@ async def with_members(settings: Settings) -> Settings:
     except UsageError as error:
         if is_lost or DataDir.identity(directory) is None:
             raise UsageError(f"--discovery-srv {settings.discovery_srv}: {error}") from None
-        _log.warning("--discovery-srv %s: %s. Using the members in the data directory", settings.discovery_srv, error)
+        _log.warning(
+            "--discovery-srv %s: %s. Using the members in the data directory", settings.discovery_srv, error
+        )
         return settings
 
 

@@ -26,7 +26,7 @@ def read_environment(environment: Mapping[str, str]) -> dict[str, str]:
     """The values of all flags that are set by environment variables."""
     values = {}
     for flag in sorted(flag_table.KNOWN):
-        given = (_meant(environment.get(name, "")) for name in flag_table.environment_names(flag))
+        given = (_unquoted(environment.get(name, "")) for name in flag_table.environment_names(flag))
         if value := next(filter(None, given), ""):
             values[flag] = value
     return values
@@ -39,7 +39,7 @@ def unknown_variables(environment: Mapping[str, str]) -> list[str]:
     for name in sorted(set(environment) - known):
         prefix, _, rest = name.partition("_")
         ours = prefix in {"OARLOCK", "ETCD"} and rest and not _OTHERS.fullmatch(name)
-        if not ours or not _meant(environment[name]):
+        if not ours or not _unquoted(environment[name]):
             continue
         flag = rest.lower().replace("_", "-")
         near = "".join(
@@ -50,7 +50,7 @@ def unknown_variables(environment: Mapping[str, str]) -> list[str]:
     return warnings
 
 
-def _meant(value: str) -> str:
+def _unquoted(value: str) -> str:
     value = value.strip()
     if len(value) > 1 and value[0] == value[-1] and value[0] in "\"'":
         value = value[1:-1].strip()

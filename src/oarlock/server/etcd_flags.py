@@ -62,13 +62,11 @@ _REASONS: dict[str, str] = {
     "downgrades are not supported": "downgrade-check-time experimental-downgrade-check-time",
     "except for InitialCorruptCheck, these features exist only in etcd or are always on": "feature-gates",
 }
-WITHOUT_MEANING: dict[str, str] = {
-    flag: reason for reason, flags in _REASONS.items() for flag in flags.split()
-}
+IGNORED: dict[str, str] = {flag: reason for reason, flags in _REASONS.items() for flag in flags.split()}
 """Flag → why it has no effect."""
 
 _NO_DISCOVERY = "etcd's discovery service is not supported; use --discovery-srv or --initial-cluster"
-NOT_TO_BE_IGNORED: dict[str, tuple[frozenset[str], str]] = {
+REJECTED: dict[str, tuple[frozenset[str], str]] = {
     "discovery": (frozenset({""}), _NO_DISCOVERY),
     "discovery-proxy": (frozenset({""}), _NO_DISCOVERY),
     "discovery-token": (frozenset({""}), _NO_DISCOVERY),
@@ -84,6 +82,7 @@ NOT_TO_BE_IGNORED: dict[str, tuple[frozenset[str], str]] = {
 RENAMED: dict[str, str] = {
     "experimental-corrupt-check-time": "corrupt-check-time",
     "experimental-watch-progress-notify-interval": "watch-progress-notify-interval",
+    "unsafe-skip-founding-check": "unsafe-skip-bootstrap-check",  # compat: 0.1
 }
 """Deprecated flag name → current name. Both work."""
 

@@ -89,7 +89,7 @@ OBEYED: tuple[Option, ...] = (
     Option(
         "advertise-client-urls",
         "Client addresses to advertise. Default: the listen addresses, with this machine's address for "
-"0.0.0.0.",
+        "0.0.0.0.",
         "",
         client_urls,
     ),
@@ -101,8 +101,7 @@ OBEYED: tuple[Option, ...] = (
     ),
     Option(
         "initial-advertise-peer-urls",
-        "Peer addresses to advertise. Default: this member's in --initial-cluster, or the listen "
-"addresses.",
+        "Peer addresses to advertise. Default: this member's in --initial-cluster, or the listen addresses.",
         "",
         urls,
     ),
@@ -117,7 +116,7 @@ OBEYED: tuple[Option, ...] = (
     Option(
         "discovery-srv",
         "Domain whose SRV records list the members, instead of --initial-cluster: "
-"_etcd-server-ssl._tcp (https) and _etcd-server._tcp (http).",
+        "_etcd-server-ssl._tcp (https) and _etcd-server._tcp (http).",
         metavar="DOMAIN",
     ),
     Option(
@@ -156,8 +155,8 @@ OBEYED: tuple[Option, ...] = (
     Option(
         "member-priority",
         "Leadership priority of this member, from 0 to 1000000. The leader transfers leadership to an "
-"up-to-date voter with a higher priority. Default: unchanged, so 0 or the value that `oarlock "
-"member update --priority` has set.",
+        "up-to-date voter with a higher priority. Default: unchanged, so 0 or the value that `oarlock "
+        "member update --priority` has set.",
         "",
         optional(whole_number(0, PRIORITY_MAX)),
         metavar="N",
@@ -168,19 +167,22 @@ OBEYED: tuple[Option, ...] = (
         "true",
     ),
     Option(
-        "max-learners", "Maximum number of learners. Every new member starts as a learner.", "5", whole_number()
+        "max-learners",
+        "Maximum number of learners. Every new member starts as a learner.",
+        "5",
+        whole_number(),
     ),
     switch(
         "lease-reads",
         "Let the leader serve linearizable reads without contacting a quorum each time. Correctness "
-"then depends on the clocks: no clock may run more than 10 % faster or slower than another. "
-"All members need the same setting and the same --election-timeout.",
+        "then depends on the clocks: no clock may run more than 10 % faster or slower than another. "
+        "All members need the same setting and the same --election-timeout.",
     ),
     switch(
         "unlogged-renewals",
         "Let the leader renew leases without writing to the log, which makes renewals cheaper. Each "
-"lease then gets its full TTL again after a leader change. Takes effect only while all members "
-"have this setting and are connected.",
+        "lease then gets its full TTL again after a leader change. Takes effect only while all members "
+        "have this setting and are connected.",
     ),
     Option(
         "quota-backend-bytes",
@@ -198,31 +200,31 @@ OBEYED: tuple[Option, ...] = (
     Option(
         "auto-compaction-retention",
         "History that auto-compaction retains: a duration such as 10m, 1h or 24 (hours), or a number "
-"of revisions. 0 disables auto-compaction.",
+        "of revisions. 0 disables auto-compaction.",
         "0",
         metavar="LENGTH",
     ),
     switch(
         "unsafe-no-fsync",
         "Disable fsync. For testing only: a power failure may lose acknowledged writes, or the whole "
-"data directory.",
+        "data directory.",
     ),
     switch(
-        "unsafe-skip-founding-check",
+        "unsafe-skip-bootstrap-check",
         "Bootstrap the cluster without waiting for the other initial members to confirm that this "
-"member never had data. If it did, acknowledged writes may be lost.",
+        "member never had data. If it did, acknowledged writes may be lost.",
     ),
     switch(
         "auto-replace",
         "If this member's data is lost, damaged or stale, quarantine the data and rejoin with a new "
-"ID. If false, the member waits for `oarlock member replace`.",
+        "ID. If false, the member waits for `oarlock member replace`.",
         "true",
     ),
     switch(
         "force-new-cluster",
         "After permanently losing a majority: start a new one-member cluster from this member's data. "
-"Applies only to the first start with the flag, and only if no other member responds. `oarlock "
-"member recover` does the same.",
+        "Applies only to the first start with the flag, and only if no other member responds. `oarlock "
+        "member recover` does the same.",
     ),
     Option(
         "max-request-bytes",
@@ -271,8 +273,7 @@ OBEYED: tuple[Option, ...] = (
     ),
     Option(
         "host-whitelist",
-        "Host names that HTTP requests without TLS may use for this server. Protects against DNS "
-"rebinding.",
+        "Host names that HTTP requests without TLS may use for this server. Protects against DNS rebinding.",
         "*",
         items,
         metavar="HOST,…",
@@ -325,7 +326,7 @@ OBEYED: tuple[Option, ...] = (
     switch(
         "peer-auto-tls",
         "Encrypt peer connections with self-signed certificates. For testing only: anyone can "
-"impersonate a member.",
+        "impersonate a member.",
     ),
     Option(
         "cipher-suites",
@@ -358,14 +359,14 @@ OBEYED: tuple[Option, ...] = (
     Option(
         "corrupt-check-time",
         "Interval of the full corruption check, which hashes the whole history. 0s: never. The "
-"incremental check always runs.",
+        "incremental check always runs.",
         "0s",
         period,
     ),
     switch(
         "experimental-initial-corrupt-check",
         "Check for corruption before serving clients. If this member's data differs from the "
-"majority's, it first rebuilds its store.",
+        "majority's, it first rebuilds its store.",
     ),
     Option(
         "watch-progress-notify-interval",
@@ -405,15 +406,16 @@ CONFIG_FILE = Option(
     "config-file", "TOML file with these flags as keys, or a YAML file for etcd.", metavar="PATH"
 )
 
-BOOLEANS: frozenset[str] = etcd_flags.BOOLEANS | {
-    option.flag for option in OBEYED if option.parse is parse_bool
-}
+_SWITCHES = {option.flag for option in OBEYED if option.parse is parse_bool}
+BOOLEANS: frozenset[str] = etcd_flags.BOOLEANS.union(
+    _SWITCHES, (old for old, new in etcd_flags.RENAMED.items() if new in _SWITCHES)
+)
 """Flags that take no separate value."""
 
 KNOWN: frozenset[str] = frozenset(
     {option.flag for option in OBEYED}
     | {CONFIG_FILE.flag}
     | set(etcd_flags.RENAMED)
-    | set(etcd_flags.WITHOUT_MEANING)
-    | set(etcd_flags.NOT_TO_BE_IGNORED)
+    | set(etcd_flags.IGNORED)
+    | set(etcd_flags.REJECTED)
 )

@@ -42,7 +42,7 @@ def _sole_cluster_id(member_id: int) -> int:
     return api.cluster_id((member_id,))
 
 
-def warn_of_others(settings: Settings, runtime: Runtime, token: str) -> None:
+def warn_of_mismatch(settings: Settings, runtime: Runtime, token: str) -> None:
     """Log a warning if the flags describe a different cluster than the data, which takes precedence.
 
     Args:
@@ -55,7 +55,7 @@ def warn_of_others(settings: Settings, runtime: Runtime, token: str) -> None:
     if token and token != settings.initial_cluster_token:
         _log.warning(
             "%s, which was bootstrapped with --initial-cluster-token %s. The token %s is ignored. This "
-"is normal after a restore; otherwise this is another cluster's data directory",
+            "is normal after a restore; otherwise this is another cluster's data directory",
             *(whose, token, settings.initial_cluster_token),
         )
     initial = bootstrap.configuration

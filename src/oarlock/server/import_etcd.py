@@ -24,7 +24,7 @@ from oarlock.node.quarantine import QUARANTINE
 from oarlock.node.restore import create_directory
 from oarlock.node.suspicion import LOST
 from oarlock.raft import Configuration, Member
-from oarlock.server.kv.file.etcd_log import RestoredCluster, restoration
+from oarlock.server.kv.file.etcd_log import RestoredCluster, restored_cluster
 from oarlock.server.kv.file.from_backup import content_fingerprint
 from oarlock.server.restore import build_member
 from oarlock.server.settings import Settings
@@ -73,7 +73,7 @@ def _import(directory: Path, theirs: Path) -> None:
     database, files = theirs / "snap" / "db", RealFiles()
     has_data = (directory / "IDENTITY").exists()
     try:
-        restored = restoration(theirs / "wal") if database.exists() else None
+        restored = restored_cluster(theirs / "wal") if database.exists() else None
     except StorageError:
         if not has_data:
             raise

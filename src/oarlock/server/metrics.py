@@ -75,7 +75,11 @@ class Metrics(MetricsPage):
     def _storage(self) -> Iterator[Metric]:
         store = self._store
         yield gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the store's file.", store.size)
-        yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the store's file that are in use.", store.in_use)
+        yield gauge(
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "Bytes of the store's file that are in use.",
+            store.in_use,
+        )
         yield gauge("etcd_server_quota_backend_bytes", "Maximum size of the store.", self._quota_bytes)
         yield gauge("etcd_debugging_mvcc_current_revision", "Revision of the store.", store.revision)
         compacted = max(store.compact_revision, 0)

@@ -26,7 +26,7 @@ from oarlock.server.kv.requests import Put, Transaction
 
 APPLY_BOUNDS: Final = tuple(0.0001 * 2**power for power in range(20))
 """Bucket bounds in seconds, the same as etcd's."""
-KEYS_AT_ONCE: Final = 5000
+INLINE_KEYS_MAX: Final = 5000
 """Keys to count per step, which takes about 2 ms."""
 PAUSE_SECONDS: Final = 0.1
 """Delay between counting steps."""
@@ -129,11 +129,11 @@ class CountedStore(Store):
             self.operations.add(commands, results, time.monotonic() - began)
         return results
 
-    async def _apply_beside(
+    async def _apply_in_thread(
         self, commands: Sequence[Command], applied_index: int, in_thread: InThread
     ) -> list[Any]:
         began = time.monotonic()
-        results = await super()._apply_beside(commands, applied_index, in_thread)
+        results = await super()._apply_in_thread(commands, applied_index, in_thread)
         self.operations.add(commands, results, time.monotonic() - began)
         return results
 
@@ -153,14 +153,14 @@ class CountedStore(Store):
         """
         if not self._counting and self._counted_at != self.revision:
             self._counting = True
-            self._count_on(b"", 0, self.revision)
+            self._resume_count(b"", 0, self.revision)
         return self._keys
 
-    def _count_on(self, key: bytes, keys: int, revision: int) -> None:
+    def _resume_count(self, key: bytes, keys: int, revision: int) -> None:
         """Resume counting at `key`, with `keys` counted so far."""
         if self._closed:
             return
-        left = KEYS_AT_ONCE
+        left = INLINE_KEYS_MAX
         with self._current_view().txn.cursor(self._tables.index) as cursor:
             found = cursor.set_range(key)
             while found and left:
@@ -169,6 +169,6 @@ class CountedStore(Store):
                 found = cursor.next_nodup()
             key = cursor.key()
         if found:
-            asyncio.get_running_loop().call_later(PAUSE_SECONDS, self._count_on, key, keys, revision)
+            asyncio.get_running_loop().call_later(PAUSE_SECONDS, self._resume_count, key, keys, revision)
         else:
             self._keys, self._counted_at, self._counting = keys, revision, False

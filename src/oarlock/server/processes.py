@@ -54,9 +54,9 @@ class PortReservation:
 
     def take(self) -> int:
         """Reserve and return a free port."""
-        chance = random.SystemRandom()
+        rng = random.SystemRandom()
         for _ in range(500):
-            port = chance.choice(_PORTS)
+            port = rng.choice(_PORTS)
             lock = socket.socket()
             try:
                 lock.bind((_RESERVATION_HOST, port))
@@ -77,7 +77,7 @@ class PortReservation:
         self._held.clear()
 
 
-def _tied_to_us() -> Sequence[str]:
+def _die_with_parent() -> Sequence[str]:
     """A command prefix that makes the kernel kill the command when the thread that started it exits.
 
     If this process exits before the parent-death signal is set, the command is not run.
@@ -132,7 +132,7 @@ class MemberProcess:
             raise ProcessError(f"member {self.name} is already running")
         with self.log_file.open("ab") as log:
             self._process = subprocess.Popen(
-                [*_tied_to_us(), *self.command],
+                [*_die_with_parent(), *self.command],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -328,7 +328,7 @@ class ProcessCluster:
         await asyncio.gather(*(member.wait_ready(timeout) for member in self.members if member.running))
 
     def kill(self) -> None:
-        """Send SIGKILL to all members together, so that none sees the others die, and wait for them to exit."""
+        """Send SIGKILL to all members together, so that none sees the others die, and reap them."""
         for member in self.members:
             member.signal(signal.SIGKILL)
         for member in self.members:

@@ -86,7 +86,9 @@ def build_member(
         if skipped:
             store.skip_revisions(skipped)
         index = store.applied_index
-        snapshot = Snapshot(index, TERM, configuration, configuration_index=index, time=store.change_hands())
+        snapshot = Snapshot(
+            index, TERM, configuration, configuration_index=index, time=store.reset_for_restore()
+        )
         capture = store.capture()
         try:
             begin_with(data_dir, snapshot, capture.chunks(), cluster_id, member_id)

@@ -15,7 +15,7 @@ from oarlock.errors import RequestError, Stopped
 from oarlock.host import Supervisor, keep_freed_memory
 from oarlock.host.descriptors import raise_limit
 from oarlock.runtime import Runtime
-from oarlock.server.addresses import with_both_families
+from oarlock.server.addresses import with_dual_stack
 from oarlock.server.logs import EXIT_SECONDS, configure_logging
 from oarlock.server.server import Server
 from oarlock.server.settings import Settings
@@ -42,7 +42,7 @@ async def serve(settings: Settings, files: Files | None = None) -> int:
     with Supervisor(os.environ) as supervisor:
         pinging = asyncio.get_running_loop().create_task(_ping_watchdog(supervisor))
         try:
-            return await _serve(with_both_families(settings), files, supervisor)
+            return await _serve(with_dual_stack(settings), files, supervisor)
         finally:
             pinging.cancel()
 
@@ -102,14 +102,14 @@ async def _run_until_end(
     gc.collect()
     gc.freeze()  # startup objects are long-lived, so exclude them from collection
     gc.set_threshold(*GC_THRESHOLDS)
-    telling = asyncio.get_running_loop().create_task(_tell_when_ready(supervisor, replica))
+    notifying = asyncio.get_running_loop().create_task(_notify_when_ready(supervisor, replica))
     ends: list[asyncio.Future[Any]] = [stop, replica.failed, replica.removed]
     await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-    telling.cancel()
+    notifying.cancel()
     return replica.failed.result() if replica.failed.done() else None
 
 
-async def _tell_when_ready(supervisor: Supervisor, replica: Runtime) -> None:
+async def _notify_when_ready(supervisor: Supervisor, replica: Runtime) -> None:
     """Notify the supervisor once this member is ready, which requires a leader."""
     while True:
         try:

@@ -40,11 +40,11 @@ from oarlock.runtime import (
 )
 from oarlock.runtime.status import AlarmStatus
 from oarlock.server import api, certificates
-from oarlock.server.addresses import check_free, listen, places_of
+from oarlock.server.addresses import check_free, listen, resolve
 from oarlock.server.api.background.store_manager import StoreManager
 from oarlock.server.discovery import with_members
 from oarlock.server.http_router import HttpRouter
-from oarlock.server.identity import bootstrap_of, warn_of_others
+from oarlock.server.identity import bootstrap_of, warn_of_mismatch
 from oarlock.server.import_etcd import import_from_etcd
 from oarlock.server.kv import Store
 from oarlock.server.latencies import Latencies
@@ -88,14 +88,14 @@ class Server(Application):
         # An absolute path, so that `os.chdir` has no effect.
         self.settings = replace(settings, data_dir=settings.data_dir.absolute())
         self._files = files or (UnsyncedFiles() if settings.unsafe_no_fsync else RealFiles())
-        self._keeper = StoreManager()
+        self._store_manager = StoreManager()
         self._latencies = Latencies()
         self._node: Node | None = None
         self._stopping = False
         self._began = time.monotonic()
         # Set by `start` and `open`.
         self._contexts: certificates.Contexts
-        self._waiting_room: StartupListener
+        self._startup_listener: StartupListener
         self._directory: DataDir
         self._store: CountedStore
 
@@ -141,14 +141,14 @@ class Server(Application):
         self._node = node = Node(node_settings(settings), self, environment)
         if self._stopping:
             node.stop()
-        self._waiting_room = StartupListener(
+        self._startup_listener = StartupListener(
             node, VERSION, self._listen_while_waiting, settings.host_whitelist
         )
-        self._waiting_room.open()
+        self._startup_listener.open()
         try:
             await node.start()
         finally:
-            await self._waiting_room.close()
+            await self._startup_listener.close()
 
     async def recover(self, error: BaseException) -> bool:
         """Resume serving after a failure. Return False if the process must exit instead."""
@@ -156,7 +156,7 @@ class Server(Application):
         try:
             return await self.node.recover(error) is not None
         finally:
-            await self._waiting_room.close()
+            await self._startup_listener.close()
 
     def stop(self) -> None:
         """Make `start` and `recover` raise `Stopped` instead of waiting for other members or an operator."""
@@ -180,7 +180,7 @@ class Server(Application):
         try:
             await self._node.close()
         finally:
-            await self._waiting_room.close()
+            await self._startup_listener.close()
 
     # ---- Called by the node
 
@@ -193,8 +193,8 @@ class Server(Application):
         transport = TcpTransport(
             cluster_id,
             member_id,
-            listen=[place for address in secure for place in await places_of(address)],
-            listen_plain=[place for address in plain for place in await places_of(address)],
+            listen=[place for address in secure for place in await resolve(address)],
+            listen_plain=[place for address in plain for place in await resolve(address)],
             ssl_server=self._contexts.from_peers,
             ssl_client=self._contexts.to_peers,
             random=Random(),
@@ -210,7 +210,7 @@ class Server(Application):
         mark = directory.mark_store()
         mark.note_crashes()
         mark.writing(OPENING_NS)
-        self._directory, self._store = directory, self._keeper.open(directory, CountedStore.open)
+        self._directory, self._store = directory, self._store_manager.open(directory, CountedStore.open)
         parts.callback(self._store.close)
         self._store.mark = mark
         mark.written()
@@ -220,12 +220,12 @@ class Server(Application):
         return bool(learner.name)
 
     async def diagnose(self, error: BaseException) -> BaseException:
-        return await self._keeper.diagnose(error)
+        return await self._store_manager.diagnose(error)
 
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
         settings, directory, store = self.settings, self._directory, self._store
         identity = DataDir.identity(directory.path, self._files)
-        warn_of_others(settings, runtime, "" if identity is None else identity.token)
+        warn_of_mismatch(settings, runtime, "" if identity is None else identity.token)
         await self._serve_clients(store, runtime, parts)
         if not settings.unsafe_no_fsync:  # not earlier: repairing the store needs the services
             lost = partial(_lost_pages, directory, store)
@@ -255,7 +255,7 @@ class Server(Application):
         def alarms() -> tuple[AlarmStatus, ...]:
             """The active alarms. A member that found its data corrupt reports that even after a disarm."""
             own = (rpc_pb2.CORRUPT, replica.node_id)
-            unlisted = comparison.corrupt and own not in store.alarms
+            unlisted = corruption_check.corrupt and own not in store.alarms
             active = (*store.alarms, own) if unlisted else store.alarms
             return tuple(AlarmStatus(_Alarm.Name(kind), f"{member:x}") for kind, member in active)
 
@@ -272,17 +272,19 @@ class Server(Application):
             token_seconds=settings.auth_token_ttl,
             password_cost=settings.bcrypt_cost,
         )
-        comparison = api.CorruptionCheck(store, replica, limits.compare_seconds, limits.timeout)
-        check = self._keeper.watch(store, replica, limits.timeout)
-        comparison.heal = check.healing.differs
+        corruption_check = api.CorruptionCheck(store, replica, limits.corrupt_check_seconds, limits.timeout)
+        check = self._store_manager.watch(store, replica, limits.timeout)
+        corruption_check.repair = check.handler.differs
         disk = cast(DiskStorage, cast(MemberInstance, self.node.instance).storage)
-        upkeep = api.register_services(server, store, replica, limits, auth, disk, hub, comparison, check)
+        background = api.register_services(
+            server, store, replica, limits, auth, disk, hub, corruption_check, check
+        )
         server.time_calls(self._latencies.add_call)
-        parts.callback(replica.run_beside(upkeep()).cancel)
-        if settings.compare_first:
-            await comparison.check_first()
-        await self._waiting_room.close()
-        parts.callback(self._waiting_room.open)
+        parts.callback(replica.run_beside(background()).cancel)
+        if settings.initial_corrupt_check:
+            await corruption_check.check_initially()
+        await self._startup_listener.close()
+        parts.callback(self._startup_listener.open)
         parts.push_async_callback(server.close, DRAIN_SECONDS)
         await self._listen("listen-client-urls", settings.listen_client, server)
         if settings.listen_metrics:
@@ -300,7 +302,7 @@ class Server(Application):
         identify = self.settings.client_tls.client_cert_auth
         for address in addresses:
             context = self._contexts.clients if address.tls else None
-            for host, port in await places_of(address):
+            for host, port in await resolve(address):
                 await listen(flag, [address], server.listen(host, port, ssl=context, identify=identify))
 
 
@@ -331,7 +333,7 @@ def node_settings(settings: Settings) -> NodeSettings:
         policy=snapshot_policy(settings.snapshot_count),
         limits=replace(limits, batch_bytes_max=batch_bytes_max),
         refuse_when_full=True,
-        skip_bootstrap_check=settings.unsafe_skip_founding_check,
+        skip_bootstrap_check=settings.unsafe_skip_bootstrap_check,
         auto_replace=settings.auto_replace,
         force_new_cluster=settings.force_new_cluster,
     )
@@ -349,7 +351,7 @@ def service_limits(settings: Settings) -> api.Limits:
         learners_max=settings.max_learners,
         keep_seconds=settings.keep_seconds,
         keep_revisions=settings.keep_revisions,
-        compare_seconds=settings.corrupt_check_time,
+        corrupt_check_seconds=settings.corrupt_check_time,
         leaderless=3 * settings.election_timeout,
         progress_interval=settings.watch_progress_notify_interval,
     )

@@ -24,14 +24,14 @@ from oarlock.server import flag_table, values
 from oarlock.server.advertising import reachable, unspecified
 from oarlock.server.config_file import read_config_file
 from oarlock.server.environment import read_environment, unknown_variables
-from oarlock.server.etcd_flags import NOT_TO_BE_IGNORED, RENAMED, WITHOUT_MEANING
+from oarlock.server.etcd_flags import IGNORED, REJECTED, RENAMED
 from oarlock.server.flag_syntax import parse_bool, parse_flags
 from oarlock.server.values import Address
 from oarlock.tls import Certificates
 
 Cluster = tuple[tuple[str, tuple[str, ...]], ...]
 """The name and peer URLs of each member."""
-_OBEYED_GATE = re.compile("initialcorruptcheck=(true|false)", re.IGNORECASE)
+_SUPPORTED_GATE = re.compile("initialcorruptcheck=(true|false)", re.IGNORECASE)
 """The value of --feature-gates that kubeadm writes. Any other value has at least one unsupported gate."""
 
 
@@ -58,7 +58,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     unlogged_renewals: bool
     quota_backend_bytes: int
     unsafe_no_fsync: bool
-    unsafe_skip_founding_check: bool
+    unsafe_skip_bootstrap_check: bool
     auto_replace: bool
     force_new_cluster: bool
     max_request_bytes: int
@@ -92,7 +92,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     initial_cluster: Cluster
     """All members, including this one."""
     join: tuple[str, ...]
-    """Peer URLs through which to join a cluster at the first start. If empty, a new cluster is bootstrapped."""
+    """Peer URLs through which to join a cluster at the first start. Empty: bootstrap a new one."""
     client_tls: Certificates
     peer_tls: Certificates
     """The certificates for incoming and outgoing peer connections."""
@@ -100,7 +100,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds of history that periodic auto-compaction retains; 0 disables it."""
     keep_revisions: int
     """Revisions that auto-compaction retains in revision mode; 0 disables it."""
-    compare_first: bool
+    initial_corrupt_check: bool
     """Whether to run the initial corruption check before serving clients."""
     warnings: tuple[str, ...]
     """Warnings about settings, to be logged at startup."""
@@ -146,21 +146,21 @@ def _settings(given: Mapping[str, str], unknown: Sequence[str]) -> Settings:
     Args:
         unknown: Warnings about environment variables.
     """
-    warnings = _check_unobeyed(given)
+    warnings = _check_unsupported(given)
     read = {option.flag: option.read(given.get(option.flag, "")) for option in flag_table.OBEYED}
     if read["election-timeout"] < round(5 * read["heartbeat-interval"], 3):  # the same limit as in etcd
         raise UsageError("--election-timeout must be at least five times --heartbeat-interval")
     listen_client, listen_peer = read["listen-client-urls"], read["listen-peer-urls"]
     asked = read["advertise-client-urls"]
     on_network = [address for address in listen_client if not address.path]
-    advertised, in_doubt = reachable(
+    advertised, url_warnings = reachable(
         "advertise-client-urls", _texts(asked or on_network or listen_client), given=bool(asked)
     )
-    warnings += in_doubt
-    own, in_doubt = reachable("initial-advertise-peer-urls", _texts(listen_peer), given=False)
+    warnings += url_warnings
+    own, url_warnings = reachable("initial-advertise-peer-urls", _texts(listen_peer), given=False)
     cluster, join = _cluster(read, own)
     own_urls = dict(cluster)[read["name"]]
-    warnings += in_doubt if own_urls == own else []
+    warnings += url_warnings if own_urls == own else []
     for url in (url for _, urls in cluster for url in urls if unspecified(url)):
         # Not replaced: the member IDs are derived from these URLs, which have to be identical on all members.
         warnings.append(f"other machines cannot connect to {url}: set its address in --initial-cluster")
@@ -190,7 +190,7 @@ def _settings(given: Mapping[str, str], unknown: Sequence[str]) -> Settings:
         "peer_tls": peer_tls,
         "keep_seconds": keep_seconds,
         "keep_revisions": keep_revisions,
-        "compare_first": read["experimental-initial-corrupt-check"]
+        "initial_corrupt_check": read["experimental-initial-corrupt-check"]
         or "initialcorruptcheck=true" in feature_gates,
         "warnings": (*warnings, *unknown),
     }
@@ -198,17 +198,17 @@ def _settings(given: Mapping[str, str], unknown: Sequence[str]) -> Settings:
     return Settings(**{name: fields[name] for name in Settings.__struct_fields__})
 
 
-def _check_unobeyed(given: Mapping[str, str]) -> list[str]:
+def _check_unsupported(given: Mapping[str, str]) -> list[str]:
     """Reject etcd's flags that must not be ignored, and return a warning for each that has no effect."""
     warnings = []
     for flag, text in given.items():
         value = str(parse_bool(flag, text)).lower() if flag in flag_table.BOOLEANS else text
-        if flag in NOT_TO_BE_IGNORED:
-            harmless, reason = NOT_TO_BE_IGNORED[flag]
+        if flag in REJECTED:
+            harmless, reason = REJECTED[flag]
             if value not in harmless:
                 raise UsageError(f"--{flag}: {reason}")
-        elif flag in WITHOUT_MEANING and not _OBEYED_GATE.fullmatch(text):
-            warnings.append(f"--{flag} has no effect: {WITHOUT_MEANING[flag]}")
+        elif flag in IGNORED and not _SUPPORTED_GATE.fullmatch(text):
+            warnings.append(f"--{flag} has no effect: {IGNORED[flag]}")
     return warnings
 
 
@@ -237,7 +237,9 @@ def _cluster(read: Mapping[str, Any], default_urls: tuple[str, ...]) -> tuple[Cl
     if discovers := bool(read["discovery-srv"]):
         for flag in ("initial-cluster", "join"):
             if read[flag]:
-                raise UsageError(f"--discovery-srv and --{flag} are mutually exclusive: give only one of them")
+                raise UsageError(
+                    f"--discovery-srv and --{flag} are mutually exclusive: give only one of them"
+                )
     if not pairs:
         if joins and not asked and not discovers:
             raise UsageError(

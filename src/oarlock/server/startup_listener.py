@@ -6,14 +6,13 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
 
-import msgspec
-
 from oarlock.errors import UsageError
 from oarlock.monitoring.metrics import MetricsPage, member_metrics
 from oarlock.monitoring.pages import StatusPages
 from oarlock.node.node import Node
 from oarlock.rpc import grpc
 from oarlock.rpc.http2.exchange import Exchange
+from oarlock.server.api.gateway.calls import refuse
 from oarlock.server.http_router import HttpRouter
 
 _log = logging.getLogger("oarlock.server")
@@ -75,5 +74,4 @@ class StartupListener:
 
 
 def _refuse(exchange: Exchange) -> None:
-    body = {"error": _UNAVAILABLE, "code": grpc.StatusCode.UNAVAILABLE.value, "message": _UNAVAILABLE}
-    exchange.respond(503, [("Content-Type", "application/json")], msgspec.json.encode(body))
+    refuse(exchange, grpc.StatusCode.UNAVAILABLE, _UNAVAILABLE)

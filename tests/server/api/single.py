@@ -142,7 +142,7 @@ class SingleMember:
 
     async def __aenter__(self) -> SingleMember:
         _, self.port = await self.server.listen("127.0.0.1", 0)
-        self._chores = asyncio.create_task(self._upkeep())
+        self._tasks = asyncio.create_task(self._upkeep())
         return self
 
     async def __aexit__(
@@ -151,6 +151,6 @@ class SingleMember:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._chores.cancel()
+        self._tasks.cancel()
         await self.server.close(0)
         self.store.close()

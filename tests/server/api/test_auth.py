@@ -372,7 +372,7 @@ def test_a_key_file_may_be_utf_16_with_windows_line_ends(tmp_path: Path) -> None
         ("sign-method=RS256", "give a priv-key"),
         ("sign-method=HS256", "priv-key is required"),
         ("sign-method=RS256,priv-key={private},ttl=soon", "not a duration"),
-        ("sign-method=RS256,priv-key={private}", "another kind of key"),
+        ("sign-method=RS256,priv-key={private}", "a different type of key"),
         ("sign-method=ES256,priv-key={private},pub-key={other}", "do not match"),
         ("sign-method=ES256,priv-key={public}", "cannot read a key: .* it holds PUBLIC KEY"),
         ("sign-method=ES256,priv-key=/nowhere", "/nowhere: No such file"),

@@ -30,7 +30,7 @@ ALL = {"key": b"k", "range_end": b"l"}
 async def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SingleMember]:
     """A member whose limits of memory are far below the size of its data."""
     monkeypatch.setattr("oarlock.server.api.kv.INLINE_BYTES", 1000)
-    monkeypatch.setattr("oarlock.server.kv.reads.ANSWERS_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("oarlock.server.kv.reads.RESPONSE_BYTES_MAX", 1 << 20)
     async with SingleMember(tmp_path) as member, member.client() as client:
         for number in reversed(range(PAIRS)):
             await client.put(f"k{number:02}", bytes([number]) * VALUE_BYTES)

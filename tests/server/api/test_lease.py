@@ -21,7 +21,7 @@ from tests.server.api.single import SingleMember
 
 @pytest.fixture
 async def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SingleMember]:
-    monkeypatch.setattr(lease, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(lease, "POLL_SECONDS", 0.01)
     async with SingleMember(tmp_path) as running:
         yield running
 

@@ -62,7 +62,7 @@ async def test_a_physical_compaction_is_answered_after_the_removal(
 
 async def test_a_member_removes_history_that_was_compacted_before_it_started(tmp_path: Path) -> None:
     async with SingleMember(tmp_path / "kv") as member, member.client() as client:
-        member._chores.cancel()
+        member._tasks.cancel()
         for number in range(50):
             await client.put("k", str(number))
         await client.compact(51)
@@ -114,7 +114,7 @@ async def test_the_leader_keeps_the_configured_number_of_revisions(
 
 async def test_the_leader_reports_its_hash_repeatedly(tmp_path: Path) -> None:
     async with (
-        SingleMember(tmp_path / "kv", limits_with(compare_seconds=0.01)) as member,
+        SingleMember(tmp_path / "kv", limits_with(corrupt_check_seconds=0.01)) as member,
         member.client() as client,
     ):
         await client.put("k", "v")
@@ -152,7 +152,7 @@ async def test_a_copy_is_abandoned_when_its_reader_pauses_for_too_long(
         async def send(self, message: bytes) -> None:
             await asyncio.Event().wait()
 
-    monkeypatch.setattr(backup, "PATIENCE_SECONDS", 0)
+    monkeypatch.setattr(backup, "STALL_SECONDS", 0)
     backups = backup.Backups(member.store, member.replica)
     with pytest.raises(RpcError, match="the client read nothing for 0 s"):
         await asyncio.wait_for(backups.snapshot(Paused()), PATIENCE)  # type: ignore[arg-type]

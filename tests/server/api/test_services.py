@@ -162,7 +162,7 @@ async def test_an_answer_that_is_too_large_for_memory_is_refused(
     member: SingleMember, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(kv, "INLINE_KEYS", 1)
-    monkeypatch.setattr("oarlock.server.kv.reads.ANSWERS_BYTES_MAX", 100)
+    monkeypatch.setattr("oarlock.server.kv.reads.RESPONSE_BYTES_MAX", 100)
     for key in (b"a", b"b"):
         await channel.unary(
             "/etcdserverpb.KV/Put", rpc_pb2.PutRequest(key=key, value=key * 50).SerializeToString()

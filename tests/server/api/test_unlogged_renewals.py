@@ -39,7 +39,7 @@ class Leader:
     async def left_at(self, time: int) -> list[int]:
         """The leases that exist after the leader has looked for expired ones at `time`."""
         self.replica.cluster_time = time
-        await self.leases._look(self.replica.term)
+        await self.leases._poll(self.replica.term)
         return sorted(lease.id for lease in self.store.leases.all())
 
 

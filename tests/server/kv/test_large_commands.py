@@ -17,7 +17,7 @@ from oarlock.server.kv import DELETE_RANGE, TXN, DeleteResult, LeaseResult, Stor
 from oarlock.server.kv.apply.writer import Writer
 from oarlock.server.kv.file import environment
 from oarlock.server.kv.file.defragmentation import ResumePoint
-from oarlock.server.kv.history import News
+from oarlock.server.kv.history import ChangeRecords
 from oarlock.server.kv.records import SHORT_KEY
 from tests.server.kv.conftest import Feeder, put_command
 
@@ -114,7 +114,7 @@ class Listener:
     def __init__(self) -> None:
         self.heard: list[str] = []
 
-    def changed(self, news: News) -> None:
+    def changed(self, news: ChangeRecords) -> None:
         self.heard.append(f"{len(news)} changes")
 
     def replaced(self) -> None:

@@ -166,7 +166,7 @@ def test_a_decoded_request_is_used_instead_of_the_bytes(kv: Feeder) -> None:
 def test_a_batch_with_too_large_answers_is_still_applied(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("oarlock.server.kv.store.ANSWERS_BYTES_MAX", 2_500)
+    monkeypatch.setattr("oarlock.server.kv.store.RESPONSE_BYTES_MAX", 2_500)
     txn = rpc_pb2.TxnRequest()
     txn.success.add().request_range.key = b"k"
     txn.success.add().request_put.key = b"other"
@@ -358,7 +358,7 @@ def test_growing_waits_for_one_reading_thread_and_not_for_all_in_the_queue(
 
     monkeypatch.setattr(ranges, "read", slow_read)
     monkeypatch.setattr(opened, "_cancel_captures", noted_grow)
-    monkeypatch.setattr(mapped_file, "HOLD_OFF_SECONDS", 20.0)
+    monkeypatch.setattr(mapped_file, "BACKOFF_SECONDS", 20.0)
     request = rpc_pb2.RangeRequest(key=b"k")
     readers = [threading.Thread(target=opened.range_in_thread, args=(request,)) for _ in range(6)]
     for reader in readers:
@@ -379,7 +379,7 @@ def test_growth_that_a_reader_prevents_holds_the_next_reader_off_for_a_moment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     opened = Store.open(tmp_path)
-    monkeypatch.setattr(mapped_file, "HOLD_OFF_SECONDS", 0.01)
+    monkeypatch.setattr(mapped_file, "BACKOFF_SECONDS", 0.01)
     monkeypatch.setattr(opened, "_is_tight", lambda: True)
     before = opened._map_size
     with opened._mapping:

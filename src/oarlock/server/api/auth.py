@@ -90,20 +90,20 @@ class AuthService(Service):
         message: bytes,
     ) -> Message:
         parsed(request, message)
-        self._check_room(kind, message)
+        self._check_quota(kind, message)
         return reply(header=await self._submit(call, kind + message))
 
-    def _check_room(self, kind: bytes, message: bytes) -> None:
+    def _check_quota(self, kind: bytes, message: bytes) -> None:
         """Reject a command that would exceed the quota. etcd has no quota for users and roles."""
         if len(message) > self._limits.request_bytes:
             raise RpcError(*REQUEST_TOO_LARGE)
-        if kind in ADDING and not self._room.for_more(len(message)):
+        if kind in ADDING and not self._quota.for_more(len(message)):
             raise RpcError(*NO_SPACE)
 
     async def user_add(self, call: Call, message: bytes) -> Message:
         """Add a user. A hash sent by the client is ignored, as in etcd."""
         request = parsed(rpc_pb2.AuthUserAddRequest, message)
-        self._check_room(commands.USER_ADD, message)
+        self._check_quota(commands.USER_ADD, message)
         if not request.options.no_password:
             request.hashedPassword = await self._passwords.hashed(call, request.password)
         request.ClearField("password")
@@ -120,7 +120,7 @@ class AuthService(Service):
 
     async def _submit(self, call: Call, command: bytes) -> rpc_pb2.ResponseHeader:
         """Replicate a change on behalf of the caller, and return the response header."""
-        signed = self._gate.signed(call, command)
+        signed = self._authorizer.signed(call, command)
         result: AuthResult = await self._replica.submit(signed, timeout=self._timeout)
         return self._headers.message(result.revision)
 
@@ -133,7 +133,7 @@ class AuthService(Service):
             await self._replica.barrier(self._timeout)
             revision = await self._check_password(call, request.name, request.password)
             try:
-                token = await self._gate.identity.kind.issue(request.name, revision)
+                token = await self._authorizer.identity.kind.issue(request.name, revision)
             except AuthRefused as refused:
                 if refused.reason is not AuthReason.OLD_REVISION:
                     raise
@@ -167,7 +167,7 @@ class AuthService(Service):
     async def user_get(self, call: Call, message: bytes) -> Message:
         name = parsed(rpc_pb2.AuthUserGetRequest, message).name
         await self._replica.barrier(self._timeout)
-        access = self._gate.access(call)
+        access = self._authorizer.access(call)
         if access is not None:
             access.user(name)
         user = self._store.accounts.user(name)
@@ -183,7 +183,7 @@ class AuthService(Service):
     async def role_get(self, call: Call, message: bytes) -> Message:
         name = parsed(rpc_pb2.AuthRoleGetRequest, message).role
         await self._replica.barrier(self._timeout)
-        access = self._gate.access(call)
+        access = self._authorizer.access(call)
         if access is not None:
             access.role(name)
         role = self._store.accounts.role(name)

@@ -31,7 +31,7 @@ from oarlock.server.api.handlers import awaited, parsed
 from oarlock.server.api.ids import member_id
 from oarlock.server.api.service_base import Service, ServiceContext
 
-_LOOK_SECONDS = 0.02
+_POLL_SECONDS = 0.02
 
 
 class ChangeRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -74,7 +74,7 @@ class ClusterService(Service):
         if parsed(rpc_pb2.MemberListRequest, message).linearizable:
             await self._replica.barrier(self._limits.timeout)
         while self._addresses_are_missing():  # noqa: ASYNC110  # nothing tells when they are complete
-            await asyncio.sleep(_LOOK_SECONDS)
+            await asyncio.sleep(_POLL_SECONDS)
         return self._list(self._replica.configuration)
 
     def _addresses_are_missing(self) -> bool:
@@ -143,11 +143,8 @@ class ClusterService(Service):
             if not 0 <= priority <= PRIORITY_MAX:
                 text = f"priority {priority} is not in 0 … {PRIORITY_MAX}"
                 raise RpcError(StatusCode.INVALID_ARGUMENT, text)
-        if priorities:
-            after = await self._update(change, {key: {"priority": n} for key, n in priorities.items()})
-        else:
-            after = await self._make(change)
-        return self._list(after)
+        updates: dict[int, dict[str, object]] = {key: {"priority": n} for key, n in priorities.items()}
+        return self._list(await (self._update(change, updates) if updates else self._make(change)))
 
     async def _update(self, change: Change, updates: dict[int, dict[str, object]]) -> Configuration:
         """Apply a change that also updates some fields of members, preserving their other fields."""

@@ -24,8 +24,8 @@ from oarlock.server.kv.protobuf import field
 class ElectionService:
     """Serves `v3electionpb.Election` for one member: elections between clients."""
 
-    def __init__(self, lines: WaitQueues, headers: Headers) -> None:
-        self._lines = lines
+    def __init__(self, queues: WaitQueues, headers: Headers) -> None:
+        self._queues = queues
         self._headers = headers
 
     def register(self, server: Server) -> None:
@@ -37,14 +37,16 @@ class ElectionService:
 
     async def campaign(self, call: ServerStream, message: bytes) -> bytes:
         request = parsed(election_pb2.CampaignRequest, message)
-        place = await self._lines.stand(call, request.name, request.lease, request.value)
-        leader = election_pb2.LeaderKey(name=request.name, key=place.key, rev=place.token, lease=place.lease)
-        if place.value != request.value:
+        waiter = await self._queues.enqueue(call, request.name, request.lease, request.value)
+        leader = election_pb2.LeaderKey(
+            name=request.name, key=waiter.key, rev=waiter.token, lease=waiter.lease
+        )
+        if waiter.value != request.value:
             await self._proclaim(call, leader, request.value)
-        if not await self._lines.turn(call, request.name, place):
+        if not await self._queues.acquire(call, request.name, waiter):
             _refuse("election: not leader")
         response = election_pb2.CampaignResponse(leader=leader)
-        return self._headers.encode(place.revision) + response.SerializeToString()
+        return self._headers.encode(waiter.revision) + response.SerializeToString()
 
     async def proclaim(self, call: ServerStream, message: bytes) -> bytes:
         request = parsed(election_pb2.ProclaimRequest, message)
@@ -53,11 +55,11 @@ class ElectionService:
 
     async def _proclaim(self, call: ServerStream, leader: election_pb2.LeaderKey, value: bytes) -> int:
         """Set the leader's value. Returns the revision."""
-        lease_id = await self._lines.lease(call, leader.lease)
+        lease_id = await self._queues.lease(call, leader.lease)
         request = rpc_pb2.TxnRequest(compare=[created(leader.key, leader.rev)])
         put = rpc_pb2.PutRequest(key=leader.key, value=value, lease=lease_id)
         request.success.add().request_put.CopyFrom(put)
-        response = await self._lines.txn(call, request)
+        response = await self._queues.txn(call, request)
         if not response.succeeded:
             _refuse("election: not leader")
         return response.header.revision
@@ -66,14 +68,14 @@ class ElectionService:
         """Resign leadership. As in etcd, this also succeeds if the client is no longer the leader."""
         request = parsed(election_pb2.ResignRequest, message)
         _check_leader(request)
-        response = await self._lines.txn(call, leaving(request.leader.key, request.leader.rev))
+        response = await self._queues.txn(call, leaving(request.leader.key, request.leader.rev))
         return self._headers.encode(response.header.revision)
 
     async def leader(self, call: ServerStream, message: bytes) -> bytes:
-        found = await self._lines.first(call, parsed(election_pb2.LeaderRequest, message).name)
+        found = await self._queues.first(call, parsed(election_pb2.LeaderRequest, message).name)
         if not found.kvs:
             _refuse("election: no leader")
-        return self._told(found.header.revision, found.kvs[0].SerializeToString())
+        return self._encode_leader(found.header.revision, found.kvs[0].SerializeToString())
 
     async def observe(self, stream: ServerStream) -> None:
         """Stream the current leader and its value, and every later change to either.
@@ -81,30 +83,30 @@ class ElectionService:
         A short-lived leader or value may be skipped; the current one never is.
         """
         name = parsed(election_pb2.LeaderRequest, await stream.receive() or b"").name
-        await self._lines.first(stream, name)  # linearizable, so this member catches up first
+        await self._queues.first(stream, name)  # linearizable, so this member catches up first
         while True:
             with suppress(Compacted):  # retry the read
                 await while_served(stream, self._follow(stream, name))
 
     async def _follow(self, stream: ServerStream, name: bytes) -> None:
         """Report one leader: wait for it if there is none, and return when its key is deleted."""
-        found = await self._lines.first(stream, name, here=True)
+        found = await self._queues.first(stream, name, here=True)
         revision = found.header.revision
         if found.kvs:
             key, pair = found.kvs[0].key, found.kvs[0].SerializeToString()
         else:
             anybody = WatchFilter(name + b"/", name + b"0", deletes=False)
-            with Subscription(self._lines.hub, anybody, revision + 1) as candidates:
+            with Subscription(self._queues.hub, anybody, revision + 1) as candidates:
                 change = await anext(candidates)
             key, pair, revision = change.key, change.record, change.revision
-        await stream.send(self._told(revision, pair))
-        with Subscription(self._lines.hub, WatchFilter(key), revision + 1) as changes:
+        await stream.send(self._encode_leader(revision, pair))
+        with Subscription(self._queues.hub, WatchFilter(key), revision + 1) as changes:
             async for change in changes:
                 if change.deleted:
                     return
-                await stream.send(self._told(change.revision, change.record))
+                await stream.send(self._encode_leader(change.revision, change.record))
 
-    def _told(self, revision: int, pair: bytes) -> bytes:
+    def _encode_leader(self, revision: int, pair: bytes) -> bytes:
         """An encoded `LeaderResponse`."""
         return self._headers.encode(revision) + field(b"\x12", pair)
 

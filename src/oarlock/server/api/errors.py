@@ -29,7 +29,7 @@ LOST_WITH_LEADER: Status = (
     StatusCode.UNAVAILABLE,
     "etcdserver: request timed out, possibly due to previous leader failure",
 )
-ANSWER_TOO_LARGE: Status = (
+RESPONSE_TOO_LARGE: Status = (
     StatusCode.RESOURCE_EXHAUSTED,
     "etcdserver: the answer is too large: ask for less at a time",
 )
@@ -134,7 +134,7 @@ _TABLE: dict[type[BaseException], Status] = {
         "etcdserver: mvcc: required revision is a future revision",
     ),
     kv.NoSpace: NO_SPACE,
-    kv.TooManyKeys: ANSWER_TOO_LARGE,
+    kv.TooManyKeys: RESPONSE_TOO_LARGE,
     kv.Corrupt: CORRUPT,
     kv.Compacted: (StatusCode.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"),
     errors.NotLeader: NO_LEADER,

@@ -55,8 +55,8 @@ Request = TypeVar("Request")
 Result = TypeVar("Result", RangeResult, TxnResult)
 
 DECODED_BYTES = 64 << 10
-"""Requests up to this size keep their decoded form until they are applied. Larger ones are decoded again:
-that is cheap compared with copying them, and a request that waits for a quorum is not held in memory twice."""
+"""Requests up to this size stay decoded until they are applied. Larger ones are decoded again, which is cheap
+and avoids holding them in memory twice while they wait for a quorum."""
 SMALL_BYTES = 64 << 10
 """A key-value pair up to this size is returned immediately, bypassing the read scheduler."""
 TINY_BYTES = 1 << 10
@@ -75,7 +75,7 @@ class KvService(Service):
     def __init__(self, parts: ServiceContext) -> None:
         super().__init__(parts)
         self._admission = AdmissionControl(self._store, self._replica, self._limits.timeout)
-        self._turns = ReadScheduler()
+        self._scheduler = ReadScheduler()
         self._large = LargeReads(parts)
 
     def register(self, server: Server) -> None:
@@ -100,12 +100,12 @@ class KvService(Service):
                 return call.fail(*status_of(error))
         if len(message) > self._limits.request_bytes:
             return call.fail(*REQUEST_TOO_LARGE)
-        if not self._room.for_more(len(message)):
+        if not self._quota.for_more(len(message)):
             return call.fail(*NO_SPACE)
         decoded = request if len(message) <= DECODED_BYTES else None
         command = PUT + message
         if self._store.auth is not None:
-            command = self._gate.signed(call, command)
+            command = self._authorizer.signed(call, command)
         done = partial(self._put_done, call)
         if reads:  # may read a value as large as a request, so it counts as expensive
             return self._admission.propose(call, request, command, done, decoded)
@@ -125,9 +125,9 @@ class KvService(Service):
             return call.fail(*REQUEST_TOO_LARGE)
         if not request.key:
             return call.fail(StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided")
-        if not self._room.for_deletion():
+        if not self._quota.admits_delete():
             return call.fail(*NO_SPACE)
-        command = self._gate.signed(call, DELETE_RANGE + message)
+        command = self._authorizer.signed(call, DELETE_RANGE + message)
         self._admission.propose(call, request, command, partial(self._delete_done, call), request)
 
     def _delete_done(self, call: Call, result: Any, error: BaseException | None) -> None:
@@ -141,8 +141,8 @@ class KvService(Service):
         if get := plain_get(message):
             key, serializable = get
             if serializable:
-                return self._answer_get(call, key, None)
-            return self._replica.read_barrier(partial(self._answer_get, call, key), self._limits.timeout)
+                return self._serve_get(call, key, None)
+            return self._replica.read_barrier(partial(self._serve_get, call, key), self._limits.timeout)
         try:
             request = _RangeRequest(message)
         except DecodeError:
@@ -150,36 +150,38 @@ class KvService(Service):
         if not request.key:
             return call.fail(StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided")
         if request.serializable:
-            self._answer_range(call, request, None)
+            self._serve_range(call, request, None)
         else:
-            done = partial(self._answer_range, call, request)
+            done = partial(self._serve_range, call, request)
             self._replica.read_barrier(done, self._limits.timeout)
 
-    def _answer_get(self, call: Call, key: bytes, error: BaseException | None) -> None:
+    def _serve_get(self, call: Call, key: bytes, error: BaseException | None) -> None:
         if error is not None:
             return call.fail(*status_of(error))
-        if self._store.auth is not None and not self._gate.allows(call, lambda access: access.read(key)):
+        if self._store.auth is not None and not self._authorizer.allows(
+            call, lambda access: access.read(key)
+        ):
             return
         pair = self._store.get(key)
         if pair is None or len(pair) <= TINY_BYTES or (len(pair) <= SMALL_BYTES and call.writable):
             self._reply_get(call, pair)
-        elif self._turns.has_time(call):
-            self._turns.take(call, partial(self._reply_get, call, pair))
+        elif self._scheduler.has_time(call):
+            self._scheduler.take(call, partial(self._reply_get, call, pair))
         else:  # read it again later: queuing the values would use too much memory
-            self._answer_range(call, rpc_pb2.RangeRequest(key=key), None)
+            self._serve_range(call, rpc_pb2.RangeRequest(key=key), None)
 
     def _reply_get(self, call: Call, pair: bytes | None) -> None:
         head = self._headers.encode(self._store.revision)
         call.reply(encode_get(head, pair))
 
-    def _answer_range(self, call: Call, request: rpc_pb2.RangeRequest, error: BaseException | None) -> None:
+    def _serve_range(self, call: Call, request: rpc_pb2.RangeRequest, error: BaseException | None) -> None:
         if error is not None:
             return call.fail(*status_of(error))
         store = self._store
         read = partial(
             self._read, call, request, Access.range, store.range, store.range_in_thread, encode_range
         )
-        self._turns.take(call, read)
+        self._scheduler.take(call, read)
 
     def _read(
         self,
@@ -191,7 +193,7 @@ class KvService(Service):
         encode: Callable[[bytes, Result], bytes],
     ) -> None:
         """Read inline, or in a worker thread if the read would delay heartbeats and other clients."""
-        if self._store.auth is not None and not self._gate.allows(
+        if self._store.auth is not None and not self._authorizer.allows(
             call, lambda access: check(access, request)
         ):
             return
@@ -210,8 +212,8 @@ class KvService(Service):
         if get := plain_get_in_txn(message):
             key, serializable = get
             if serializable:
-                return self._answer_txn_get(call, key, None)
-            return self._replica.read_barrier(partial(self._answer_txn_get, call, key), self._limits.timeout)
+                return self._serve_txn_get(call, key, None)
+            return self._replica.read_barrier(partial(self._serve_txn_get, call, key), self._limits.timeout)
         try:
             request = decode_txn(message, self._limits.txn_operations)
         except DecodeError:
@@ -222,15 +224,15 @@ class KvService(Service):
         if kinds <= _READS:
             chosen = [*request.success, *request.failure]
             if chosen and all(wanted.serializable for wanted in chosen):
-                return self._answer_txn(call, request, None)
-            done = partial(self._answer_txn, call, request)
+                return self._serve_txn(call, request, None)
+            done = partial(self._serve_txn, call, request)
             return self._replica.read_barrier(done, self._limits.timeout)
         if len(message) > self._limits.request_bytes:
             return call.fail(*REQUEST_TOO_LARGE)
-        if Put in kinds and not self._room.for_more(len(message)):
+        if Put in kinds and not self._quota.for_more(len(message)):
             return call.fail(*NO_SPACE)
         decoded = request if len(message) <= DECODED_BYTES else None
-        command = self._gate.signed(call, TXN + message)
+        command = self._authorizer.signed(call, TXN + message)
         self._admission.propose(call, request, command, partial(self._txn_done, call), decoded)
 
     def _txn_done(self, call: Call, result: Any, error: BaseException | None) -> None:
@@ -239,7 +241,7 @@ class KvService(Service):
         else:
             call.fail(*status_of(failure(result, error)))
 
-    def _answer_txn_get(self, call: Call, key: bytes, error: BaseException | None) -> None:
+    def _serve_txn_get(self, call: Call, key: bytes, error: BaseException | None) -> None:
         """Serve a transaction that reads one key, with a fast path for small values."""
         store = self._store
         if error is None and store.auth is None:
@@ -248,9 +250,9 @@ class KvService(Service):
                 store.count_txn_get()
                 found = field(b"\x0a", encode_get(inner_head(store.revision), pair))
                 return call.reply(self._headers.encode(store.revision) + SUCCEEDED + field(b"\x1a", found))
-        self._answer_txn(call, Transaction((), [rpc_pb2.RangeRequest(key=key)], ()), error)
+        self._serve_txn(call, Transaction((), [rpc_pb2.RangeRequest(key=key)], ()), error)
 
-    def _answer_txn(self, call: Call, request: Transaction, error: BaseException | None) -> None:
+    def _serve_txn(self, call: Call, request: Transaction, error: BaseException | None) -> None:
         """Serve a read-only transaction."""
         if error is not None:
             return call.fail(*status_of(error))
@@ -258,4 +260,4 @@ class KvService(Service):
         read = partial(
             self._read, call, request, Access.txn, store.read_txn, store.read_txn_in_thread, encode_txn
         )
-        self._turns.take(call, read)
+        self._scheduler.take(call, read)

@@ -87,7 +87,7 @@ class LargeReads(Service):
         try:
             with self._keeping_history():
                 parts = await self._worker.run(call, work)
-                if not self._gate.allows(call, check):  # permissions may have changed during the read
+                if not self._authorizer.allows(call, check):  # permissions may have changed during the read
                     return
                 if len(parts) == 1 and isinstance(parts[0], bytes):
                     call.reply(parts[0])
@@ -103,7 +103,7 @@ class LargeReads(Service):
         """Yield the bytes of a response, releasing each part once it is sent."""
         while parts:
             if isinstance(parts[0], LazyPairs):
-                yield from map(encode_pairs, self._store.read_on(parts[0]))
+                yield from map(encode_pairs, self._store.load_lazily(parts[0]))
             else:
                 yield parts[0]
             del parts[0]
@@ -129,13 +129,13 @@ class LargeReads(Service):
                 read = partial(self._store.range_in_thread, request, ReadBudget(PART_BYTES, math.inf))
                 found = await self._worker.run(stream, read)
                 self._check(stream, request)  # permissions may have changed during the read
-                rest = chain.from_iterable(self._store.read_on(found.unread)) if found.unread else ()
+                rest = chain.from_iterable(self._store.load_lazily(found.unread)) if found.unread else ()
                 await self._send(stream, found, chain(found.kvs, rest))
         except OarlockError as error:
             raise RpcError(*status_of(error)) from None
 
     def _check(self, stream: ServerStream, request: rpc_pb2.RangeRequest) -> None:
-        access = self._gate.access(stream)
+        access = self._authorizer.access(stream)
         if access is not None:
             access.range(request)
 
@@ -145,9 +145,7 @@ class LargeReads(Service):
         for pair in pairs:
             if size >= PART_BYTES:
                 stream.write(field(b"\x0a", encode_pairs(part)))
-                if (
-                    found.unread
-                ):  # a fully loaded result counts against the client once queued
+                if found.unread:  # a fully loaded result counts against the client once queued
                     await stream.drain()
                 await asyncio.sleep(0)  # a fast reader must not starve the event loop
                 part, size = [], 0

@@ -29,8 +29,8 @@ from oarlock.server.api.service_base import Service, ServiceContext
 from oarlock.server.api.unlogged_renewals import (
     BATCH_MAX,
     EXPIRE_MAX,
-    LOOK_SECONDS,
     NO_LEASE,
+    POLL_SECONDS,
     STAMP_SECONDS,
     UnloggedRenewals,
 )
@@ -52,9 +52,9 @@ _log = logging.getLogger("oarlock.etcd")
 
 TTL_MAX = 9_000_000_000
 """The maximum TTL in seconds; as in etcd."""
-UNANSWERED_MAX = 10_000
+IN_FLIGHT_MAX = 10_000
 """Maximum keepalives in flight per stream. At the limit, the server stops reading from the stream."""
-GATHER_SECONDS = 0.005
+BATCH_SECONDS = 0.005
 """The batching window for renewals, which is too short for clients to notice."""
 TIMEOUT_SECONDS = 2.5
 """Timeout of a renewal. Short enough for a client with the minimum TTL to retry on another member, and
@@ -91,7 +91,7 @@ class LeaseService(Service):
 
     async def grant(self, call: ServerCall, message: bytes) -> rpc_pb2.LeaseGrantResponse:
         request = parsed(rpc_pb2.LeaseGrantRequest, message)
-        if not self._room.for_more(len(message)):
+        if not self._quota.for_more(len(message)):
             raise RpcError(*NO_SPACE)
         if request.TTL > TTL_MAX:
             raise RpcError(*LEASE_TTL_TOO_LARGE)
@@ -103,7 +103,9 @@ class LeaseService(Service):
 
     async def revoke(self, call: Call, message: bytes) -> Message:
         request = parsed(rpc_pb2.LeaseRevokeRequest, message)
-        result: DeleteResult = await self._submit(self._gate.signed(call, LEASE_REVOKE + message), request)
+        result: DeleteResult = await self._submit(
+            self._authorizer.signed(call, LEASE_REVOKE + message), request
+        )
         return rpc_pb2.LeaseRevokeResponse(header=self._headers.message(result.revision))
 
     async def _submit(self, command: bytes, request: Any) -> Any:
@@ -119,12 +121,12 @@ class LeaseService(Service):
         client.handler = asyncio.current_task()
         try:
             async for message in stream.messages():
-                client.unanswered += 1
+                client.in_flight += 1
                 self._renewals.add(parsed(rpc_pb2.LeaseKeepAliveRequest, message).ID, client.renewed)
                 await stream.drain()
-                if client.unanswered >= UNANSWERED_MAX:
-                    await client.all_answered()
-            await client.all_answered()
+                if client.in_flight >= IN_FLIGHT_MAX:
+                    await client.drained()
+            await client.drained()
         except asyncio.CancelledError:
             if client.problem is None:
                 raise
@@ -142,7 +144,7 @@ class LeaseService(Service):
                 return False
             client.request = message if len(message) <= _REQUEST_BYTES else None
         stream.begun = client
-        client.unanswered += 1
+        client.in_flight += 1
         self._renewals.add(client.requested_id, client.renewed)
         return True
 
@@ -158,7 +160,7 @@ class LeaseService(Service):
         now = await self._now()
         lease, keys = self._store.leases.get(request.ID), list[bytes]()
         if lease is not None and request.keys:
-            access = self._gate.access(call)
+            access = self._authorizer.access(call)
             if access is not None:
                 access.lease_keys(request.ID)
             keys = await self._in_thread(call, lambda leases: leases.keys(request.ID))
@@ -193,18 +195,18 @@ class LeaseService(Service):
         """Revoke expired leases while this member is the leader. Runs until cancelled."""
         if self._unlogged is not None:
             await self._unlogged.run()
-        replica, told_at = self._replica, 0
+        replica, stamped_at = self._replica, 0
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
             try:
                 while replica.leader_id == replica.node_id:
                     now = replica.cluster_time
                     due = self._store.leases.due(now, EXPIRE_MAX)
-                    if not due and (now - told_at < 1000 * STAMP_SECONDS or not self._store.leases.any()):
+                    if not due and (now - stamped_at < 1000 * STAMP_SECONDS or not self._store.leases.any()):
                         break
                     command = LEASE_EXPIRE + msgspec.msgpack.encode(Expire(tuple(due)))
                     await replica.submit(command, timeout=self._limits.timeout)
-                    told_at = now
+                    stamped_at = now
             except RequestError as error:
                 _log.debug("could not revoke the expired leases yet: %s", error)
 
@@ -226,7 +228,7 @@ class Renewals:
         waiting = self._waiting
         waiting.append((lease_id, on_done))
         if len(waiting) == 1:
-            asyncio.get_running_loop().call_later(GATHER_SECONDS, self._send, waiting)
+            asyncio.get_running_loop().call_later(BATCH_SECONDS, self._send, waiting)
         elif len(waiting) == BATCH_MAX:
             self._send(waiting)
 
@@ -283,7 +285,7 @@ class _Client:
         self.handler: asyncio.Task[Any] | None = None
         """The task that serves the stream, once there is one."""
         self._idle: asyncio.Future[None] | None = None
-        self.unanswered = 0
+        self.in_flight = 0
         self.request: bytes | None = None
         """The last request, cached with its `requested_id` because most clients renew only one lease."""
         self.requested_id = 0
@@ -293,7 +295,7 @@ class _Client:
         """The error that terminated the stream, if any."""
 
     def renewed(self, lease_id: int, ttl: int, outcome: LeaseResult | BaseException) -> None:
-        self.unanswered -= 1
+        self.in_flight -= 1
         if isinstance(outcome, LeaseResult):
             if lease_id != self._lease_id or ttl != self._ttl:
                 self._lease_id, self._ttl = lease_id, ttl
@@ -306,11 +308,11 @@ class _Client:
                 self._stream.start()
             else:
                 self.handler.cancel()
-        if not self.unanswered and self._idle is not None and not self._idle.done():
+        if not self.in_flight and self._idle is not None and not self._idle.done():
             self._idle.set_result(None)
 
-    async def all_answered(self) -> None:
-        while self.unanswered:
+    async def drained(self) -> None:
+        while self.in_flight:
             self._idle = asyncio.get_running_loop().create_future()
             await self._idle
 

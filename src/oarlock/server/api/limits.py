@@ -19,7 +19,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     it."""
     keep_revisions: int
     """Revisions to retain. Like `keep_seconds`, a form of etcd's --auto-compaction-retention."""
-    compare_seconds: float
+    corrupt_check_seconds: float
     """Seconds between corruption checks: etcd's --corrupt-check-time. 0 disables them."""
     lease_ttl_min: int
     """The minimum TTL in seconds, to which shorter TTLs are raised: 1.5 election timeouts, as in

@@ -78,14 +78,14 @@ class WaitQueues:
         self._leases = leases
 
     async def txn(self, call: ServerStream, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
-        return await _ask(call, self._kv.txn, request, rpc_pb2.TxnResponse)
+        return await _call(call, self._kv.txn, request, rpc_pb2.TxnResponse)
 
     async def range(self, call: ServerStream, request: _Range) -> rpc_pb2.RangeResponse:
-        return await _ask(call, self._kv.range, request, rpc_pb2.RangeResponse)
+        return await _call(call, self._kv.range, request, rpc_pb2.RangeResponse)
 
     async def delete(self, call: ServerStream, key: bytes) -> rpc_pb2.DeleteRangeResponse:
         request = rpc_pb2.DeleteRangeRequest(key=key)
-        return await _ask(call, self._kv.delete_range, request, rpc_pb2.DeleteRangeResponse)
+        return await _call(call, self._kv.delete_range, request, rpc_pb2.DeleteRangeResponse)
 
     async def lease(self, call: ServerStream, lease_id: int) -> int:
         """Return `lease_id`, or grant a new lease if it is 0."""
@@ -94,7 +94,7 @@ class WaitQueues:
         request = rpc_pb2.LeaseGrantRequest(TTL=SESSION_SECONDS)
         return (await self._leases.grant(call, request.SerializeToString())).ID
 
-    async def stand(self, call: ServerStream, name: bytes, lease_id: int, value: bytes = b"") -> Waiter:
+    async def enqueue(self, call: ServerStream, name: bytes, lease_id: int, value: bytes = b"") -> Waiter:
         """Join the queue. A client that is already queued with this lease keeps its position and value."""
         lease_id = await self.lease(call, lease_id)
         key = b"%b/%x" % (name, lease_id)
@@ -108,22 +108,22 @@ class WaitQueues:
         pair = response.responses[0].response_range.kvs[0]
         return Waiter(key, lease_id, pair.create_revision, pair.value, revision)
 
-    async def turn(self, call: ServerStream, name: bytes, place: Waiter) -> int:
-        """Wait until `place` is at the head of the queue. If the wait is interrupted, leave the queue.
+    async def acquire(self, call: ServerStream, name: bytes, waiter: Waiter) -> int:
+        """Wait until `waiter` is at the head of the queue. If the wait is interrupted, leave the queue.
 
         Returns:
             A revision at which it is the head, or 0 if its key was deleted, usually by lease expiry.
         """
         try:
-            return await self._wait(call, name, place)
+            return await self._wait(call, name, waiter)
         except BaseException:
-            self._leave(call, place)
+            self._leave(call, waiter)
             raise
 
-    async def _wait(self, call: ServerStream, name: bytes, place: Waiter) -> int:
+    async def _wait(self, call: ServerStream, name: bytes, waiter: Waiter) -> int:
         waited = False
         while True:
-            before = await self.range(call, _line(name, _Range.DESCEND, place.token - 1))
+            before = await self.range(call, _queue_range(name, _Range.DESCEND, waiter.token - 1))
             if not before.kvs:
                 break
             waited = True
@@ -131,16 +131,16 @@ class WaitQueues:
             with suppress(Compacted):  # retry the read
                 await while_served(call, self._deletion(before.kvs[0].key, before.header.revision + 1))
         if not waited:
-            return place.revision
-        mine = await self.range(call, _Range(key=place.key))
-        return mine.header.revision if [pair.create_revision for pair in mine.kvs] == [place.token] else 0
+            return waiter.revision
+        mine = await self.range(call, _Range(key=waiter.key))
+        return mine.header.revision if [pair.create_revision for pair in mine.kvs] == [waiter.token] else 0
 
-    def _leave(self, call: ServerStream, place: Waiter) -> None:
+    def _leave(self, call: ServerStream, waiter: Waiter) -> None:
         """Leave the queue without waiting for the result. On failure, the key expires with its lease."""
         inner = _InnerCall(call)
         inner.answer.add_done_callback(lambda answer: answer.exception())
         with suppress(RpcError):
-            self._kv.txn(inner, leaving(place.key, place.token).SerializeToString())
+            self._kv.txn(inner, leaving(waiter.key, waiter.token).SerializeToString())
 
     async def _deletion(self, key: bytes, revision: int) -> Change:
         """Wait until `key` is deleted, at `revision` or later."""
@@ -149,14 +149,14 @@ class WaitQueues:
 
     async def first(self, call: ServerStream, name: bytes, here: bool = False) -> rpc_pb2.RangeResponse:
         """The head of the queue, if any. With `here`, the read is serializable and may be stale."""
-        return await self.range(call, _line(name, _Range.ASCEND, here=here))
+        return await self.range(call, _queue_range(name, _Range.ASCEND, here=here))
 
 
 class LockService:
     """Serves `v3lockpb.Lock` for one member: locks between clients."""
 
-    def __init__(self, lines: WaitQueues, headers: Headers) -> None:
-        self._lines = lines
+    def __init__(self, queues: WaitQueues, headers: Headers) -> None:
+        self._queues = queues
         self._headers = headers
 
     def register(self, server: Server) -> None:
@@ -165,15 +165,15 @@ class LockService:
 
     async def lock(self, call: ServerStream, message: bytes) -> bytes:
         request = parsed(lock_pb2.LockRequest, message)
-        place = await self._lines.stand(call, request.name, request.lease)
-        revision = await self._lines.turn(call, request.name, place)
+        waiter = await self._queues.enqueue(call, request.name, request.lease)
+        revision = await self._queues.acquire(call, request.name, waiter)
         if not revision:
             raise RpcError(StatusCode.UNKNOWN, "mutex: session is expired")
-        return self._headers.encode(revision) + lock_pb2.LockResponse(key=place.key).SerializeToString()
+        return self._headers.encode(revision) + lock_pb2.LockResponse(key=waiter.key).SerializeToString()
 
     async def unlock(self, call: ServerStream, message: bytes) -> bytes:
         key = parsed(lock_pb2.UnlockRequest, message).key
-        response = await self._lines.delete(call, key)
+        response = await self._queues.delete(call, key)
         return self._headers.encode(response.header.revision)
 
 
@@ -189,7 +189,9 @@ def leaving(key: bytes, token: int) -> rpc_pb2.TxnRequest:
     return request
 
 
-def _line(name: bytes, order: _Range.SortOrder.ValueType, latest: int = 0, here: bool = True) -> _Range:
+def _queue_range(
+    name: bytes, order: _Range.SortOrder.ValueType, latest: int = 0, here: bool = True
+) -> _Range:
     """A request for the first queued key in `order`, created at `latest` or before (0: no bound)."""
     return _Range(
         key=name + b"/",
@@ -244,11 +246,10 @@ class _InnerCall:
 
     def __init__(self, outer: ServerCall) -> None:
         self._outer = outer
+        self.method, self.peer, self.deadline = outer.method, outer.peer, outer.deadline
+        self.certificate_name = outer.certificate_name
+        self.writable = True  # the receiver is in this process
         self.answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-
-    @property
-    def method(self) -> str:
-        return self._outer.method
 
     @property
     def metadata(self) -> Sequence[tuple[str, str | bytes]]:
@@ -258,25 +259,8 @@ class _InnerCall:
         return self._outer.header(name)
 
     @property
-    def peer(self) -> str:
-        return self._outer.peer
-
-    @property
-    def certificate_name(self) -> str:
-        return self._outer.certificate_name
-
-    @property
-    def deadline(self) -> float | None:
-        return self._outer.deadline
-
-    @property
     def cancelled(self) -> bool:
         return self.answer.cancelled()
-
-    @property
-    def writable(self) -> bool:
-        """Always true: the receiver is in this process."""
-        return True
 
     def reply(self, message: bytes) -> None:
         if not self.answer.done():
@@ -287,7 +271,7 @@ class _InnerCall:
             self.answer.set_exception(RpcError(code, message))
 
 
-async def _ask(
+async def _call(
     outer: ServerCall, handler: UnaryHandler, request: Message, response: type[Response]
 ) -> Response:
     """Call another service's `handler`, and return its response. Raises `RpcError`."""

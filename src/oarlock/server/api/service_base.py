@@ -19,12 +19,12 @@ class ServiceContext(NamedTuple):
     replica: ReplicaPort
     headers: Headers
     limits: Limits
-    room: Quota
-    gate: Authorizer
+    quota: Quota
+    authorizer: Authorizer
 
 
 class Service:
     """The base class of a member's etcd services."""
 
     def __init__(self, parts: ServiceContext) -> None:
-        self._store, self._replica, self._headers, self._limits, self._room, self._gate = parts
+        self._store, self._replica, self._headers, self._limits, self._quota, self._authorizer = parts

@@ -36,7 +36,7 @@ from oarlock.server.api.watching.hub import WatchHub
 from oarlock.server.api.watching.leadership import LeaderWatch
 from oarlock.server.kv import Store
 
-Upkeep = Callable[[], Coroutine[Any, Any, None]]
+BackgroundTasks = Callable[[], Coroutine[Any, Any, None]]
 
 
 class AuthSettings(msgspec.Struct, frozen=True):
@@ -58,15 +58,15 @@ def register_services(
     auth: AuthSettings,
     log: Disk | None = None,
     hub: WatchHub | None = None,
-    comparison: CorruptionCheck | None = None,
+    corruption_check: CorruptionCheck | None = None,
     store_check: StoreCheck | None = None,
-) -> Upkeep:
+) -> BackgroundTasks:
     """Serve the etcd v3 API of this member on `server`.
 
     Args:
         log: the storage of the replica's log; puts are rejected while it has no space.
         hub: delivers changes to watchers. Created if not given.
-        comparison: etcd's optional corruption check. Created if not given.
+        corruption_check: etcd's optional corruption check. Created if not given.
         store_check: the online consistency check; None disables it.
 
     Returns:
@@ -76,48 +76,52 @@ def register_services(
         UsageError: the token settings in `auth` are invalid.
     """
     hub = hub or WatchHub(store)
-    comparison = comparison or CorruptionCheck(store, replica, limits.compare_seconds, limits.timeout)
-    room = Quota(store, replica, limits.quota_bytes, limits.timeout, store if log is None else log)
-    gate = Authorizer(store, replica, Authenticator(_tokens(auth, store, replica, limits)), limits.timeout)
-    comparison.on_corrupt.append(gate.close_keys)
+    corruption_check = corruption_check or CorruptionCheck(
+        store, replica, limits.corrupt_check_seconds, limits.timeout
+    )
+    quota = Quota(store, replica, limits.quota_bytes, limits.timeout, store if log is None else log)
+    authorizer = Authorizer(
+        store, replica, Authenticator(_tokens(auth, store, replica, limits)), limits.timeout
+    )
+    corruption_check.on_corrupt.append(authorizer.close_keys)
     if store_check is not None:
-        store_check.healing.on_leave.append(gate.close_keys)
-    parts = ServiceContext(store, replica, Headers(replica), limits, room, gate)
+        store_check.handler.on_leave.append(authorizer.close_keys)
+    parts = ServiceContext(store, replica, Headers(replica), limits, quota, authorizer)
     kv, leases = KvService(parts), LeaseService(parts)
-    lines = WaitQueues(hub, kv, leases)
-    sweeper = SpaceReclaimer(store, room)
-    compaction = CompactionService(parts, sweeper)
+    queues = WaitQueues(hub, kv, leases)
+    reclaimer = SpaceReclaimer(store, quota)
+    compaction = CompactionService(parts, reclaimer)
     kv.register(server)
     leases.register(server)
     compaction.register(server)
     AuthService(parts, Passwords(auth.password_cost)).register(server)
     Backups(store, replica).register(server)
     ClusterService(parts).register(server)
-    ElectionService(lines, parts.headers).register(server)
-    LockService(lines, parts.headers).register(server)
+    ElectionService(queues, parts.headers).register(server)
+    LockService(queues, parts.headers).register(server)
     MaintenanceService(parts).register(server)
-    WatchService(hub, parts.headers, limits, gate).register(server)
-    server.put_in_front(gate.unary, gate.stream)
-    server.admit = gate.admit
+    WatchService(hub, parts.headers, limits, authorizer).register(server)
+    server.put_in_front(authorizer.unary, authorizer.stream)
+    server.admit = authorizer.admit
     LeaderWatch(replica, limits.leaderless).register(server)
     HealthService().register(server)  # registered after the interceptors: probes are anonymous
 
-    async def upkeep() -> None:
-        async with asyncio.TaskGroup() as chores:
-            chores.create_task(room.watch())
-            chores.create_task(sweeper.run())
-            chores.create_task(comparison.look())
+    async def background() -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(quota.watch())
+            tasks.create_task(reclaimer.run())
+            tasks.create_task(corruption_check.look())
             if store_check is not None:
-                chores.create_task(store_check.run())
-            if limits.compare_seconds:
-                chores.create_task(comparison.tell())
-            chores.create_task(leases.expire())
+                tasks.create_task(store_check.run())
+            if limits.corrupt_check_seconds:
+                tasks.create_task(corruption_check.tell())
+            tasks.create_task(leases.expire())
             if limits.keep_seconds:
-                chores.create_task(compaction.keep_period())
+                tasks.create_task(compaction.keep_period())
             if limits.keep_revisions:
-                chores.create_task(compaction.keep_revisions())
+                tasks.create_task(compaction.keep_revisions())
 
-    return upkeep
+    return background
 
 
 def _tokens(auth: AuthSettings, store: Store, replica: ReplicaPort, limits: Limits) -> TokenKind:

@@ -35,7 +35,7 @@ from oarlock.server.kv.lease_table import BEGINNING, Lease
 
 _log = logging.getLogger("oarlock.etcd")
 
-LOOK_SECONDS = 0.25
+POLL_SECONDS = 0.25
 """Poll interval for expired leases, and thus how long a lease may outlive its TTL."""
 EXPIRE_MAX = 200
 """Expired leases in one command: about 5 ms of work for each member."""
@@ -74,7 +74,7 @@ class UnloggedRenewals:
         """Leases that an `Expire` command in flight may revoke."""
         self._all_logged = False
         """Whether the log has every deadline."""
-        self._timetable: list[tuple[int, int]] = []
+        self._expiry_heap: list[tuple[int, int]] = []
         """A heap of (earliest possible expiry, lease ID). Leases that are not in it have not yet come due in
         the store's `due` table."""
         self._filed = BEGINNING
@@ -121,7 +121,7 @@ class UnloggedRenewals:
                 ttls[position] = None
             elif ttls[position]:
                 if lease_id not in renewed and (lease := leases.get(lease_id)) is not None:
-                    heappush(self._timetable, (lease.deadline, lease_id))
+                    heappush(self._expiry_heap, (lease.deadline, lease_id))
                 renewed[lease_id] = now
         return ttls
 
@@ -134,14 +134,14 @@ class UnloggedRenewals:
     async def run(self) -> None:
         """Revoke expired leases while this member is the leader. Runs until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
             try:
                 if self._replica.leader_id == self._replica.node_id:
-                    await self._look(self._replica.term)
+                    await self._poll(self._replica.term)
             except RequestError as error:
                 _log.debug("could not revoke the expired leases yet: %s", error)
 
-    async def _look(self, term: int) -> None:
+    async def _poll(self, term: int) -> None:
         if term != self._term:
             self._begin(term, await self._now(term))
         if not self._all_logged and not self._replica.all_renew_unlogged:
@@ -162,7 +162,7 @@ class UnloggedRenewals:
         """Reset the state for a new term, whose first logged time is `now`."""
         self._term, self._since = term, now
         self._renewed, self._ending, self._all_logged = {}, frozenset(), False
-        self._timetable, self._filed = [], BEGINNING
+        self._expiry_heap, self._filed = [], BEGINNING
 
     def _deadline(self, lease: Lease) -> int:
         """A lease's deadline on the leader, including renewals in memory."""
@@ -174,7 +174,7 @@ class UnloggedRenewals:
 
     def _expired(self, time: int, at_most: int) -> list[int]:
         """Leases that have expired at `time`. They stay in the heap until they are revoked."""
-        leases, timetable = self._store.leases, self._timetable
+        leases, timetable = self._store.leases, self._expiry_heap
         expired: list[int] = []
         while timetable and timetable[0][0] <= time and len(expired) < at_most:
             _, lease_id = heappop(timetable)
@@ -196,7 +196,7 @@ class UnloggedRenewals:
         result = await self._log(LEASE_KEEP_ALIVE, KeepAlive((NO_LEASE,)), term)
         self._logged_at = result.time
         for place in self._store.leases.filed(self._filed, result.time, BATCH_MAX):
-            heappush(self._timetable, place)
+            heappush(self._expiry_heap, place)
             self._filed = place
         return result.time
 

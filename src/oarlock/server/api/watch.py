@@ -17,8 +17,9 @@ from oarlock.server.api.header import Headers
 from oarlock.server.api.limits import Limits
 from oarlock.server.api.watching.events import Batch
 from oarlock.server.api.watching.hub import WatchHub
-from oarlock.server.api.watching.watcher_group import NO_END, Watcher, WatchFilter
+from oarlock.server.api.watching.watcher_group import Watcher, WatchFilter
 from oarlock.server.kv.protobuf import varint
+from oarlock.server.kv.scan import NO_END
 
 DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
 EMPTY_RANGE = "mvcc: watcher range is empty"
@@ -45,9 +46,9 @@ _Filter = rpc_pb2.WatchCreateRequest.FilterType
 class WatchService:
     """Serves `etcdserverpb.Watch` for one member: streams of changes to keys."""
 
-    def __init__(self, hub: WatchHub, headers: Headers, limits: Limits, gate: Authorizer) -> None:
+    def __init__(self, hub: WatchHub, headers: Headers, limits: Limits, authorizer: Authorizer) -> None:
         self.hub = hub
-        self.gate = gate
+        self.authorizer = authorizer
         self.headers = headers
         self.limits = limits
         self.held = 0
@@ -132,7 +133,7 @@ class _Client:
             self._cancel(request.cancel_request.watch_id)
         elif kind == "progress_request":
             self._progress_due = True
-            self._tell_progress()
+            self._send_progress()
 
     def respond(self, revision: int, response: rpc_pb2.WatchResponse) -> None:
         response.header.CopyFrom(self.headers.message(revision))
@@ -163,7 +164,7 @@ class _Client:
         refused = _Response(watch_id=ALL_WATCHES, created=True, canceled=True)
         if request.start_revision < 0:
             refused.cancel_reason = COMPACTED
-        elif denial := self._service.gate.denial(self.stream, interest.key, interest.range_end):
+        elif denial := self._service.authorizer.denial(self.stream, interest.key, interest.range_end):
             refused.cancel_reason = denial
         else:
             refused.cancel_reason = self._refusal(request.watch_id, interest)
@@ -202,13 +203,13 @@ class _Client:
 
     # ---- Progress
 
-    def _tell_progress(self) -> None:
+    def _send_progress(self) -> None:
         """Respond to a progress request once all watches of the stream are synced.
 
         As in etcd, there is no response if a watch starts at a future revision: its client would resume too
         early.
         """
-        if self._progress_due and not self._hub.is_behind(self):
+        if self._progress_due and not self._hub.has_unsynced(self):
             self._progress_due = False
             revision = self._hub.revision
             if all(watch.next_revision <= revision + 1 for watch in self._watches.values()):
@@ -222,7 +223,7 @@ class _Client:
         self._schedule_notices()
         for watch in self._watches.values():
             if watch.progress_notify:
-                if watch.quiet and self.writable and self._hub.is_told(watch):
+                if watch.quiet and self.writable and self._hub.is_synced(watch):
                     self.respond(self._hub.revision, _Response(watch_id=watch.id))
                 watch.quiet = True
 
@@ -236,7 +237,7 @@ class _Client:
         await self.stream.drain()
 
     def caught_up(self) -> None:
-        self._tell_progress()
+        self._send_progress()
 
     def broken(self, error: Exception) -> None:
         self._progress_due = False
@@ -247,11 +248,11 @@ class _Client:
 def _fragments(events: list[bytes], size: int) -> list[tuple[bytes, bool]]:
     """Group `events` into fragments of up to `size` bytes or one event. Return (fragment, is last) pairs."""
     parts: list[list[bytes]] = [[]]
-    room = size
+    left = size
     for event in events:
-        if parts[-1] and len(event) > room:
+        if parts[-1] and len(event) > left:
             parts.append([])
-            room = size
+            left = size
         parts[-1].append(event)
-        room -= len(event)
+        left -= len(event)
     return [(b"".join(part), part is parts[-1]) for part in parts]

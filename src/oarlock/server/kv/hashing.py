@@ -54,7 +54,7 @@ class Hasher:
         self._next = revision_key(0, 0)
         self._visible_at = newest_at(revision)
 
-    def read_on(self, txn: lmdb.Transaction[bytes], tables: Tables) -> bool:
+    def step(self, txn: lmdb.Transaction[bytes], tables: Tables) -> bool:
         """Hash the next chunk. Return whether more remain."""
         begins = self._next == revision_key(0, 0)
         if begins and self.compacted > 0 and not self._any_key(txn, tables):

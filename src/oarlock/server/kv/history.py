@@ -1,7 +1,7 @@
 """The key changes that watchers receive, as records of the `revisions` table.
 
-`News` is a list of such records in revision order. Synced watchers receive changes as they are applied;
-unsynced watchers read them from the table.
+`ChangeRecords` is a list of such records in revision order. Synced watchers receive changes as they are
+applied; unsynced watchers read them from the table.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Protocol
 
 from oarlock.server.kv.records import DELETION_TAG, key_span
 
-News = list[tuple[bytes, bytes]]
+ChangeRecords = list[tuple[bytes, bytes]]
 """(Key in `revisions`, encoded `KeyValue`) of each change. A revision is never split."""
 
 revision_of = struct.Struct(">Q").unpack_from
@@ -24,7 +24,7 @@ class Observer(Protocol):
     The methods are called on the event loop's thread.
     """
 
-    def changed(self, news: News) -> None:
+    def changed(self, changes: ChangeRecords) -> None:
         """Called after a batch is applied, with its changes."""
 
     def replaced(self) -> None:

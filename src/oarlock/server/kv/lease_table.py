@@ -39,9 +39,9 @@ _record = struct.Struct(">QQQ")
 _due = struct.Struct(">Qq")
 
 
-Place = tuple[int, int]
+DueEntry = tuple[int, int]
 """An entry in `due`: when to check a lease, and its ID."""
-BEGINNING: Place = (0, 0)
+BEGINNING: DueEntry = (0, 0)
 
 
 class Lease(msgspec.Struct, frozen=True, gc=False):
@@ -110,9 +110,9 @@ class Leases:
         """Leases to check at `time`: they have expired, or may have been renewed."""
         return [lease_id for _, lease_id in self.filed(BEGINNING, time, at_most)]
 
-    def filed(self, after: Place, time: int, at_most: int) -> list[Place]:
+    def filed(self, after: DueEntry, time: int, at_most: int) -> list[DueEntry]:
         """The entries in `due` after `after`, up to `time`."""
-        found: list[Place] = []
+        found: list[DueEntry] = []
         with self._txn.cursor(self._due) as cursor:
             if not cursor.set_range(_due.pack(*after)):
                 return found
@@ -153,7 +153,7 @@ class Leases:
             ttls.append(ttl)
         return ttls
 
-    def refile(self, lease_id: int) -> None:
+    def reschedule(self, lease_id: int) -> None:
         """Move a renewed lease's entry in `due` to its current deadline."""
         ttl, deadline, filed = _record.unpack(self._found(lease_id))
         self._txn.delete(_due.pack(filed, lease_id), db=self._due)

@@ -16,7 +16,6 @@ from oarlock.server.kv.errors import InvalidSortOption, KeyNotProvided
 from oarlock.server.kv.results import RangeResult
 from oarlock.server.kv.scan import Index, TooManyKeys
 
-_KeyValue = kv_pb2.KeyValue
 _decode = kv_pb2.KeyValue.FromString
 _Request = rpc_pb2.RangeRequest
 
@@ -47,7 +46,7 @@ def read(
     revision: int,
     at_most: int = 0,
     bytes_max: int = 0,
-    answer_max: int = 0,
+    response_max: int = 0,
     budget: ReadBudget | None = None,
 ) -> RangeResult:
     """Serve `request` from `index`.
@@ -56,7 +55,7 @@ def read(
         revision: the store's current revision. The caller has checked the requested revision against it.
         at_most: maximum number of keys in the range; 0: no limit.
         bytes_max: maximum size of the pairs that are read; 0: no limit.
-        answer_max: maximum size of the pairs that are returned in memory; 0: no limit.
+        response_max: maximum size of the pairs that are returned in memory; 0: no limit.
         budget: allows key-value pairs to be loaded lazily, unless the request is keys-only or sorts by value.
             If the request has a limit, a result that exceeds the budget is truncated.
 
@@ -67,7 +66,7 @@ def read(
     key = request.key
     if key and request.ByteSize() == len(key) + 2 and budget is None:  # most reads have only a key
         found = index.current(key)
-        kvs = [] if found is None else index.records((found,), bytes_max or answer_max)
+        kvs = [] if found is None else index.records((found,), bytes_max or response_max)
         return RangeResult(revision, kvs, False, len(kvs))
     check_range(request)
     at = request.revision if 0 < request.revision < revision else 0
@@ -88,7 +87,7 @@ def read(
         entries = entries[: limit + 1]
     if budget is not None and not request.keys_only and request.sort_target != _Request.VALUE:
         if filtered or ordered:
-            pairs = _decode_kept(request, map(index.record, entries), filtered, answer_max, bare=True)
+            pairs = _decode_kept(request, map(index.record, entries), filtered, response_max, bare=True)
             _sort(request, pairs)
             entries = [entry for pair in pairs for entry in index.find(pair.key, b"", at)]
         wanted = entries[:limit] if limit > 0 else entries
@@ -100,7 +99,7 @@ def read(
         # The range may cover the whole store, so only the matching records stay in memory.
         records = index.records(entries, bytes_max) if bytes_max else map(index.record, entries)
         bare = request.keys_only and request.sort_target != _Request.VALUE
-        pairs = _decode_kept(request, records, filtered, answer_max, bare=bare)
+        pairs = _decode_kept(request, records, filtered, response_max, bare=bare)
         if ordered:
             _sort(request, pairs)
         if request.keys_only:
@@ -108,7 +107,7 @@ def read(
                 pair.value = b""
         kvs = [pair.SerializeToString() for pair in pairs]
     else:
-        kvs = index.records(entries, bytes_max or answer_max)
+        kvs = index.records(entries, bytes_max or response_max)
     more = 0 < limit < len(kvs)
     return RangeResult(revision, kvs[:limit] if more else kvs, more, count)
 

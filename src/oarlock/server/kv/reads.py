@@ -27,7 +27,7 @@ from oarlock.server.kv.corruption import DAMAGE
 from oarlock.server.kv.errors import Compacted, FutureRevision, StoreDamaged
 from oarlock.server.kv.file.mapped_file import MappedFile
 from oarlock.server.kv.hashing import Hasher
-from oarlock.server.kv.history import News
+from oarlock.server.kv.history import ChangeRecords
 from oarlock.server.kv.lease_table import Leases
 from oarlock.server.kv.records import ENTRY_SIZE
 from oarlock.server.kv.requests import Transaction
@@ -35,14 +35,14 @@ from oarlock.server.kv.results import HistoryHash, LazyPairs, RangeResult, TxnRe
 from oarlock.server.kv.scan import Index
 from oarlock.server.kv.slices import LACKS_REVISIONS, Slice, hash_slice
 
-ANSWERS_BYTES_MAX = 256 << 20
+RESPONSE_BYTES_MAX = 256 << 20
 """Limit on the key-value bytes that one read holds in memory; encoding and sending takes four times as much.
 Also the limit for one batch of commands (twice that of a single command), because a batch may have thousands
 of commands, for example during log replay, and no member may run out of memory."""
 PIECE_BYTES = 256 << 10
-"""Bytes that `read_on` yields at a time, plus the key-value pair that crosses this limit."""
+"""Bytes that `load_lazily` yields at a time, plus the key-value pair that crosses this limit."""
 PIECE_PAIRS = 1_000
-"""Maximum key-value pairs that `read_on` yields at a time, which takes about a millisecond."""
+"""Maximum key-value pairs that `load_lazily` yields at a time, which takes about a millisecond."""
 
 Result = TypeVar("Result")
 P = ParamSpec("P")
@@ -74,7 +74,7 @@ class ReadableFile(MappedFile):
         super().__init__(path)
         self.on_damage: Callable[[Exception], None] = lambda error: None
         """Called, in any thread, with an error that indicates corruption."""
-        self.unremovable = ""
+        self.removal_error = ""
         """The corruption error that blocks the removal of compacted history, if any."""
         self._kept: list[int] = []
         """The `compact_revision` at the start of each read that pins history."""
@@ -105,7 +105,7 @@ class ReadableFile(MappedFile):
         """Metrics hook: called when `get` has served a transaction."""
 
     @_reports_damage
-    def history(self, start: int, stop: int, count: int, size: int) -> tuple[News, int]:
+    def history(self, start: int, stop: int, count: int, size: int) -> tuple[ChangeRecords, int]:
         """The changes from revision `start`, which must not be below `compact_revision`, to `stop`.
 
         See `Index.history`.
@@ -115,7 +115,7 @@ class ReadableFile(MappedFile):
     @_reports_damage
     def history_of(
         self, keys: Iterable[bytes], start: int, stop: int, count: int, size: int
-    ) -> tuple[News, int]:
+    ) -> tuple[ChangeRecords, int]:
         """Like `history`, for the given keys only."""
         return self._current_view().history_of(keys, start, stop, count, size)
 
@@ -136,9 +136,9 @@ class ReadableFile(MappedFile):
         """
         with self._view_in_thread() as (index, revision, _):
             self._check_revision(request.revision)
-            return ranges.read(index, request, revision, answer_max=ANSWERS_BYTES_MAX, budget=budget)
+            return ranges.read(index, request, revision, response_max=RESPONSE_BYTES_MAX, budget=budget)
 
-    def read_on(self, unread: LazyPairs) -> Iterator[list[bytes]]:
+    def load_lazily(self, unread: LazyPairs) -> Iterator[list[bytes]]:
         """Yield the rest of a large result, in chunks. The store may change in between.
 
         Raises:
@@ -209,7 +209,9 @@ class ReadableFile(MappedFile):
             TooManyKeys: the result is too large for any response.
         """
         with self._view_in_thread() as (index, revision, compacted):
-            return txns.read(index, request, revision, compacted, answer_max=ANSWERS_BYTES_MAX, budget=budget)
+            return txns.read(
+                index, request, revision, compacted, response_max=RESPONSE_BYTES_MAX, budget=budget
+            )
 
     @property
     def accounts(self) -> Accounts:
@@ -260,7 +262,7 @@ class ReadableFile(MappedFile):
                         if 0 < revision <= compacted:
                             raise Compacted(revision, compacted)
                         began, hasher = current, Hasher(max(revision, 0) if revision else current, compacted)
-                    if not hasher.read_on(txn, self._tables):
+                    if not hasher.step(txn, self._tables):
                         return HistoryHash(hasher.value, began, compacted)
 
     def hash_slice(self, part: Slice) -> tuple[Slice, bytes, Slice | None] | None:
@@ -279,8 +281,8 @@ class ReadableFile(MappedFile):
                     part = replace(part, applied=applied, revision=revision, compacted=compacted)
                 if applied < part.applied or compacted != part.compacted:
                     return None
-                if self.unremovable:
-                    raise StoreDamaged(self.unremovable)  # otherwise, the stores would never be compared
+                if self.removal_error:
+                    raise StoreDamaged(self.removal_error)  # otherwise, the stores would never be compared
                 if applied != part.applied and not part.table.has_history:
                     return None
                 if compaction.is_due(txn, self._tables, compacted):

@@ -90,7 +90,7 @@ class HashReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     @classmethod
     def of_member(cls, held: HistoryHash, member: int, *, asks: bool = False) -> HashReport:
         """A report that 0.1 members ignore, because they never reach its revision."""
-        return cls(0, (1 << 63) - 1, -1, member, held, asks)
+        return cls(0, (1 << 63) - 1, -1, member, held, asks)  # compat: 0.1
 
 
 class LazyPairs(msgspec.Struct, frozen=True, gc=False):
@@ -132,7 +132,7 @@ class TxnResult(msgspec.Struct, frozen=True):
     """One result for each operation of the chosen branch: of a put, a deletion, a range or a transaction."""
 
 
-def answer_bytes(result: Any) -> int:
+def response_bytes(result: Any) -> int:
     """Total size of the key-value pairs in the result of one command."""
     kind = type(result)
     if kind is PutResult:
@@ -140,7 +140,7 @@ def answer_bytes(result: Any) -> int:
     if kind is TxnResult:
         size = 0
         for each in result.results:
-            size += answer_bytes(each)
+            size += response_bytes(each)
         return size
     if kind is RangeResult:
         return sum(map(len, result.kvs))

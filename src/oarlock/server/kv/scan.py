@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from oarlock.server.kv.errors import StoreDamaged
-from oarlock.server.kv.history import News, revision_of
+from oarlock.server.kv.history import ChangeRecords, revision_of
 from oarlock.server.kv.records import (
     LONG_PREFIX,
     MAX_STORED_KEY,
@@ -96,14 +96,14 @@ class Index:
             raise StoreDamaged(_LACKS_RECORD)
         return found  # type: ignore[return-value]
 
-    def history(self, start: int, stop: int, count: int, size: int) -> tuple[News, int]:
+    def history(self, start: int, stop: int, count: int, size: int) -> tuple[ChangeRecords, int]:
         """The changes from revision `start` to `stop`, and the last revision that they include.
 
         Args:
             count: stop after the revision that reaches this number of records.
             size: likewise, for this number of bytes.
         """
-        news: News = []
+        records: ChangeRecords = []
         end = revision_key(stop + 1, 0)
         with self.txn.cursor(self._revisions) as cursor:
             if cursor.set_range(revision_key(start, 0)):
@@ -111,15 +111,15 @@ class Index:
                     revision = item[0]
                     if revision >= end:
                         break
-                    if (len(news) >= count or size <= 0) and revision[:8] != news[-1][0][:8]:
-                        return news, revision_of(news[-1][0])[0]
-                    news.append(item)
+                    if (len(records) >= count or size <= 0) and revision[:8] != records[-1][0][:8]:
+                        return records, revision_of(records[-1][0])[0]
+                    records.append(item)
                     size -= len(item[1])
-        return news, stop
+        return records, stop
 
     def history_of(
         self, keys: Iterable[bytes], start: int, stop: int, count: int, size: int
-    ) -> tuple[News, int]:
+    ) -> tuple[ChangeRecords, int]:
         """Like `history`, for the given keys only.
 
         The index finds the changes directly, however old they are.
@@ -131,17 +131,17 @@ class Index:
                 if len(changes) == count:
                     stop = min(stop, unpack_revision(changes[-1])[0])
                 found += changes
-        news: News = []
+        records: ChangeRecords = []
         for revision in sorted(found):
             main = unpack_revision(revision)[0]
             if main > stop:
                 break
-            if (len(news) >= count or size <= 0) and revision[:8] != news[-1][0][:8]:
-                return news, revision_of(news[-1][0])[0]
+            if (len(records) >= count or size <= 0) and revision[:8] != records[-1][0][:8]:
+                return records, revision_of(records[-1][0])[0]
             record = self.txn.get(revision, b"", self._revisions)
-            news.append((revision, record))
+            records.append((revision, record))
             size -= len(record)
-        return news, stop
+        return records, stop
 
     @staticmethod
     def _since(cursor: lmdb.Cursor[bytes], stored: bytes, start: int) -> Iterator[bytes]:

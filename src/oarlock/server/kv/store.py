@@ -37,18 +37,18 @@ from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.kv.file import environment
 from oarlock.server.kv.file.defragmentation import ResumePoint, defragment
 from oarlock.server.kv.file.environment import DATA_FILE, INITIAL_MAP_BYTES, LOCK_FILE
-from oarlock.server.kv.file.shrinking import ROOM, Rewrite, shrink
+from oarlock.server.kv.file.shrinking import SIZE_FACTOR, Rewrite, shrink
 from oarlock.server.kv.file.snapshot import StagedStore, prepare, staging_directory
 from oarlock.server.kv.history import Observer
 from oarlock.server.kv.lease_table import Leases
-from oarlock.server.kv.reads import ANSWERS_BYTES_MAX, ReadableFile
-from oarlock.server.kv.results import HashReport, PutResult, answer_bytes
+from oarlock.server.kv.reads import RESPONSE_BYTES_MAX, ReadableFile
+from oarlock.server.kv.results import HashReport, PutResult, response_bytes
 from oarlock.server.kv.scan import TooManyKeys
 from oarlock.server.kv.slices import Slice, hash_slice
 
 REMOVAL_STEP = 200
 """Records visited in one step of a removal."""
-KEYS_AT_ONCE = 10_000
+INLINE_KEYS_MAX = 10_000
 """Keys that one batch may visit on the event loop, at 1 to 3 µs each. A larger batch runs in a worker
 thread."""
 _REWRITTEN = "defragmented"
@@ -81,18 +81,18 @@ class Store(ReadableFile):
         """Notified of every change, if set."""
         self.on_compacted: Callable[[], None] = lambda: None
         """Called when `removal_due` is set."""
-        self.on_compare: Callable[[HashReport, int], None] = lambda said, time: None
+        self.on_compare: Callable[[HashReport, int], None] = lambda report, time: None
         """Called with a member's hash report and its cluster time."""
         self.on_disk: Callable[[int, bool], None] = lambda member, full: None
         """Called when a member has reported whether its disk is full."""
         self.failed_entry = 0
         """The index of the command that raised an exception in the latest batch; 0 if none did."""
-        self.keys_at_once = KEYS_AT_ONCE
+        self.keys_at_once = INLINE_KEYS_MAX
         """Tests lower this limit."""
         self._prepared: StagedStore | None = None
         self._rewrite: Rewrite | None = None
         self._attach(env)
-        self._read_in(0)  # the page cache is cold after a reboot
+        self._prefetch(0)  # the page cache is cold after a reboot
 
     @classmethod
     def open(cls, path: Path | str, *, map_bytes: int = INITIAL_MAP_BYTES) -> Self:
@@ -168,7 +168,7 @@ class Store(ReadableFile):
         elif applied_index == self.applied_index:
             return []
         if self._rewrite is not None:
-            raise TakesLong(partial(self._apply_beside, commands, applied_index))
+            raise TakesLong(partial(self._apply_in_thread, commands, applied_index))
         try:
             results, writer = self._transact(lambda: self._write(commands, applied_index, self.keys_at_once))
         except TooManyKeys:
@@ -176,16 +176,14 @@ class Store(ReadableFile):
         else:
             self._applied(writer, applied_index)
             return results
-        raise TakesLong(partial(self._apply_beside, commands, applied_index))
+        raise TakesLong(partial(self._apply_in_thread, commands, applied_index))
 
-    async def _apply_beside(
+    async def _apply_in_thread(
         self, commands: Sequence[Command], applied_index: int, in_thread: InThread
     ) -> list[Any]:
-        def work() -> tuple[list[Any], Writer]:
-            return self._write(commands, applied_index, None)
-
+        work = partial(self._write, commands, applied_index, None)
         await self.rewritten()
-        results, writer = await self._transact_beside(work, in_thread)
+        results, writer = await self._transact_in_thread(work, in_thread)
         self._applied(writer, applied_index)
         return results
 
@@ -200,13 +198,13 @@ class Store(ReadableFile):
             self.compact_revision = writer.compacted
             self.removal_due = True
             self.on_compacted()
-        for said, time in writer.statements:
-            self.on_compare(said, time)
+        for report, time in writer.hash_reports:
+            self.on_compare(report, time)
         for member, full in writer.disks:
             self.on_disk(member, full)
         if self.observer is not None and changed:
-            if writer.news:
-                self.observer.changed(writer.news)
+            if writer.changes:
+                self.observer.changed(writer.changes)
             else:
                 self.observer.replaced()  # the observer was added while a worker thread applied the batch
 
@@ -220,11 +218,11 @@ class Store(ReadableFile):
             DiskFull, DiskFailure, StoreDamaged: as for `apply`.
         """
         needed = any(compacted < self.compact_revision for compacted in self._kept)
-        if self.removal_due and not self._in_use_elsewhere and not needed:
+        if self.removal_due and not self._maintenance_blocked and not needed:
             try:
                 self.removal_due = self._transact(lambda: self._remove(at_most))
             except StoreDamaged as error:
-                self.unremovable = str(error)
+                self.removal_error = str(error)
                 self.on_damage(error)
                 raise
         return self.removal_due
@@ -238,7 +236,7 @@ class Store(ReadableFile):
 
         Timing and errors are as for `remove_compacted`.
         """
-        if self._in_use_elsewhere:
+        if self._maintenance_blocked:
             return place
         return self._transact(lambda: self._defragment(place, at_most))
 
@@ -253,12 +251,12 @@ class Store(ReadableFile):
             DiskFull: there is no space for the copy.
             StorageError: the copy failed for another reason.
         """
-        while self._in_use_elsewhere:  # noqa: ASYNC110 - copies end in other threads
+        while self._maintenance_blocked:  # noqa: ASYNC110 - copies end in other threads
             await asyncio.sleep(_WAIT_SECONDS)
         if self._closed:
             raise StorageError(f"{self.path}: the key-value store is closed")
         try:
-            size = max(self._map_bytes, int(self.in_use * ROOM))
+            size = max(self._map_bytes, int(self.in_use * SIZE_FACTOR))
             if environment.free_bytes(self.path) < size + 3 * self._headroom():
                 raise DiskFull(f"{self.path}: no space for a copy of {size >> 20} MiB")
             self._rewrite = rewrite = Rewrite(self._env, self.path / _REWRITTEN, size)
@@ -308,11 +306,11 @@ class Store(ReadableFile):
                 self.compact_revision,
                 self.alarms,
                 self.auth,
-                self._make_room,
+                self._reserve,
             )
             writer.reader.left = keys_max
-            writer.keeps_news = self.observer is not None
-            results, left = [], ANSWERS_BYTES_MAX
+            writer.collects_changes = self.observer is not None
+            results, left = [], RESPONSE_BYTES_MAX
             self.failed_entry = 0
             for command in commands:
                 try:
@@ -321,7 +319,7 @@ class Store(ReadableFile):
                     self.failed_entry = command.index
                     raise
                 if type(result) is not PutResult or result.prev_kv is not None:
-                    left -= answer_bytes(result)
+                    left -= response_bytes(result)
                     if left < 0:
                         result = OutcomeUnknown("applied, but the response exceeded the memory limit")
                 results.append(result)
@@ -343,9 +341,7 @@ class Store(ReadableFile):
 
     # ---- Snapshots
 
-    @property
-    def can_snapshot(self) -> bool:
-        return True
+    can_snapshot = True
 
     def prepare(self, chunks: Iterable[bytes]) -> StagedStore:
         """Build a separate store from the chunks of another store's capture. Runs in a worker thread.
@@ -385,7 +381,7 @@ class Store(ReadableFile):
 
     def _switch_to(self, prepared: StagedStore) -> None:
         """Switch to the staged file. Raises `DiskFailure`."""
-        with self._alone():
+        with self._exclusive():
             invariant(not self._closed, "the store is closed")
             self._cancel_captures()
             self._drop_reader()
@@ -413,7 +409,7 @@ class Store(ReadableFile):
         self._transact(work)
         self._attach(self._env)
 
-    def change_hands(self) -> int:
+    def reset_for_restore(self) -> int:
         """Prepare the state for a new cluster: remove the old cluster's alarms and auth tokens.
 
         Returns:

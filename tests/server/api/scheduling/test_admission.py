@@ -70,7 +70,7 @@ class Held:
 async def held(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Held]:
     """A write may visit 1,000 keys, 10 of them without being counted, and 100 on the event loop."""
     monkeypatch.setattr(costly_writes, "KEYS_MAX", 1000)
-    monkeypatch.setattr(admission, "UNDER_WAY_MAX", 1.0)
+    monkeypatch.setattr(admission, "IN_FLIGHT_MAX", 1.0)
     monkeypatch.setattr(admission, "SMALL", 0.01)
     monkeypatch.setattr(admission, "ON_LOOP", 0.1)
     monkeypatch.setattr(admission, "WAITING_BYTES_MAX", 3 * admission.WAITING_BYTES_MIN)

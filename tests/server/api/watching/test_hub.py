@@ -15,8 +15,9 @@ from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.api.watching.events import Batch
 from oarlock.server.api.watching.hub import WatchHub
 from oarlock.server.api.watching.internal_watch import Subscription
-from oarlock.server.api.watching.watcher_group import NO_END, Watcher, WatchFilter
+from oarlock.server.api.watching.watcher_group import Watcher, WatchFilter
 from oarlock.server.kv import DELETE_RANGE, PUT, Compacted, Store
+from oarlock.server.kv.scan import NO_END
 
 KEYS = [b"a", b"a\0", b"ab", b"abc", b"b", b"ba", b"c", b"\xff\xff", b"k" * 200, b"k" * 600]
 ENDS = [b"", b"", b"b", b"ac", b"ab\0", b"abcd", b"c", b"l", NO_END]
@@ -72,7 +73,7 @@ class Client:
 
     def caught_up(self) -> None:
         """Reported progress must hold for all watches of the client."""
-        if self.hub is not None and not self.hub.is_behind(self):
+        if self.hub is not None and not self.hub.has_unsynced(self):
             heard = {watcher: len(watcher.heard) for watcher in self.watchers}
             self.progress.append((self.hub.revision, heard))
 
@@ -181,7 +182,7 @@ async def test_each_watcher_hears_its_part_of_history_once_and_in_order(
             await asyncio.sleep(0)
     for client in clients:
         client.read(10**9)
-        while hub.is_behind(client):  # noqa: ASYNC110
+        while hub.has_unsynced(client):  # noqa: ASYNC110
             await asyncio.sleep(0)
     events = history(store)
     for client in clients:
@@ -208,7 +209,7 @@ async def test_a_change_is_told_once_even_if_stems_of_several_lengths_match(stor
     for watcher in watchers:
         hub.add(watcher)
     apply(store, put(b"ab"), put(b"abc"), put(b"abd"))
-    assert not hub.is_behind(client)
+    assert not hub.has_unsynced(client)
     assert [[event.kv.key for event in watcher.heard] for watcher in watchers] == [[b"ab"], [b"abc"]]
 
 
@@ -249,7 +250,7 @@ async def test_followers_are_told_about_changes_that_came_with_a_snapshot(
     capture.close()
     for each in (store, leader):
         apply(each, put(b"a", b"later"), put(b"a", b"at last"))
-    while hub.is_behind(client):  # noqa: ASYNC110
+    while hub.has_unsynced(client):  # noqa: ASYNC110
         await asyncio.sleep(0)
     events = history(leader)
     leader.close()
@@ -272,9 +273,9 @@ async def test_a_snapshot_without_new_revisions_leaves_followers_alone(store: St
     store.install(store.prepare(capture.chunks()), leader.applied_index)
     capture.close()
     leader.close()
-    assert not hub.is_behind(client)
+    assert not hub.has_unsynced(client)
     apply(store, put(b"a", b"later"))
-    assert hub.is_told(watcher)
+    assert hub.is_synced(watcher)
     assert watcher.heard == expected(history(store), watcher)
 
 

@@ -208,7 +208,7 @@ def test_the_answer_of_a_read_in_a_worker_thread_is_limited(
     halves = Transaction.of(txn(get(b"0", b"5"), get(b"5", b"\0")))
     expected = [kv.store.range_in_thread(request) for request in small]
     assert kv.store.read_txn_in_thread(halves).succeeded
-    monkeypatch.setattr("oarlock.server.kv.reads.ANSWERS_BYTES_MAX", 800)
+    monkeypatch.setattr("oarlock.server.kv.reads.RESPONSE_BYTES_MAX", 800)
     for request in asked:
         with pytest.raises(TooManyKeys):
             kv.store.range_in_thread(request)

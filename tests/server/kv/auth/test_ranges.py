@@ -7,14 +7,14 @@ from itertools import product
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.server.kv.auth.ranges import Ranges, is_sound
+from oarlock.server.kv.auth.ranges import Ranges, is_valid_range
 
 LETTERS = b"\0ab"
 KEYS = [bytes(key) for length in (1, 2, 3) for key in product(LETTERS, repeat=length)]
 """All keys of up to three of these letters: enough to distinguish all ranges used below."""
 ends = st.sampled_from([b"", b"\0", *(key for key in KEYS if len(key) < 3)])
 permissions = st.tuples(st.sampled_from([key for key in KEYS if len(key) < 3]), ends).filter(
-    lambda given: is_sound(*given)
+    lambda given: is_valid_range(*given)
 )
 
 
@@ -50,9 +50,9 @@ def test_a_range_that_ends_before_it_begins_is_checked_by_its_key() -> None:
 
 
 def test_a_permission_needs_a_key_and_an_end_after_it() -> None:
-    assert is_sound(b"a", b"")
-    assert is_sound(b"a", b"\0")
-    assert is_sound(b"a", b"a\0")
-    assert not is_sound(b"", b"b")
-    assert not is_sound(b"a", b"a")
-    assert not is_sound(b"b", b"a")
+    assert is_valid_range(b"a", b"")
+    assert is_valid_range(b"a", b"\0")
+    assert is_valid_range(b"a", b"a\0")
+    assert not is_valid_range(b"", b"b")
+    assert not is_valid_range(b"a", b"a")
+    assert not is_valid_range(b"b", b"a")

@@ -72,7 +72,7 @@ async def test_a_large_read_continues_in_a_rewritten_store(kv: Feeder) -> None:
     with kv.store.keeping_history():
         unread = kv.store.range_in_thread(request, ReadBudget(0, math.inf)).unread
         assert unread is not None
-        pieces = kv.store.read_on(unread)
+        pieces = kv.store.load_lazily(unread)
         first = next(pieces)
         kv.delete(b"0", b"9")
         kv.compact(kv.store.revision)

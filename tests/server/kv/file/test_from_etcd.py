@@ -33,7 +33,7 @@ REVISION = struct.pack(">QcQ", 2, b"_", 0)
 def test_a_damaged_change_is_reported_with_the_file(tmp_path: Path, change: tuple[bytes, bytes]) -> None:
     with (tmp_path / "db").open("w+b") as file:
         write_database(file, [(b"key", [change])])
-    with pytest.raises(StorageError, match="db: this database of etcd is damaged"):
+    with pytest.raises(StorageError, match="db: this etcd database is damaged"):
         create_store(tmp_path / "db", tmp_path)
 
 
@@ -41,7 +41,7 @@ def test_a_database_that_was_cut_off_is_reported_with_the_file(tmp_path: Path) -
     with (tmp_path / "db").open("w+b") as file:
         write_database(file, [(b"key", [(REVISION, bytes(10_000))])])
         file.truncate(16 << 10)
-    with pytest.raises(StorageError, match="db: the file is damaged, or was cut off"):
+    with pytest.raises(StorageError, match="db: the file is damaged or truncated"):
         create_store(tmp_path / "db", tmp_path)
 
 
@@ -64,7 +64,7 @@ def test_a_large_database_is_copied_in_pieces(tmp_path: Path, monkeypatch: pytes
     for module in (from_etcd, to_etcd):
         monkeypatch.setattr(module, "_PIECE_BYTES", 10_000)
     monkeypatch.setattr(from_etcd, "_GROWTH", 0)
-    monkeypatch.setattr(from_etcd, "_ROOM_BYTES", 64 << 10)  # too small: the store has to grow
+    monkeypatch.setattr(from_etcd, "_HEADROOM_BYTES", 64 << 10)  # too small: the store has to grow
     changes = []
     for revision in range(2, 1000):
         key, version = b"%03d" % (revision * 7 % 300), 1 + (revision - 2) // 300
@@ -92,7 +92,7 @@ def test_a_snapshot_of_another_length_is_refused(tmp_path: Path, change: int) ->
     data = (tmp_path / "db").read_bytes() + bytes(4096)
     data += hashlib.sha256(data).digest()
     (tmp_path / "db").write_bytes(data + b"\n" * change if change > 0 else data[:change])
-    with pytest.raises(StorageError, match="bytes were added or cut off"):
+    with pytest.raises(StorageError, match="bytes were added or removed"):
         create_store(tmp_path / "db", tmp_path)
     create_store(tmp_path / "db", tmp_path, verify=False).close()
 

@@ -2,7 +2,7 @@
 
 ::
 
-    token or certificate → user (`identity`) → that user's rights (`oarlock.server.kv.auth.rights`)
+    token or certificate → user (`authenticator`) → permissions (`oarlock.server.kv.auth.rights`)
 
 While auth is enabled, there are two checks. `Authorizer` checks what does not depend on keys: for example,
 that the caller is authenticated, and that only root changes the membership. Key permissions are checked
@@ -88,7 +88,7 @@ Unlisted methods require root."""
 
 KEYS = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/v3electionpb.Election/", "/v3lockpb.Lock/")
 """Services that read or write keys. Lease is not listed: a corrupt member can still renew leases."""
-_NAMED_BY_THE_SERVICE: dict[str, Rule] = {"/etcdserverpb.Watch/Watch": _named}
+_CHECKED_BY_SERVICE: dict[str, Rule] = {"/etcdserverpb.Watch/Watch": _named}
 """Methods without a rule above whose service nevertheless rejects anonymous callers."""
 
 
@@ -158,7 +158,7 @@ class Authorizer:
 
     def admit(self, call: Call, proceed: Callable[[], None]) -> None:
         """Call `proceed`, or fail `call` early if it would be rejected regardless of its message."""
-        rule = _NAMED_BY_THE_SERVICE.get(call.method, RULES.get(call.method, _root))
+        rule = _CHECKED_BY_SERVICE.get(call.method, RULES.get(call.method, _root))
         if self._refusal(call, rule) is None:
             proceed()
         else:
@@ -207,7 +207,7 @@ class Authorizer:
         """
         rule = RULES.get(method, _root)
         if method.startswith(KEYS):
-            handler = self._while_keys_are_right(handler)
+            handler = self._close_on_corruption(handler)
 
         async def enter(stream: ServerStream) -> None:
             if self._refusal(stream, rule) is not None:
@@ -220,7 +220,7 @@ class Authorizer:
 
         return enter
 
-    def _while_keys_are_right(self, handler: StreamHandler) -> StreamHandler:
+    def _close_on_corruption(self, handler: StreamHandler) -> StreamHandler:
         async def serve(stream: ServerStream) -> None:
             if self._keys_closed:
                 raise RpcError(*CORRUPT)

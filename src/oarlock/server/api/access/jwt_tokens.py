@@ -30,7 +30,7 @@ from oarlock.tls import pem
 
 TTL = "5m"
 """etcd's default."""
-REMEMBERED = 1024
+CACHE_SIZE = 1024
 """Size of the cache of verified tokens. Verifying a signature costs as much as several requests."""
 VERIFY_ONLY = (StatusCode.UNKNOWN, "auth: token signing attempted with verify-only key")
 _OPTIONS = ("sign-method", "pub-key", "priv-key", "ttl")
@@ -62,7 +62,7 @@ class JwtTokens:
         self._method = given["sign-method"]
         self._lifetime = _seconds(given["ttl"])
         self._private, self._public = _keys(self._method, given["priv-key"], given["pub-key"])
-        self._claims: Callable[[str], _Claims] = lru_cache(REMEMBERED)(self._verified)
+        self._claims: Callable[[str], _Claims] = lru_cache(CACHE_SIZE)(self._verified)
 
     async def issue(self, user: str, revision: int) -> str:
         if self._store.auth is None or self._store.auth.revision != revision:

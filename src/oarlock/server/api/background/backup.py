@@ -32,10 +32,10 @@ from oarlock.server.kv.file.to_etcd import export_store
 
 PIECE_BYTES = 256 << 10
 """Size of one message: far below the 4 MiB that gRPC clients accept by default."""
-AT_ONCE = 4
+CONCURRENT_MAX = 4
 """Maximum concurrent backups. Each takes as much disk space as the store, and twice that at first."""
-PATIENCE_SECONDS = 600.0
-"""How long a client may stall. A stalled backup holds its disk space and one of the `AT_ONCE` slots."""
+STALL_SECONDS = 600.0
+"""How long a client may stall. A stalled backup holds its disk space and its slot."""
 ATTEMPTS = 5
 """A copy is aborted when the store has to grow; each attempt leaves more headroom for the next."""
 COPY_PREFIX = ".oarlock-backup-"
@@ -61,16 +61,14 @@ class Backups:
     async def snapshot(self, stream: ServerStream) -> None:
         parsed(rpc_pb2.SnapshotRequest, await stream.receive() or b"")
         await self._check_data()
-        if self._sending >= AT_ONCE:
+        if self._sending >= CONCURRENT_MAX:
             raise RpcError(StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many concurrent snapshots")
         self._sending += 1
         try:
             with await self._copy() as file:
                 await _send(stream, file)
         except TimeoutError:
-            text = (
-                f"etcdserver: the snapshot was abandoned: the client read nothing for {PATIENCE_SECONDS:g} s"
-            )
+            text = f"etcdserver: the snapshot was abandoned: the client read nothing for {STALL_SECONDS:g} s"
             raise RpcError(StatusCode.DEADLINE_EXCEEDED, text) from None
         finally:
             self._sending -= 1
@@ -144,7 +142,7 @@ async def _send(stream: ServerStream, file: IO[bytes]) -> None:
     while left:
         piece = await asyncio.to_thread(_read, file, digest)
         left -= len(piece)
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(STALL_SECONDS):
             await stream.send(_message(left, piece))
     await stream.send(_message(0, digest.digest()))
 

@@ -33,9 +33,9 @@ REVISIONS_SECONDS = 300.0
 class CompactionService(Service):
     """Serves `KV/Compact` and `Maintenance/Defragment` for one member, and compacts automatically."""
 
-    def __init__(self, parts: ServiceContext, sweeper: SpaceReclaimer) -> None:
+    def __init__(self, parts: ServiceContext, reclaimer: SpaceReclaimer) -> None:
         super().__init__(parts)
-        self._sweeper = sweeper
+        self._reclaimer = reclaimer
 
     def register(self, server: Server) -> None:
         server.add_unary("/etcdserverpb.KV/Compact", awaited(self.compact))
@@ -45,13 +45,13 @@ class CompactionService(Service):
         request = parsed(rpc_pb2.CompactionRequest, message)
         await self._replica.submit(COMPACT + message, request, self._limits.timeout)
         if request.physical:
-            await self._sweeper.removed()
+            await self._reclaimer.removed()
         return rpc_pb2.CompactionResponse(header=self._headers.message(self._store.revision))
 
     async def defragment(self, call: Call, message: bytes) -> Message:
         """Reply when the store's file has shrunk, as etcd does: tools compare the sizes afterwards."""
         before = self._store.size
-        await self._sweeper.shrink(lambda: call.cancelled)
+        await self._reclaimer.shrink(lambda: call.cancelled)
         _log.info("defragmented the store from %d to %d bytes", before, self._store.size)
         return rpc_pb2.DefragmentResponse()
 

@@ -76,13 +76,13 @@ class CorruptionCheck:
     Attributes:
         corrupt: whether this member's data differs from the majority's.
         on_corrupt: callbacks for when `corrupt` becomes true.
-        heal: called with the reason when `corrupt` becomes true. If None, the alarm is raised instead.
+        repair: called with the reason when `corrupt` becomes true. If None, the alarm is raised instead.
     """
 
     def __init__(self, store: Store, replica: ReplicaPort, interval: float, timeout: float) -> None:
         self.corrupt = False
         self.on_corrupt: list[Callable[[], None]] = []
-        self.heal: Callable[[str], None] | None = None
+        self.repair: Callable[[str], None] | None = None
         self._store = store
         self._replica = replica
         self._interval = interval
@@ -93,19 +93,19 @@ class CorruptionCheck:
         self._serves = True
         store.on_compare = self._report_applied
 
-    def _report_applied(self, said: HashReport, time: int) -> None:
+    def _report_applied(self, report: HashReport, time: int) -> None:
         """Handle a committed hash report. `time` is its cluster time in ms."""
         if self._replica.cluster_time - time > 1000 * self._timeout:
             return  # this member is catching up: the data may have changed a lot since
-        held = said.held or HistoryHash(said.hash, said.revision, said.compact_revision)
+        held = report.held or HistoryHash(report.hash, report.revision, report.compact_revision)
         found = self._round(held)
-        if said.held is None:  # a new round, possibly for a revision that was checked before
+        if report.held is None:  # a new round, possibly for a revision that was checked before
             found.hashes.clear()
             found.reported = found.waited = False
-        member = said.member or self._replica.leader_id  # compat: 0.1 does not name the member
+        member = report.member or self._replica.leader_id  # compat: 0.1 does not name the member
         if member != self._replica.node_id:  # recompute the local hash: the report may predate a restart
             found.hashes[member] = held.hash
-            found.asked |= said.asks
+            found.asked |= report.asks
         self._report_arrived.set()
         self._enqueue(found)
 
@@ -171,10 +171,10 @@ class CorruptionCheck:
             _log.error("%s %s. It no longer serves keys", DIFFERS, where)
             for listener in self.on_corrupt:
                 listener()
-            if self.heal is None:
+            if self.repair is None:
                 await self._raise_alarm(own)
             else:
-                self.heal(where)
+                self.repair(where)
         elif found.waited or all(voter in found.hashes for voter in self._replica.configuration.voters):
             held = ", ".join(f"{member:x}: {each}" for member, each in sorted(found.hashes.items()))
             _log.error(
@@ -184,13 +184,13 @@ class CorruptionCheck:
             await self._raise_alarm(NOBODY)
         elif not found.awaits_reports:
             found.awaits_reports = True
-            asyncio.get_running_loop().call_later(self._timeout, self._give_up_waiting, found)
+            asyncio.get_running_loop().call_later(self._timeout, self._time_out, found)
 
-    def _give_up_waiting(self, found: _Round) -> None:
+    def _time_out(self, found: _Round) -> None:
         found.awaits_reports, found.waited = False, True
         self._enqueue(found)
 
-    async def check_first(self) -> None:
+    async def check_initially(self) -> None:
         """Run the initial check, before this member starts serving. `look` must be running.
 
         Raises:
@@ -214,8 +214,8 @@ class CorruptionCheck:
         own = await asyncio.to_thread(self._store.hash_history)
         found = self._round(own)
         found.hashes[self._replica.node_id] = own.hash
-        question = HashReport.of_member(own, self._replica.node_id, asks=True)
-        await self._replica.submit(COMPARE + msgspec.msgpack.encode(question), timeout=self._timeout)
+        request = HashReport.of_member(own, self._replica.node_id, asks=True)
+        await self._replica.submit(COMPARE + msgspec.msgpack.encode(request), timeout=self._timeout)
         while (right := agreed_value(self._replica.configuration, found.hashes)) is None:
             self._report_arrived.clear()
             await self._report_arrived.wait()
@@ -227,8 +227,8 @@ class CorruptionCheck:
         _log.error("the cluster rejects writes until the CORRUPT alarm is disarmed")
         await set_alarm(self._replica, member, True, self._timeout)
 
-    async def _report(self, statement: HashReport) -> None:
-        command = COMPARE + msgspec.msgpack.encode(statement)
+    async def _report(self, report: HashReport) -> None:
+        command = COMPARE + msgspec.msgpack.encode(report)
         try:
             await self._replica.submit(command, timeout=self._timeout)
         except RequestError as error:

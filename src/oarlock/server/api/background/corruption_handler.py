@@ -91,4 +91,4 @@ async def set_alarm(replica: ReplicaPort, member: int, active: bool, timeout: fl
     try:
         await replica.submit(ALARM + alarm.SerializeToString(), timeout=timeout)
     except RequestError as error:
-        _log.warning("could not %s the CORRUPT alarm: %s", "raise" if active else "end", error)
+        _log.warning("could not %s the CORRUPT alarm: %s", "raise" if active else "disarm", error)

@@ -18,6 +18,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 
 from oarlock.errors import RequestError
 from oarlock.rpc.etcd_pb import rpc_pb2
@@ -27,17 +28,17 @@ from oarlock.server.kv.alarm_table import DISK_FULL
 
 _log = logging.getLogger("oarlock.etcd")
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 """Poll interval for disk and store usage, and thus how long an alarm may outlast its cause."""
-SOME_ROOM = 0.98
+CLEAR_FRACTION = 0.98
 """Fraction of the quota below which the alarm is cleared. Below it, a large write that does not fit is
 rejected without an alarm."""
 PUT_BYTES = 256
 """Overhead charged per put, as in etcd. Near the quota, the put's own size counts twice, since pages
 may be only half full."""
-TELL_SECONDS = 10.0
+REPORT_SECONDS = 10.0
 """Interval between disk-full reports, and between attempts to transfer leadership."""
-BELIEVED_SECONDS = 2.5 * TELL_SECONDS
+REPORT_TTL_SECONDS = 2.5 * REPORT_SECONDS
 """How long a disk-full report stays valid unless it is repeated."""
 PAUSE_SECONDS = 0.05
 """Minimum interval between checks, however many puts are rejected."""
@@ -69,8 +70,8 @@ class Quota:
         self._disk_is_full = False
         self._full_disks: dict[int, float] = {}
         """Member that has reported a full disk → expiry time of the report."""
-        self._notified_at = self._handed_over_at = -math.inf
-        store.on_disk = self._notice_applied
+        self._notified_at = self._transferred_at = -math.inf
+        store.on_disk = self._disk_report_applied
 
     def for_more(self, size: int) -> bool:
         """Whether there is space for a request that adds data. Called before every put.
@@ -86,7 +87,7 @@ class Quota:
             return False
         if store.full or self._log.full:
             self._check_now.set()
-            if not self._majority_has_room(False):
+            if not self._majority_has_space(False):
                 return False
             if store.size + more < self._quota:
                 return True
@@ -100,7 +101,7 @@ class Quota:
         self._left -= size + more
         return True
 
-    def for_deletion(self) -> bool:
+    def admits_delete(self) -> bool:
         """Whether a delete may be proposed. False only while a snapshot is about to free space."""
         return not self._log.awaits_snapshot
 
@@ -113,31 +114,31 @@ class Quota:
         self._left = self._quota - self._store.in_use
         return self._left <= PUT_BYTES
 
-    def _disk_lacks_space(self) -> bool:
+    def _out_of_disk_space(self) -> bool:
         for disk in {id(disk): disk for disk in (self._store, self._log) if disk.full}.values():
             disk.try_to_grow()
         return self._store.full or self._log.full or self._log.lacks(self._store.copy_bytes)
 
-    def _notice_applied(self, member: int, full: bool) -> None:
+    def _disk_report_applied(self, member: int, full: bool) -> None:
         """Handle a committed disk report."""
         if full:
-            self._full_disks[member] = asyncio.get_running_loop().time() + BELIEVED_SECONDS
+            self._full_disks[member] = asyncio.get_running_loop().time() + REPORT_TTL_SECONDS
         else:
             self._full_disks.pop(member, None)
 
-    def _has_room(self, member: int) -> bool:
+    def _has_space(self, member: int) -> bool:
         return self._full_disks.get(member, -math.inf) < asyncio.get_running_loop().time()
 
-    def _majority_has_room(self, own: bool) -> bool:
+    def _majority_has_space(self, own: bool) -> bool:
         """Whether a majority of the voters can store puts. `own`: whether this member has space."""
         voters = self._replica.configuration.voters
         node_id = self._replica.node_id
-        able = [voter for voter in voters if (own if voter == node_id else self._has_room(voter))]
+        able = [voter for voter in voters if (own if voter == node_id else self._has_space(voter))]
         return 2 * len(able) > len(voters)
 
     async def _check_disk(self) -> None:
         """Report this member's disk state to its peers, and transfer leadership if the disk is full."""
-        full = self._disk_lacks_space()
+        full = self._out_of_disk_space()
         if full != self._disk_is_full:
             self._disk_is_full, self._notified_at = full, -math.inf
             if full:
@@ -148,19 +149,19 @@ class Quota:
         voters = replica.configuration.voters
         if len(voters) < 2:
             return
-        due = TELL_SECONDS if full else math.inf
-        changed = self._notified_at == -math.inf and full == self._has_room(replica.node_id)
+        due = REPORT_SECONDS if full else math.inf
+        changed = self._notified_at == -math.inf and full == self._has_space(replica.node_id)
         if (changed or now - self._notified_at >= due) and await self._change(
             DISK_FULL, replica.node_id, active=full
         ):
             self._notified_at = now
-        if full and replica.leader_id == replica.node_id and now - self._handed_over_at >= TELL_SECONDS:
-            able = [voter for voter in voters if voter != replica.node_id and self._has_room(voter)]
-            if able and self._majority_has_room(False):
-                self._handed_over_at = now
-                await self._hand_over(able)
+        if full and replica.leader_id == replica.node_id and now - self._transferred_at >= REPORT_SECONDS:
+            able = [voter for voter in voters if voter != replica.node_id and self._has_space(voter)]
+            if able and self._majority_has_space(False):
+                self._transferred_at = now
+                await self._transfer_leadership(able)
 
-    async def _hand_over(self, able: Sequence[int]) -> None:
+    async def _transfer_leadership(self, able: Sequence[int]) -> None:
         for voter in able:
             try:
                 leader = await self._replica.transfer_leadership(voter, self._timeout)
@@ -177,20 +178,18 @@ class Quota:
             own = (rpc_pb2.NOSPACE, self._replica.node_id)
             raised = own in self._store.alarms
             # A lower threshold for clearing keeps the alarm from flapping over a single page.
-            self._quota = self._quota_bytes * (SOME_ROOM if raised else 1)
+            self._quota = self._quota_bytes * (CLEAR_FRACTION if raised else 1)
             refused, self._refused = self._refused, False
-            nearly = refused and self._store.in_use >= self._quota_bytes * SOME_ROOM
-            short = self.over_quota or nearly or (self._disk_is_full and not self._majority_has_room(False))
+            nearly = refused and self._store.in_use >= self._quota_bytes * CLEAR_FRACTION
+            short = self.over_quota or nearly or (self._disk_is_full and not self._majority_has_space(False))
             if short != raised and not (short and self._store.removal_due):  # removal will free space soon
                 await self._set_alarm(*own, active=short)
             elif self._replica.leader_id == self._replica.node_id:
                 await self._clear_alarms_of_removed_members()
             await asyncio.sleep(PAUSE_SECONDS)
-            try:
-                async with asyncio.timeout(LOOK_SECONDS):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_SECONDS):
                     await self._check_now.wait()
-            except TimeoutError:
-                pass
 
     async def _clear_alarms_of_removed_members(self) -> None:
         """Clear the alarms of removed members, which can no longer clear their own."""

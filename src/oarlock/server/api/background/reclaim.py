@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -23,16 +24,16 @@ SHARE = 4
 """Reclaiming takes at most 1/SHARE of the event loop's time, unless a Defragment call is waiting."""
 PAUSE_SECONDS = 0.002
 """Minimum delay between steps."""
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 """Poll interval for the quota."""
 
 
 class SpaceReclaimer:
     """Removes compacted history from a store, and defragments the store if it is still over its quota."""
 
-    def __init__(self, store: Store, room: Quota) -> None:
+    def __init__(self, store: Store, quota: Quota) -> None:
         self._store = store
-        self._room = room
+        self._quota = quota
         self._wanted = asyncio.Event()
         self._waiting: list[asyncio.Event] = []
         self._may_be_fragmented = True
@@ -53,7 +54,7 @@ class SpaceReclaimer:
             await self.removed()
             if not cancelled():  # otherwise a retrying client would queue up write stalls
                 await self._store.rewrite()
-                await asyncio.sleep(LOOK_SECONDS / 10)  # let blocked writes run before the next rewrite
+                await asyncio.sleep(POLL_SECONDS / 10)  # let blocked writes run before the next rewrite
 
     async def run(self) -> None:
         """Reclaim space whenever there is something to do. Runs until cancelled."""
@@ -61,16 +62,14 @@ class SpaceReclaimer:
             self._wanted.clear()
             try:
                 await self._remove()
-                if self._may_be_fragmented and self._room.over_quota:
+                if self._may_be_fragmented and self._quota.over_quota:
                     await self._defragment()
             except StorageError as error:
                 _log.warning("cannot reclaim space yet: %s", error)
-                await asyncio.sleep(LOOK_SECONDS)
-            try:
-                async with asyncio.timeout(LOOK_SECONDS):
+                await asyncio.sleep(POLL_SECONDS)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_SECONDS):
                     await self._wanted.wait()
-            except TimeoutError:
-                pass
 
     async def _remove(self) -> None:
         while self._store.removal_due:

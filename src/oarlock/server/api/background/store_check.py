@@ -76,14 +76,14 @@ class StoreCheck:
     """
 
     def __init__(
-        self, store: Store, replica: ReplicaPort, member: Member, healing: CorruptionHandler
+        self, store: Store, replica: ReplicaPort, member: Member, handler: CorruptionHandler
     ) -> None:
         self._store = store
         self._replica = replica
-        self.healing = healing
-        self._timeout = healing.timeout
+        self.handler = handler
+        self._timeout = handler.timeout
         self._checks = ConsistencyChecks(member, self._read, self._found)
-        self._chores: asyncio.TaskGroup
+        self._tasks: asyncio.TaskGroup
         self._place: Slice | None = _BEGINNING
         """Where the leader's pass resumes."""
         self._undecided = self._unconfirmed = 0
@@ -94,15 +94,15 @@ class StoreCheck:
 
     async def run(self) -> None:
         """Check slices, and respond to the peers' hash requests. Runs until cancelled."""
-        async with asyncio.TaskGroup() as self._chores:
-            self._chores.create_task(self._checks.run())
-            self._chores.create_task(self._ask())
+        async with asyncio.TaskGroup() as self._tasks:
+            self._tasks.create_task(self._checks.run())
+            self._tasks.create_task(self._ask())
 
     async def _ask(self) -> None:
         while True:
             if await self._is_confirmed():
-                await self.healing.succeeded()
-            if self.healing.after is None:
+                await self.handler.succeeded()
+            if self.handler.after is None:
                 break
             await asyncio.sleep(ROUND_SECONDS)
         self._replica.doubt_state(False)
@@ -110,7 +110,7 @@ class StoreCheck:
         while True:
             again_at = clock() + ROUND_SECONDS
             while self._place is not None and self._leads:
-                self._place = await self._ask_about(self._place, SHARE)
+                self._place = await self._check_slice(self._place, SHARE)
             if self._leads:
                 await asyncio.sleep(again_at - clock())
                 self._place = _BEGINNING
@@ -132,11 +132,11 @@ class StoreCheck:
         self._unconfirmed = 0
         place: Slice | None = _BEGINNING
         while place is not None:
-            place = await self._ask_about(place, FIRST_SHARE)
+            place = await self._check_slice(place, FIRST_SHARE)
         await self._decided.wait()
         return not self._unconfirmed
 
-    async def _ask_about(self, place: Slice, share: int, attempt: int = 1) -> Slice | None:
+    async def _check_slice(self, place: Slice, share: int, attempt: int = 1) -> Slice | None:
         """Check the slice that starts at `place`. Return the next one, or None at the end of the store."""
         clock = asyncio.get_running_loop().time
         while True:
@@ -148,8 +148,8 @@ class StoreCheck:
         if attempt == 1:
             self._undecided += 1
             self._decided.clear()
-        question = HashRequest(part, self._replica.node_id, int(1e6 * began), attempt)
-        if not self._checks.ask(_encode(question), value):
+        request = HashRequest(part, self._replica.node_id, int(1e6 * began), attempt)
+        if not self._checks.ask(_encode(request), value):
             self._decide(confirmed=False)
         pause = share * (clock() - began)
         await asyncio.sleep(min(max(pause, PAUSE_SECONDS), LONGEST_PAUSE_SECONDS))
@@ -160,7 +160,7 @@ class StoreCheck:
         try:
             return await asyncio.to_thread(self._store.hash_slice, part)
         except (*DAMAGE, IndexError) as error:
-            if self.healing.damaged(error):
+            if self.handler.damaged(error):
                 return None  # this member is already going out of service
             return part if part.applied else self._now(part), _DAMAGED, part.following(b"")
 
@@ -173,36 +173,36 @@ class StoreCheck:
     async def _read(self, encoded: bytes) -> bytes | None:
         """Return this member's hash for a peer's request."""
         try:
-            question = _decode(encoded)
+            request = _decode(encoded)
         except DECODE_ERRORS:
             return None  # a request from a newer version
-        hashed = await self._hash(question.part)
+        hashed = await self._hash(request.part)
         if hashed is None:
             return None
-        if question.asker == self._replica.leader_id:
+        if request.asker == self._replica.leader_id:
             self._place = hashed[2]  # resume there if this member becomes leader
         return hashed[1]
 
     def _found(self, encoded: bytes, values: Mapping[int, bytes]) -> None:
         """Compare this member's hash with those of all members that responded."""
-        question, own = _decode(encoded), self._replica.node_id
-        asked = question.asker == own
+        request, own = _decode(encoded), self._replica.node_id
+        asked = request.asker == own
         verdict = judge(self._replica.configuration, own, values)
         differ = len(set(values.values())) > 1
-        if differ and question.attempt == 1:
+        if differ and request.attempt == 1:
             if asked:
-                self._chores.create_task(self._ask_about(question.part.now, 0, 2))
+                self._tasks.create_task(self._check_slice(request.part.now, 0, 2))
         elif verdict is Verdict.WRONG:
-            self.healing.differs(f"({question.part})")
+            self.handler.differs(f"({request.part})")
         elif asked and verdict is Verdict.DISPUTED:
-            self._chores.create_task(self._settle(question, values))
+            self._tasks.create_task(self._settle(request, values))
         else:
             if differ and verdict is Verdict.RIGHT:
                 wrong = ", ".join(f"{member:x}" for member in values if values[member] != values[own])
-                _log.warning("the data of %s differs from the majority's (%s)", wrong, question.part)
+                _log.warning("the data of %s differs from the majority's (%s)", wrong, request.part)
             if asked:
                 # A table without history cannot be compared under heavy write load.
-                agreed = verdict is Verdict.RIGHT or not question.part.table.has_history
+                agreed = verdict is Verdict.RIGHT or not request.part.table.has_history
                 self._decide(confirmed=agreed and values[own] != _DAMAGED)
 
     def _decide(self, *, confirmed: bool) -> None:
@@ -212,12 +212,12 @@ class StoreCheck:
         if not self._undecided:
             self._decided.set()
 
-    async def _settle(self, question: HashRequest, values: Mapping[int, bytes]) -> None:
+    async def _settle(self, request: HashRequest, values: Mapping[int, bytes]) -> None:
         """Retry while voters are missing, since they may be about to start. Otherwise raise the alarm."""
         configuration = self._replica.configuration
-        if question.attempt < ATTEMPTS_MAX and not values.keys() >= {*configuration.voters}:
+        if request.attempt < ATTEMPTS_MAX and not values.keys() >= {*configuration.voters}:
             await asyncio.sleep(RETRY_SECONDS)
-            await self._ask_about(question.part.now, 0, question.attempt + 1)
+            await self._check_slice(request.part.now, 0, request.attempt + 1)
             return
         self._decide(confirmed=False)
         if not self._alarmed:
@@ -225,8 +225,8 @@ class StoreCheck:
             hashes = ", ".join(f"{member:x}: {value.hex()}" for member, value in sorted(values.items()))
             _log.error(
                 "the members' data differs (%s), and no majority agrees (hashes: %s). The cluster "
-"rejects writes until the CORRUPT alarm is disarmed. Remove the member whose data is "
-"corrupt, and add it again",
-                *(question.part, hashes),
+                "rejects writes until the CORRUPT alarm is disarmed. Remove the member whose data is "
+                "corrupt, and add it again",
+                *(request.part, hashes),
             )
             await set_alarm(self._replica, NOBODY, True, self._timeout)

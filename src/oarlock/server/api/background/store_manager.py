@@ -38,7 +38,7 @@ class StoreManager:
         self._had_data = False
         self._after: StorageError | None = None
         """The error that caused the last restart; cleared once a majority has verified the store."""
-        self._healing: CorruptionHandler | None = None
+        self._handler: CorruptionHandler | None = None
         self._failed_entry = 0
         self._must_rebuild = False
 
@@ -60,22 +60,22 @@ class StoreManager:
         """Return the consistency check for the open store, for the caller to run."""
         # Data on disk may have been corrupted since it was written.
         runtime.doubt_state(self._had_data or self._after is not None)
-        self._healing = healing = CorruptionHandler(
+        self._handler = handler = CorruptionHandler(
             store, runtime, runtime.leave, after=self._after, timeout=timeout
         )
         loop = asyncio.get_running_loop()
 
         def damaged(error: Exception) -> None:
-            loop.call_soon_threadsafe(healing.damaged, error)
+            loop.call_soon_threadsafe(handler.damaged, error)
 
         store.on_damage = damaged
-        return StoreCheck(store, runtime, runtime, healing)
+        return StoreCheck(store, runtime, runtime, handler)
 
     async def diagnose(self, error: BaseException) -> BaseException:
         """Classify an error while the store is still open: see `oarlock.node.ports.Application`."""
         opened, self._opened = self._opened, None
-        if self._healing is not None:
-            self._after, self._healing = self._healing.after, None
+        if self._handler is not None:
+            self._after, self._handler = self._handler.after, None
         if isinstance(error, LOST_DATA):
             self._after = error
             return error
@@ -92,8 +92,8 @@ class StoreManager:
         if remedy is Remedy.HALT:
             return Halt(
                 f"{what}. It failed again with a rebuilt store, so this is a bug. This member keeps its "
-"data, and resumes when started with a release that can apply the entry. Please report "
-"this. If its peers have applied the entry, see `oarlock member replace --help`"
+                "data, and resumes when started with a release that can apply the entry. Please report "
+                "this. If its peers have applied the entry, see `oarlock member replace --help`"
             )
         if remedy is Remedy.REPLACE:
             reason = f"{what}, although the store was rebuilt from the snapshot and log"

@@ -265,7 +265,7 @@ class GatewayCall(_GatewayCall):
             refuse(self.exchange, code, message)
 
     def _answers(self, code: StatusCode) -> bool:
-        """Whether to send this response: only the first is sent, and only if the client is still connected."""
+        """Whether to send this response: only the first is sent, and only to a connected client."""
         first, self._answered = not self._answered, True
         self.ended(code)
         return first and not self.exchange.over
@@ -377,7 +377,7 @@ class SocketStream(GatewayStream):
         super().__init__(server, exchange, method, response, handler, messages)
         self._socket = exchange
         self._read = read
-        self._is_deaf = False
+        self._ignores_input = False
         exchange.on_message = self.look_up
 
     async def receive(self) -> bytes | None:
@@ -386,9 +386,9 @@ class SocketStream(GatewayStream):
             data = self._socket.next_message()
             if data is None:
                 await self.wait_for_client()
-            elif not self._is_deaf:
+            elif not self._ignores_input:
                 messages = self._read(data)
-                self._is_deaf = isinstance(messages, tuple)
+                self._ignores_input = isinstance(messages, tuple)
                 if isinstance(messages, list):
                     self._tally.received += len(messages)
                     self._inbox += messages

@@ -7,7 +7,7 @@ therefore serves every gRPC method.
 
     paths           maps paths to methods
     json_messages   converts messages to and from JSON
-    calls           the call objects, which turn a handler's answers into HTTP responses
+    calls           the call objects, which turn a handler's replies into HTTP responses
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Gateway:
         method = f"/{service}/{name}"
         if method not in self._server.tallies:
             return refuse(exchange, StatusCode.UNIMPLEMENTED, f"unknown method {name} for service {service}")
-        kind, handler = self._server.handler(method, lambda name: _said(exchange, name))
+        kind, handler = self._server.handler(method, lambda name: _metadata(exchange, name))
         descriptor = _describe(service, name)
         response = GetMessageClass(descriptor.output_type)
         read = partial(_read, exchange.body, descriptor, self._server.max_message_bytes)
@@ -99,7 +99,7 @@ class Gateway:
         self._server.admit(sender, go_on)
 
 
-def _said(exchange: Exchange, name: bytes) -> bytes:
+def _metadata(exchange: Exchange, name: bytes) -> bytes:
     """Return a gRPC metadata value from the HTTP headers."""
     return exchange.header(METADATA + name.decode()).encode("latin-1")
 

@@ -165,7 +165,7 @@ def values(body: bytes) -> Iterator[Any]:
         try:
             value, position = _scan(text, position)
         except json.JSONDecodeError as error:
-            raise _complaint(error) from None
+            raise _syntax_error(error) from None
         except RecursionError:
             raise _refused("exceeded max depth") from None
         yield value
@@ -177,7 +177,7 @@ def _skip_space(text: str, position: int) -> int:
     return position if match is None else match.end()
 
 
-def _complaint(error: json.JSONDecodeError) -> RpcError:
+def _syntax_error(error: json.JSONDecodeError) -> RpcError:
     rest = error.doc[error.pos :].lstrip()
     if not rest or error.msg.startswith("Unterminated"):
         return _refused("unexpected EOF")

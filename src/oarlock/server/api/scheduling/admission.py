@@ -27,7 +27,7 @@ from oarlock.server.kv import Store, TooManyKeys
 from oarlock.server.kv.apply.costly_writes import Write, is_trivial
 from oarlock.server.kv.commands import decode
 
-UNDER_WAY_MAX = 0.25
+IN_FLIGHT_MAX = 0.25
 """Limit on the total cost of the writes in flight; at the limit, the next expensive write waits.
 A single write may cost 1, so the total never exceeds 1.25, which members may have to apply in one batch."""
 SMALL = 1 / 4096
@@ -107,7 +107,7 @@ class AdmissionControl:
             return None
 
     def _next(self) -> None:
-        while not self._estimating and self._work_in_log < UNDER_WAY_MAX:
+        while not self._estimating and self._work_in_log < IN_FLIGHT_MAX:
             waiting = self._waiting.take()
             if waiting is None:
                 return

@@ -78,13 +78,13 @@ class Worker:
                 work = loop.run_in_executor(self._pool, job)
                 work.add_done_callback(partial(self._finished, client.peer, answer))
         if self._later is None and self._waiting and len(self._running) < self._threads:
-            self._later = loop.call_later(READER_SECONDS, self._look_again)
+            self._later = loop.call_later(READER_SECONDS, self._retry)
 
     def _is_ready(self, job: _Job) -> bool:
         client = job[0]
         return client.cancelled or (client.writable and client.peer not in self._running)
 
-    def _look_again(self) -> None:
+    def _retry(self) -> None:
         """Retry the jobs that are blocked by slow clients."""
         self._later = None
         self._start_jobs()

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from oarlock.server.api.watching.unsynced import PIECE_BYTES, PIECE_COUNT, UnsyncedWatchers
 from oarlock.server.api.watching.watcher_group import Watcher, WatcherGroup, WatchSink
 from oarlock.server.kv import Store
-from oarlock.server.kv.history import News, revision_of
+from oarlock.server.kv.history import ChangeRecords, revision_of
 
 
 class WatchHub:
@@ -24,95 +24,95 @@ class WatchHub:
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self._followers = WatcherGroup(store)
+        self._synced = WatcherGroup(store)
         self._revision = store.revision
-        self._news: News = []
+        self._pending: ChangeRecords = []
         """Changes after `_revision`: applied, but not yet delivered."""
         self._scheduled = False
-        self._stragglers = UnsyncedWatchers(store, lambda: self.revision, self.add)
+        self._unsynced = UnsyncedWatchers(store, lambda: self.revision, self.add)
 
     @property
     def revision(self) -> int:
         """The revision up to which all changes have been delivered to the synced watchers."""
-        return self._revision if self._followers else self.store.revision
+        return self._revision if self._synced else self.store.revision
 
     def count(self) -> tuple[int, int]:
         """The number of watchers, and how many of them are unsynced."""
-        behind = len(self._stragglers)
-        return len(self._followers) + behind, behind
+        behind = len(self._unsynced)
+        return len(self._synced) + behind, behind
 
     def add(self, watcher: Watcher) -> None:
         """Deliver all past and future changes to `watcher`, starting at its `next_revision`."""
         if watcher.next_revision <= self.revision:
-            return self._stragglers.add(watcher)
-        if not self._followers:
+            return self._unsynced.add(watcher)
+        if not self._synced:
             self._revision = self.store.revision
             self.store.observer = self
-        self._followers.add(watcher)
+        self._synced.add(watcher)
 
     def remove(self, watcher: Watcher) -> None:
         """Stop delivering changes to `watcher`. Idempotent."""
-        if watcher in self._followers:
+        if watcher in self._synced:
             self._leave(watcher)
         else:
-            self._stragglers.remove(watcher)
+            self._unsynced.remove(watcher)
 
-    def is_behind(self, outlet: WatchSink) -> bool:
-        """Whether a watcher of `outlet` has yet to receive an applied change."""
-        self._tell()
-        return outlet in self._stragglers
+    def has_unsynced(self, sink: WatchSink) -> bool:
+        """Whether a watcher of `sink` has yet to receive an applied change."""
+        self._notify()
+        return sink in self._unsynced
 
-    def is_told(self, watcher: Watcher) -> bool:
+    def is_synced(self, watcher: Watcher) -> bool:
         """Whether `watcher` has started, and has received every applied change."""
-        self._tell()
-        return watcher in self._followers and watcher.next_revision <= self.revision + 1
+        self._notify()
+        return watcher in self._synced and watcher.next_revision <= self.revision + 1
 
-    def changed(self, news: News) -> None:
+    def changed(self, changes: ChangeRecords) -> None:
         """Queue the changes of an applied batch. They are delivered after the writers' responses."""
-        self._news += news
+        self._pending += changes
         if not self._scheduled:
             self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._tell_scheduled)
+            asyncio.get_running_loop().call_soon(self._notify_scheduled)
 
     def replaced(self) -> None:
         """Handle an installed snapshot: synced watchers have to catch up from history."""
-        self._tell()
-        told, self._revision = self._revision, self.store.revision
-        for watcher in tuple(self._followers):
-            watcher.next_revision = max(watcher.next_revision, told + 1)
+        self._notify()
+        delivered, self._revision = self._revision, self.store.revision
+        for watcher in tuple(self._synced):
+            watcher.next_revision = max(watcher.next_revision, delivered + 1)
             if watcher.next_revision <= self._revision:
                 self._leave(watcher)
-                self._stragglers.add(watcher)
+                self._unsynced.add(watcher)
 
-    def _tell_scheduled(self) -> None:
+    def _notify_scheduled(self) -> None:
         self._scheduled = False
-        self._tell()
+        self._notify()
 
-    def _tell(self) -> None:
-        news, self._news = self._news, []
-        for piece in _pieces(news):
-            for watcher in self._followers.tell(piece):
+    def _notify(self) -> None:
+        changes, self._pending = self._pending, []
+        for piece in _pieces(changes):
+            for watcher in self._synced.tell(piece):
                 self._leave(watcher)
-                self._stragglers.add(watcher)
+                self._unsynced.add(watcher)
             self._revision = revision_of(piece[-1][0])[0]
 
     def _leave(self, watcher: Watcher) -> None:
-        self._followers.remove(watcher)
-        if not self._followers:
+        self._synced.remove(watcher)
+        if not self._synced:
             self.store.observer = None
-            self._news = []
+            self._pending = []
 
 
-def _pieces(news: News) -> Iterator[News]:
-    """Split `news` into chunks of whole revisions, so that no response becomes too large."""
-    if len(news) <= PIECE_COUNT and sum([len(record) for _, record in news]) <= PIECE_BYTES:
-        if news:
-            yield news
+def _pieces(changes: ChangeRecords) -> Iterator[ChangeRecords]:
+    """Split `changes` into chunks of whole revisions, so that no response becomes too large."""
+    if len(changes) <= PIECE_COUNT and sum([len(record) for _, record in changes]) <= PIECE_BYTES:
+        if changes:
+            yield changes
         return
     start = size = 0
-    for at, (revision, record) in enumerate(news):
-        if (at - start >= PIECE_COUNT or size > PIECE_BYTES) and revision[:8] != news[at - 1][0][:8]:
-            yield news[start:at]
+    for at, (revision, record) in enumerate(changes):
+        if (at - start >= PIECE_COUNT or size > PIECE_BYTES) and revision[:8] != changes[at - 1][0][:8]:
+            yield changes[start:at]
             start, size = at, 0
         size += len(record)
-    yield news[start:]
+    yield changes[start:]

@@ -28,14 +28,14 @@ class Subscription(Watcher):
             read's revision plus 1.
     """
 
-    __slots__ = ("_end", "_hub", "_news", "_queue", "_room")
+    __slots__ = ("_end", "_hub", "_queue", "_readable", "_writable")
 
     def __init__(self, hub: WatchHub, interest: WatchFilter, revision: int = 0) -> None:
         super().__init__(interest, revision or hub.store.revision + 1, self)
         self._hub = hub
         self._queue: deque[Change] = deque()
-        self._news = asyncio.Event()
-        self._room = asyncio.Event()
+        self._readable = asyncio.Event()
+        self._writable = asyncio.Event()
         self._end: Exception | None = None
 
     def __enter__(self) -> Subscription:
@@ -50,7 +50,7 @@ class Subscription(Watcher):
     ) -> None:
         self._hub.remove(self)
         self._queue.clear()
-        self._room.set()
+        self._writable.set()
 
     def __aiter__(self) -> Subscription:
         return self
@@ -60,11 +60,11 @@ class Subscription(Watcher):
         while not self._queue:
             if self._end is not None:
                 raise self._end
-            self._news.clear()
-            await self._news.wait()
+            self._readable.clear()
+            await self._readable.wait()
         change = self._queue.popleft()
         if self.writable:
-            self._room.set()
+            self._writable.set()
         return change
 
     # ---- Called by the hub
@@ -75,20 +75,20 @@ class Subscription(Watcher):
 
     async def drain(self) -> None:
         while not self.writable:
-            self._room.clear()
-            await self._room.wait()
+            self._writable.clear()
+            await self._writable.wait()
 
     def caught_up(self) -> None:
         pass
 
     def broken(self, error: Exception) -> None:
         self._end = error
-        self._news.set()
+        self._readable.set()
 
     def tell(self, batch: Batch) -> None:
         self._queue += batch.changes
-        self._news.set()
+        self._readable.set()
 
     def compacted(self, revision: int) -> None:
         self._end = Compacted(self.next_revision, revision)
-        self._news.set()
+        self._readable.set()

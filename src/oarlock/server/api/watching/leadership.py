@@ -15,8 +15,8 @@ from oarlock.server.api.errors import NO_LEADER
 from oarlock.server.api.handlers import OpenStreams
 from oarlock.server.api.ports import ReplicaPort
 
-LOOKS = 3
-"""Consecutive polls without a leader before streams are closed, so that a short election does not close them."""
+MISSED_POLLS_MAX = 3
+"""Consecutive polls without a leader before streams are closed, so that they survive a short election."""
 
 
 class LeaderWatch:
@@ -25,12 +25,12 @@ class LeaderWatch:
     The leader is only polled while such streams are open.
 
     Args:
-        patience: seconds without a leader before streams are closed.
+        timeout: seconds without a leader before streams are closed.
     """
 
-    def __init__(self, replica: ReplicaPort, patience: float) -> None:
+    def __init__(self, replica: ReplicaPort, timeout: float) -> None:
         self._replica = replica
-        self._pause = patience / LOOKS
+        self._pause = timeout / MISSED_POLLS_MAX
         self._streams = OpenStreams(NO_LEADER)
         self._missed = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -64,10 +64,10 @@ class LeaderWatch:
         return enter
 
     def _schedule(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(self._pause, self._look)
+        self._timer = asyncio.get_running_loop().call_later(self._pause, self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._schedule()
         self._missed = 0 if self._replica.leader_id else self._missed + 1
-        if self._missed >= LOOKS:
+        if self._missed >= MISSED_POLLS_MAX:
             self._streams.end()

@@ -31,17 +31,17 @@ class UnsyncedWatchers:
     next chunk later.
 
     Args:
-        followed_revision: returns the revision that the synced watchers have reached.
+        synced_revision: returns the revision that the synced watchers have reached.
         follow: called with each watcher that has caught up.
     """
 
     def __init__(
-        self, store: Store, followed_revision: Callable[[], int], follow: Callable[[Watcher], None]
+        self, store: Store, synced_revision: Callable[[], int], follow: Callable[[Watcher], None]
     ) -> None:
         self._store = store
-        self._followed_revision = followed_revision
+        self._synced_revision = synced_revision
         self._follow = follow
-        self._line: dict[Watcher, None] = {}
+        self._queue: dict[Watcher, None] = {}
         """The watchers that are ready for a chunk, in FIFO order."""
         self._keys = WatcherGroup(store)
         self._ranges = WatcherGroup(store)
@@ -55,116 +55,116 @@ class UnsyncedWatchers:
     def __len__(self) -> int:
         return sum(self._counts.values())
 
-    def __contains__(self, outlet: WatchSink) -> bool:
-        return outlet in self._counts
+    def __contains__(self, sink: WatchSink) -> bool:
+        return sink in self._counts
 
     def add(self, watcher: Watcher) -> None:
-        outlet = watcher.outlet
-        self._counts[outlet] = self._counts.get(outlet, 0) + 1
-        if outlet.writable:
-            self._line_up(watcher)
+        sink = watcher.sink
+        self._counts[sink] = self._counts.get(sink, 0) + 1
+        if sink.writable:
+            self._enqueue(watcher)
         else:
             self._block(watcher)
 
     def remove(self, watcher: Watcher) -> None:
         """Remove `watcher`. Idempotent."""
-        blocked = self._blocked.get(watcher.outlet, {})
-        if watcher in self._line:
-            self._leave_line(watcher)
+        blocked = self._blocked.get(watcher.sink, {})
+        if watcher in self._queue:
+            self._dequeue(watcher)
         elif watcher in blocked:
             del blocked[watcher]
             if not blocked:
-                del self._blocked[watcher.outlet]
+                del self._blocked[watcher.sink]
         else:
             return
-        self._discount(watcher.outlet)
+        self._discount(watcher.sink)
 
-    def _discount(self, outlet: WatchSink) -> None:
-        """Decrement the number of unsynced watchers of `outlet`."""
-        self._counts[outlet] -= 1
-        if not self._counts[outlet]:
-            del self._counts[outlet]
-            outlet.caught_up()
+    def _discount(self, sink: WatchSink) -> None:
+        """Decrement the number of unsynced watchers of `sink`."""
+        self._counts[sink] -= 1
+        if not self._counts[sink]:
+            del self._counts[sink]
+            sink.caught_up()
 
     # ---- Waiting for clients
 
     def _block(self, watcher: Watcher) -> None:
-        outlet = watcher.outlet
-        if outlet not in self._blocked:
-            self._blocked[outlet] = {}
-            self._run(self._wait_for(outlet))
-        self._blocked[outlet][watcher] = None
+        sink = watcher.sink
+        if sink not in self._blocked:
+            self._blocked[sink] = {}
+            self._run(self._wait_for(sink))
+        self._blocked[sink][watcher] = None
 
-    async def _wait_for(self, outlet: WatchSink) -> None:
+    async def _wait_for(self, sink: WatchSink) -> None:
         try:
-            await outlet.drain()
+            await sink.drain()
         except RpcError:
             return  # the client has disconnected; its handler removes the watchers
-        for watcher in self._blocked.pop(outlet, ()):
-            self._line_up(watcher)
+        for watcher in self._blocked.pop(sink, ()):
+            self._enqueue(watcher)
 
     # ---- Reading
 
-    def _line_up(self, watcher: Watcher) -> None:
-        self._line[watcher] = None
-        self._audience_of(watcher).add(watcher)
+    def _enqueue(self, watcher: Watcher) -> None:
+        self._queue[watcher] = None
+        self._group_of(watcher).add(watcher)
         if not self._working:
             self._working = True
             self._run(self._work())
 
-    def _leave_line(self, watcher: Watcher) -> None:
-        del self._line[watcher]
-        self._audience_of(watcher).remove(watcher)
+    def _dequeue(self, watcher: Watcher) -> None:
+        del self._queue[watcher]
+        self._group_of(watcher).remove(watcher)
 
-    def _audience_of(self, watcher: Watcher) -> WatcherGroup:
+    def _group_of(self, watcher: Watcher) -> WatcherGroup:
         return self._ranges if watcher.interest.range_end else self._keys
 
     async def _work(self) -> None:
         # Not in a thread, which would still need the GIL and would keep the store's file from growing.
-        while self._line:
-            first = next(iter(self._line))
+        while self._queue:
+            first = next(iter(self._queue))
             try:
-                self._read_on(first)
+                self._send_next_chunk(first)
             except Exception as error:
                 _log.exception("cannot read the history that a watcher has missed")
-                first.outlet.broken(error)
+                first.sink.broken(error)
                 self.remove(first)
             await asyncio.sleep(0)
         self._working = False
 
-    def _read_on(self, first: Watcher) -> None:
+    def _send_next_chunk(self, first: Watcher) -> None:
         """Read the next chunk of history for `first`, and deliver it to all matching watchers."""
-        start, stop = first.next_revision, self._followed_revision()
+        start, stop = first.next_revision, self._synced_revision()
         if start < self._store.compact_revision:
             first.compacted(self._store.compact_revision)
             return self.remove(first)
-        audience = self._audience_of(first)
-        if audience is self._ranges:
-            news, end = self._store.history(start, stop, PIECE_COUNT, PIECE_BYTES)
-            read_for = list(audience)
+        group = self._group_of(first)
+        if group is self._ranges:
+            records, end = self._store.history(start, stop, PIECE_COUNT, PIECE_BYTES)
+            read_for = list(group)
         else:
             # The index finds a key's changes directly, without scanning other records.
-            next_few = islice(self._line, PIECE_COUNT)
+            next_few = islice(self._queue, PIECE_COUNT)
             keys = {watcher.interest.key for watcher in next_few if not watcher.interest.range_end}
-            news, end = self._store.history_of(keys, start, stop, PIECE_COUNT, PIECE_BYTES)
-            read_for = [watcher for watcher in audience if watcher.interest.key in keys]
-        for watcher in audience.tell(news, start):
-            self._leave_line(watcher)
+            records, end = self._store.history_of(keys, start, stop, PIECE_COUNT, PIECE_BYTES)
+            read_for = [watcher for watcher in group if watcher.interest.key in keys]
+        for watcher in group.tell(records, start):
+            self._dequeue(watcher)
             self._block(watcher)
         for watcher in read_for:
-            if watcher in self._line and start <= watcher.next_revision <= end:
+            if watcher in self._queue and start <= watcher.next_revision <= end:
                 watcher.next_revision = end + 1
                 self._move_on(watcher, caught_up=end == stop)
 
     def _move_on(self, watcher: Watcher, *, caught_up: bool) -> None:
-        """After a chunk, mark the watcher as synced if it has caught up, or move it to the end of the queue."""
+        """Mark the watcher as synced if it has caught up, or move it to the end of the queue."""
         if caught_up:
-            self._leave_line(watcher)
+            self._dequeue(watcher)
             self._follow(watcher)  # before `_discount` reports that the outlet has caught up
-            self._discount(watcher.outlet)
+            self._discount(watcher.sink)
         else:
-            del self._line[watcher]
-            self._line[watcher] = None
+            del self._queue[watcher]
+            self._queue[watcher] = None
 
     def _run(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)

@@ -15,10 +15,8 @@ from typing import NamedTuple, Protocol
 
 from oarlock.server.api.watching.events import Batch, Change
 from oarlock.server.kv import Store
-from oarlock.server.kv.history import News, parse, revision_of
-
-NO_END = b"\0"
-"""As `range_end`: all keys from `key` on."""
+from oarlock.server.kv.history import ChangeRecords, parse, revision_of
+from oarlock.server.kv.scan import NO_END
 
 BATCH_BYTES = 1 << 20
 """Size limit for a response whose events include `prev_kv`: many clients accept at most 4 MiB."""
@@ -60,12 +58,12 @@ class Watcher:
         next_revision: the revision at which the watcher starts, or resumes after falling behind.
     """
 
-    __slots__ = ("interest", "next_revision", "outlet")
+    __slots__ = ("interest", "next_revision", "sink")
 
-    def __init__(self, interest: WatchFilter, next_revision: int, outlet: WatchSink) -> None:
+    def __init__(self, interest: WatchFilter, next_revision: int, sink: WatchSink) -> None:
         self.interest = interest
         self.next_revision = next_revision
-        self.outlet = outlet
+        self.sink = sink
 
     def tell(self, batch: Batch) -> None:
         """Deliver changes. Each change is delivered exactly once, in order."""
@@ -153,39 +151,39 @@ class WatcherGroup:
                         groups.append(group)
         return groups
 
-    def tell(self, news: News, start: int = 0) -> list[Watcher]:
-        """Deliver `news` to the matching watchers, except those before revision `start`, which would have a gap.
+    def tell(self, records: ChangeRecords, start: int = 0) -> list[Watcher]:
+        """Deliver `records` to the matching watchers, except those still before revision `start`.
 
         Returns the watchers that are blocked by backpressure. Their `next_revision` says where they stopped.
         """
-        if not news:
+        if not records:
             return []
-        heard: dict[_Group, list[Change]] = {}
-        for revision, record in news:
+        matched: dict[_Group, list[Change]] = {}
+        for revision, record in records:
             key, deleted = parse(record)
             if groups := self._groups_for(key):
                 change = Change(revision_of(revision)[0], key, deleted, record)
                 for group in groups:
                     if group.interest.deletes if deleted else group.interest.puts:
-                        heard.setdefault(group, []).append(change)
-        late: dict[Watcher, None] = {}
-        for group, changes in heard.items():
-            for batch in self._batches(group, changes, revision_of(news[-1][0])[0]):
+                        matched.setdefault(group, []).append(change)
+        blocked: dict[Watcher, None] = {}
+        for group, changes in matched.items():
+            for batch in self._batches(group, changes, revision_of(records[-1][0])[0]):
                 for watcher in tuple(group.watchers):
-                    stands = watcher.next_revision
-                    if stands < start or watcher in late:
+                    position = watcher.next_revision
+                    if position < start or watcher in blocked:
                         continue
-                    own = batch if stands <= batch.changes[0].revision else batch.since(stands)
+                    own = batch if position <= batch.changes[0].revision else batch.since(position)
                     if own is None:
                         continue
-                    if watcher.outlet.writable:
+                    if watcher.sink.writable:
                         watcher.tell(own)
                     else:
                         watcher.next_revision = own.changes[0].revision
-                        late[watcher] = None
-                if late.keys() >= group.watchers.keys():
+                        blocked[watcher] = None
+                if blocked.keys() >= group.watchers.keys():
                     break  # every watcher in the group is blocked
-        return list(late)
+        return list(blocked)
 
     def _batches(self, group: _Group, changes: list[Change], revision: int) -> Iterator[Batch]:
         """Yield a group's batches: several if `prev_kv` makes the events too large for one response."""

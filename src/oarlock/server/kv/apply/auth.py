@@ -19,7 +19,7 @@ from typing import Any
 from oarlock.rpc.etcd_pb import auth_pb2, rpc_pb2
 from oarlock.server.kv.apply.writer import Writer
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
-from oarlock.server.kv.auth.ranges import is_sound
+from oarlock.server.kv.auth.ranges import is_valid_range
 from oarlock.server.kv.auth.rights import Access, Caller
 from oarlock.server.kv.auth.tables import ROOT, has_role
 from oarlock.server.kv.commands import GrantToken, RenewToken, signature
@@ -131,7 +131,7 @@ def grant_permission(writer: Writer, request: rpc_pb2.AuthRoleGrantPermissionReq
     if not request.HasField("perm"):
         raise AuthRefused(AuthReason.PERMISSION_MISSING)
     given = request.perm
-    if not is_sound(given.key, given.range_end):
+    if not is_valid_range(given.key, given.range_end):
         raise AuthRefused(AuthReason.PROTECTED)
     role = _role(writer, request.name)
     for held in role.keyPermission:
@@ -213,7 +213,7 @@ def _password(encoded: str) -> bytes:
         raise AuthRefused(AuthReason.NO_PASSWORD) from None
 
 
-CARRIED_OUT_BY: dict[type, Callable[[Writer, Any], Any]] = {
+HANDLERS: dict[type, Callable[[Writer, Any], Any]] = {
     rpc_pb2.AuthEnableRequest: enable,
     rpc_pb2.AuthDisableRequest: disable,
     rpc_pb2.AuthUserAddRequest: add_user,
@@ -236,7 +236,7 @@ _ALLOWED_BY: dict[type, Callable[[Access, Any], None]] = {
     rpc_pb2.LeaseRevokeRequest: lambda access, request: access.lease(request.ID),
     **{
         kind: lambda access, request: access.root()
-        for kind in CARRIED_OUT_BY
+        for kind in HANDLERS
         if kind not in (GrantToken, RenewToken)
     },
 }

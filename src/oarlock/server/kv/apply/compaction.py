@@ -39,7 +39,7 @@ _REMOVAL = b"removal"
 _progress = struct.Struct(">QIQ")
 """Progress: the next revision (main, sub), and the `compact_revision` of this scan. Sub `SUB_TOP` means that
 the scan is complete."""
-_NOT_BEGUN = _progress.pack(0, SUB_TOP, 0)
+_NOT_STARTED = _progress.pack(0, SUB_TOP, 0)
 
 
 def compact(writer: Writer, request: rpc_pb2.CompactionRequest) -> CompactResult:
@@ -55,13 +55,13 @@ def compact(writer: Writer, request: rpc_pb2.CompactionRequest) -> CompactResult
 
 def is_due(txn: lmdb.Transaction[bytes], tables: Tables, compact_revision: int) -> bool:
     """Whether compacted records may remain to be removed."""
-    _, sub, walked = _progress.unpack(txn.get(_REMOVAL, _NOT_BEGUN, tables.meta))
+    _, sub, walked = _progress.unpack(txn.get(_REMOVAL, _NOT_STARTED, tables.meta))
     return bool(compact_revision > walked or sub != SUB_TOP)
 
 
 def remove(txn: lmdb.Transaction[memoryview], tables: Tables, compact_revision: int, at_most: int) -> bool:
     """Scan up to `at_most` records, and remove the versions they supersede. Return whether more remain."""
-    main, sub, walked = _progress.unpack(txn.get(_REMOVAL, _NOT_BEGUN, tables.meta))
+    main, sub, walked = _progress.unpack(txn.get(_REMOVAL, _NOT_STARTED, tables.meta))
     if walked != compact_revision:
         sub = 0  # rescan this revision: the last scan ended here and kept its tombstones
     records = _records(txn, tables, revision_key(main, sub), revision_key(compact_revision + 1, 0), at_most)

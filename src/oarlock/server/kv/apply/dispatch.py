@@ -15,15 +15,15 @@ from oarlock.server.kv.errors import KvError, MalformedCommand
 from oarlock.server.kv.requests import Put, Transaction
 from oarlock.server.kv.results import HashReport
 
-_CARRIED_OUT_BY: dict[type, Callable[[Writer, Any], Any]] = {
+_HANDLERS: dict[type, Callable[[Writer, Any], Any]] = {
     Put: Writer.put,
     rpc_pb2.DeleteRangeRequest: Writer.delete_range,
-    Transaction: txn.carry_out,
+    Transaction: txn.execute,
     rpc_pb2.CompactionRequest: compact,
     rpc_pb2.AlarmRequest: alarms.change,
     HashReport: Writer.compare,
-    **leases.CARRIED_OUT_BY,
-    **auth.CARRIED_OUT_BY,
+    **leases.HANDLERS,
+    **auth.HANDLERS,
 }
 """Request type → handler. A handler returns the result, or raises `KvError` before it writes anything."""
 
@@ -33,14 +33,14 @@ def execute(writer: Writer, command: Command) -> Any:
     writer.time = command.time
     try:
         request = decode(command.data) if command.request is None else command.request
-        carry_out = _CARRIED_OUT_BY.get(type(request))
-        if carry_out is None:
+        handler = _HANDLERS.get(type(request))
+        if handler is None:
             return MalformedCommand(f"{type(request).__name__} is not a command")
         if writer.alarms:
             alarms.check(writer.alarms, request)
         if writer.auth is not None:
             auth.check(writer, request, command.data)
-        result = carry_out(writer, request)
+        result = handler(writer, request)
     except KvError as error:
         return error.with_traceback(None)  # a traceback would keep the whole batch in memory
     writer.finish()

@@ -50,7 +50,7 @@ def _expire(writer: Writer, request: Expire) -> None:
         if lease is None:
             continue  # already revoked
         if lease.deadline > writer.time:
-            writer.leases.refile(lease_id)
+            writer.leases.reschedule(lease_id)
         else:
             deleted += _end(writer, lease_id)
             writer.finish()  # each lease's deletions get a revision of their own
@@ -65,7 +65,7 @@ def _end(writer: Writer, lease_id: int) -> int:
     return len(pairs)
 
 
-CARRIED_OUT_BY: dict[type, Callable[[Writer, Any], Any]] = {
+HANDLERS: dict[type, Callable[[Writer, Any], Any]] = {
     rpc_pb2.LeaseGrantRequest: _grant,
     rpc_pb2.LeaseRevokeRequest: _revoke,
     KeepAlive: _keep_alive,

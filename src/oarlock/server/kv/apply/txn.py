@@ -22,7 +22,7 @@ from oarlock.server.kv.budget import ReadBudget
 from oarlock.server.kv.errors import Compacted, FutureRevision, KeyNotFound, KvError
 from oarlock.server.kv.records import history_of
 from oarlock.server.kv.requests import Put, Transaction
-from oarlock.server.kv.results import TxnResult, answer_bytes
+from oarlock.server.kv.results import TxnResult, response_bytes
 from oarlock.server.kv.scan import NO_END, Index, TooManyKeys
 
 _Compare = rpc_pb2.Compare
@@ -63,7 +63,7 @@ def read(
     compacted: int,
     at_most: int = 0,
     bytes_max: int = 0,
-    answer_max: int = 0,
+    response_max: int = 0,
     budget: ReadBudget | None = None,
 ) -> TxnResult:
     """Run a read-only transaction, given the store's current and compacted revisions.
@@ -71,7 +71,7 @@ def read(
     Raises:
         KvError: FutureRevision, Compacted.
         TooManyKeys: an operation exceeds its share of `at_most` keys or `bytes_max` bytes, or the response
-            exceeds `answer_max` bytes. 0 disables a limit.
+            exceeds `response_max` bytes. 0 disables a limit.
     """
     parts = len(transaction.compares) + max(len(transaction.success), len(transaction.failure), 1)
     at_most, bytes_max = -(-at_most // parts), -(-bytes_max // parts)
@@ -81,15 +81,15 @@ def read(
         _check_revision(wanted.revision, revision, compacted)
     found = []
     for wanted in chosen:
-        found.append(ranges.read(index, wanted, revision, at_most, bytes_max, answer_max, budget))
-        if answer_max:
-            answer_max -= answer_bytes(found[-1])
-            if answer_max <= 0:
+        found.append(ranges.read(index, wanted, revision, at_most, bytes_max, response_max, budget))
+        if response_max:
+            response_max -= response_bytes(found[-1])
+            if response_max <= 0:
                 raise TooManyKeys
     return TxnResult(revision, succeeded, found)
 
 
-def carry_out(writer: Writer, transaction: Transaction) -> TxnResult:
+def execute(writer: Writer, transaction: Transaction) -> TxnResult:
     """Run a transaction that may write. Raises `KvError` before anything is written."""
     succeeded = _holds(writer.reader, transaction)
     chosen = transaction.success if succeeded else transaction.failure

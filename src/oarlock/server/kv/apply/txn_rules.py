@@ -134,15 +134,15 @@ def _written(operations: Iterable[Any]) -> _Written:
             deleted.add(operation.key, operation.range_end or operation.key + b"\0")
     for transaction in nested:
         more, more_deleted = _written_by(transaction)
-        _check_apart(more, puts, deleted)
+        _check_disjoint(more, puts, deleted)
         puts, deleted = _union(puts, more), deleted.union(more_deleted)
     for key in own:
-        _check_apart((key,), puts, deleted)
+        _check_disjoint((key,), puts, deleted)
         puts.add(key)
     return puts, deleted
 
 
-def _check_apart(keys: Iterable[bytes], puts: set[bytes], deleted: _Keys) -> None:
+def _check_disjoint(keys: Iterable[bytes], puts: set[bytes], deleted: _Keys) -> None:
     if not puts.isdisjoint(keys) or (deleted and any(key in deleted for key in keys)):
         raise DuplicateKey
 

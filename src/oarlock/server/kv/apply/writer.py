@@ -40,11 +40,11 @@ if TYPE_CHECKING:
     import lmdb
 
     from oarlock.server.kv.alarm_table import Alarms
-    from oarlock.server.kv.history import News
+    from oarlock.server.kv.history import ChangeRecords
 
 _decode = kv_pb2.KeyValue.FromString
 
-_DELETED_AT_ONCE = 1000
+_DELETE_BATCH = 1000
 """Tombstones per LMDB call: enough to amortize the call, and few enough to bound memory."""
 _DELETION_BYTES = 250
 """File growth per deleted key, in addition to `_DELETION_KEYS` times the key's length: the tombstone
@@ -79,11 +79,11 @@ class Writer:
         sub: number of changes that the current command has made so far.
         reader: reads keys, including the changes of this batch.
         compacted: the revision of the latest compaction; -1 if there was none.
-        statements: the hash reports in this batch, each with its cluster time, for the corruption check.
+        hash_reports: the hash reports in this batch, each with its cluster time, for the corruption check.
         disks: the disk reports in this batch, as (member ID, whether its disk is full).
-        news: the changes to deliver to watchers. Only collected if `keeps_news` is set.
+        changes: the changes to deliver to watchers. Only collected if `collects_changes` is set.
         auth: the users' permissions, including changes in this batch; None while auth is disabled.
-        make_room: called before a large change with its rough size in bytes, so that the file can grow first.
+        reserve: called before a large change with its rough size in bytes, so that the file can grow first.
     """
 
     __slots__ = (
@@ -92,14 +92,14 @@ class Writer:
         "_revisions",
         "alarms",
         "auth",
+        "changes",
+        "collects_changes",
         "compacted",
         "disks",
-        "keeps_news",
-        "make_room",
-        "news",
+        "hash_reports",
         "reader",
+        "reserve",
         "revision",
-        "statements",
         "sub",
         "tables",
         "time",
@@ -114,7 +114,7 @@ class Writer:
         compacted: int,
         alarms: Alarms,
         auth: Auth | None,
-        make_room: Callable[[int], None],
+        reserve: Callable[[int], None],
     ) -> None:
         self._revisions, self._index = txn.cursor(tables.revisions), txn.cursor(tables.index)
         self._leases: Leases | None = None
@@ -125,13 +125,13 @@ class Writer:
         self.compacted = compacted
         self.alarms = alarms
         self.auth = auth
-        self.make_room = make_room
-        self.statements: tuple[tuple[HashReport, int], ...] = ()
+        self.reserve = reserve
+        self.hash_reports: tuple[tuple[HashReport, int], ...] = ()
         self.disks: tuple[tuple[int, bool], ...] = ()
         self.sub = 0
         self.time = 0
-        self.news: News = []
-        self.keeps_news = False
+        self.changes: ChangeRecords = []
+        self.collects_changes = False
 
     @property
     def leases(self) -> Leases:
@@ -162,9 +162,9 @@ class Writer:
             self.revision += 1
             self.sub = 0
 
-    def compare(self, said: HashReport) -> None:
+    def compare(self, report: HashReport) -> None:
         """Record a member's hash report, to be compared with the local hash after the batch."""
-        self.statements = (*self.statements, (said, self.time))
+        self.hash_reports = (*self.hash_reports, (report, self.time))
 
     def put(self, request: Put) -> PutResult:
         """Put a key-value pair. Raises `KvError` before anything is written."""
@@ -209,8 +209,8 @@ class Writer:
         revision, record = revision_key(main, sub), b"".join(parts)
         self._revisions.put(revision, record, append=True)
         self._index.put(stored, pack_entry(MAIN_TOP - main, SUB_TOP - sub, created, version))
-        if self.keeps_news:
-            self.news.append((revision, record))
+        if self.collects_changes:
+            self.changes.append((revision, record))
         self.sub = sub + 1
         return PutResult(main, previous if wants_previous else None)
 
@@ -229,11 +229,11 @@ class Writer:
         The keys may cover the whole store, so values are not read. Tombstones are written in batches, which
         is twice as fast as one by one.
         """
-        if len(found) > _DELETED_AT_ONCE:
+        if len(found) > _DELETE_BATCH:
             keys = sum([len(stored) for stored, _ in found])
-            self.make_room(_DELETION_BYTES * len(found) + _DELETION_KEYS * keys)
-        for start in range(0, len(found), _DELETED_AT_ONCE):
-            self._delete(found[start : start + _DELETED_AT_ONCE])
+            self.reserve(_DELETION_BYTES * len(found) + _DELETION_KEYS * keys)
+        for start in range(0, len(found), _DELETE_BATCH):
+            self._delete(found[start : start + _DELETE_BATCH])
 
     def _delete(self, found: Sequence[tuple[bytes, bytes]]) -> None:
         main, first, reader = self.revision + 1, self.sub, self.reader
@@ -242,7 +242,7 @@ class Writer:
                 self.leases.detach(_decode(reader.record(entry)).lease, stored)
         keys = [item[0] if len(item[0]) <= SHORT_KEY else reader.key(*item) for item in found]
         modified = _MODIFIED + varint(main)  # a tombstone has only the key and mod_revision
-        graves = [
+        tombstones = [
             (revision_key(main, sub), field(_KEY, key) + modified) for sub, key in enumerate(keys, first)
         ]
         last = SUB_TOP - first
@@ -250,8 +250,8 @@ class Writer:
             (stored, pack_entry(MAIN_TOP - main, last - position, 0, 0))
             for position, (stored, _) in enumerate(found)
         ]
-        self._revisions.putmulti(graves, append=True)
+        self._revisions.putmulti(tombstones, append=True)
         self._index.putmulti(entries)
-        if self.keeps_news:
-            self.news += graves
+        if self.collects_changes:
+            self.changes += tombstones
         self.sub = first + len(found)

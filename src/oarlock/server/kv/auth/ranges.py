@@ -11,11 +11,11 @@ from collections.abc import Iterable
 
 from oarlock.server.kv.scan import NO_END
 
-ENDLESS = b""
+UNBOUNDED = b""
 """The end of an open-ended range."""
 
 
-def is_sound(key: bytes, range_end: bytes) -> bool:
+def is_valid_range(key: bytes, range_end: bytes) -> bool:
     """Whether a permission's range is valid: the key is not empty, and the end comes after the key."""
     return bool(key) and (not range_end or range_end == NO_END or key < range_end)
 
@@ -33,12 +33,12 @@ class Ranges:
         self._begins: list[bytes] = []
         self._ends: list[bytes] = []
         for begin, range_end in sorted(permissions):
-            end = ENDLESS if range_end == NO_END else range_end or _after(begin)
+            end = UNBOUNDED if range_end == NO_END else range_end or _after(begin)
             last = self._ends[-1] if self._ends else None
-            if last is None or (last != ENDLESS and last < begin):
+            if last is None or (last != UNBOUNDED and last < begin):
                 self._begins.append(begin)
                 self._ends.append(end)
-            elif last != ENDLESS and (end == ENDLESS or end > last):
+            elif last != UNBOUNDED and (end == UNBOUNDED or end > last):
                 self._ends[-1] = end
 
     def covers(self, key: bytes, range_end: bytes = b"") -> bool:
@@ -48,7 +48,7 @@ class Ranges:
         depends on the other permissions.
         """
         end = self.end_from(key)
-        return end is not None and (end == ENDLESS or (range_end != NO_END and range_end <= end))
+        return end is not None and (end == UNBOUNDED or (range_end != NO_END and range_end <= end))
 
     def end_from(self, key: bytes) -> bytes | None:
         """The end of the range that contains `key`; None if the set does not contain it."""
@@ -56,7 +56,7 @@ class Ranges:
         if at < 0:
             return None
         end = self._ends[at]
-        return end if end == ENDLESS or key < end else None
+        return end if end == UNBOUNDED or key < end else None
 
 
 def _after(key: bytes) -> bytes:

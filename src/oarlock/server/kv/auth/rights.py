@@ -15,7 +15,7 @@ import msgspec
 
 from oarlock.rpc.etcd_pb import auth_pb2, rpc_pb2
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
-from oarlock.server.kv.auth.ranges import ENDLESS, Ranges
+from oarlock.server.kv.auth.ranges import UNBOUNDED, Ranges
 from oarlock.server.kv.auth.tables import ROOT, Accounts, has_role
 from oarlock.server.kv.lease_table import pack_id
 from oarlock.server.kv.records import SHORT_KEY
@@ -37,7 +37,7 @@ class Caller(msgspec.Struct, frozen=True):
     """The auth revision at which the user was authenticated; 0 if the request is anonymous."""
 
 
-class Rights:
+class Permissions:
     """The combined permissions of all of a user's roles.
 
     Attributes:
@@ -60,11 +60,11 @@ class Rights:
 class Auth:
     """Caches all users' permissions while auth is enabled, until users or roles change."""
 
-    __slots__ = ("_rights", "revision")
+    __slots__ = ("_permissions", "revision")
 
     def __init__(self, revision: int) -> None:
         self.revision = revision
-        self._rights: dict[str, Rights] = {}
+        self._permissions: dict[str, Permissions] = {}
 
     @classmethod
     def of(cls, accounts: Accounts) -> Auth | None:
@@ -72,15 +72,15 @@ class Auth:
         enabled, revision = accounts.state()
         return cls(revision) if enabled else None
 
-    def rights(self, name: str, accounts: Accounts) -> Rights | None:
+    def permissions(self, name: str, accounts: Accounts) -> Permissions | None:
         """A user's permissions, or None if the user does not exist."""
-        rights = self._rights.get(name)
-        if rights is None:
+        permissions = self._permissions.get(name)
+        if permissions is None:
             user = accounts.user(name)
             if user is None:
                 return None
-            rights = self._rights[name] = Rights(user, accounts)
-        return rights
+            permissions = self._permissions[name] = Permissions(user, accounts)
+        return permissions
 
 
 class Access:
@@ -98,8 +98,8 @@ class Access:
         self._caller = caller
 
     @property
-    def _rights(self) -> Rights | None:
-        return self._auth.rights(self._caller.name, Accounts(self._view.txn, self._tables.auth))
+    def _permissions(self) -> Permissions | None:
+        return self._auth.permissions(self._caller.name, Accounts(self._view.txn, self._tables.auth))
 
     def named(self) -> None:
         """Require an authenticated user."""
@@ -109,10 +109,10 @@ class Access:
     def root(self) -> None:
         """Require the root role."""
         self.named()
-        rights = self._rights
-        if rights is None:
+        permissions = self._permissions
+        if permissions is None:
             raise AuthRefused(AuthReason.USER_NOT_FOUND)
-        if not rights.root:
+        if not permissions.root:
             raise AuthRefused(AuthReason.DENIED)
 
     def user(self, name: str) -> None:
@@ -122,21 +122,21 @@ class Access:
 
     def role(self, name: str) -> None:
         """Require permission to look up a role: callers may look up their own, and root may look up any."""
-        rights = self._rights
-        if rights is None or name not in rights.roles:
+        permissions = self._permissions
+        if permissions is None or name not in permissions.roles:
             self.root()
 
     def read(self, key: bytes, range_end: bytes = b"") -> None:
-        rights = self._current_rights()
-        if not (rights.root or rights.read.covers(key, range_end)):
+        permissions = self._current_permissions()
+        if not (permissions.root or permissions.read.covers(key, range_end)):
             raise AuthRefused(AuthReason.DENIED)
 
     def write(self, key: bytes, range_end: bytes = b"") -> None:
-        rights = self._current_rights()
-        if not (rights.root or rights.write.covers(key, range_end)):
+        permissions = self._current_permissions()
+        if not (permissions.root or permissions.write.covers(key, range_end)):
             raise AuthRefused(AuthReason.DENIED)
 
-    def _current_rights(self) -> Rights:
+    def _current_permissions(self) -> Permissions:
         """The caller's permissions, provided that the auth revision is unchanged since authentication.
 
         Without this check, a JWT would remain valid after its user was deleted.
@@ -145,10 +145,10 @@ class Access:
             raise AuthRefused(AuthReason.USER_EMPTY)
         if self._caller.revision < self._auth.revision:
             raise AuthRefused(AuthReason.OLD_REVISION)
-        rights = self._rights
-        if rights is None:
+        permissions = self._permissions
+        if permissions is None:
             raise AuthRefused(AuthReason.DENIED)
-        return rights
+        return permissions
 
     def put(self, request: Put) -> None:
         self.write(request.key)
@@ -174,13 +174,13 @@ class Access:
 
     def lease(self, lease_id: int) -> None:
         """Require permission to attach a key to a lease, or to revoke the lease."""
-        self._attached(lease_id, lambda rights: rights.write)
+        self._attached(lease_id, lambda permissions: permissions.write)
 
     def lease_keys(self, lease_id: int) -> None:
         """Require permission to list the keys attached to a lease."""
-        self._attached(lease_id, lambda rights: rights.read)
+        self._attached(lease_id, lambda permissions: permissions.read)
 
-    def _attached(self, lease_id: int, ranges: Callable[[Rights], Ranges]) -> None:
+    def _attached(self, lease_id: int, ranges: Callable[[Permissions], Ranges]) -> None:
         """Require that the caller's `ranges` cover all keys attached to a lease.
 
         A lease may have many keys, so the cursor skips to the end of each permitted range.
@@ -190,14 +190,14 @@ class Access:
             found = cursor.set_key(lease)
             if not found:
                 return
-            rights = self._current_rights()
-            while found and not rights.root:
+            permissions = self._current_permissions()
+            while found and not permissions.root:
                 stored = cursor.value()
                 entry = self._view.txn.get(stored, b"", self._tables.index)
-                end = ranges(rights).end_from(self._view.key(stored, entry))
+                end = ranges(permissions).end_from(self._view.key(stored, entry))
                 if end is None:
                     raise AuthRefused(AuthReason.DENIED)
-                if end == ENDLESS:
+                if end == UNBOUNDED:
                     return
                 # Stored long keys are not in key order, so they are checked one by one.
                 leap = len(stored) <= SHORT_KEY and len(end) <= SHORT_KEY

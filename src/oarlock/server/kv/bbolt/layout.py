@@ -4,11 +4,10 @@ A page starts with a header: page number, type, element count, and the number of
 it, because an element may be larger than a page. All integers are little-endian.
 
 ======== ============================================================================================
-meta     pages 0 and 1: where the tree of buckets begins, with a transaction number and a checksum; of the
-         valid ones, that of the later transaction counts
-freelist the pages that are free
-branch   for each child page its first key and its number
-leaf     keys with their values; the value of a bucket says where its own tree begins
+meta     pages 0 and 1: the root bucket, a transaction ID and a checksum; the newer valid page wins
+freelist the free pages
+branch   the first key and the page number of each child
+leaf     keys and values; the value of a bucket points to its own tree
 ======== ============================================================================================
 
 A small bucket is inline: its value contains a leaf page with all of its keys.

@@ -94,7 +94,7 @@ class Database:
             number = following.pop()
             begin = number * self._page_bytes
             if not 1 < number < self._pages or begin + self._page_bytes > len(self._data):
-                raise InvalidFile(f"the file is damaged, or truncated: page {number} is missing")
+                raise InvalidFile(f"the file is damaged or truncated: page {number} is missing")
             own, kind, count, overflow = page_header.unpack_from(self._data, begin)
             end = begin + (1 + overflow) * self._page_bytes
             left -= 1 + overflow  # a corrupt tree may contain cycles

@@ -31,8 +31,8 @@ MAX_TABLES = 16
 
 _ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
 """Pins LMDB 0.9 regardless of LMDB_DEFAULT_LIB_VERSION, because snapshots use its file format."""
-_FILLED_AT_ONCE = 1 << 20
-_READ_AT_ONCE = 128 << 10
+_FILL_CHUNK_BYTES = 1 << 20
+_READAHEAD_BYTES = 128 << 10
 """Linux truncates POSIX_FADV_WILLNEED to the readahead limit, which is usually at least this size."""
 _HEAD_BYTES = 2 << 16
 """Covers both of LMDB's meta pages at any page size."""
@@ -96,7 +96,7 @@ def open_at(path: Path, map_bytes: int = INITIAL_MAP_BYTES) -> lmdb.Environment:
         return env
 
 
-def read_in(fd: int, start: int, end: int) -> None:
+def prefetch(fd: int, start: int, end: int) -> None:
     """Prefetch part of a store's file into the page cache, as single pages.
 
     On sequential access or a large write, Linux caches a file in folios of up to 2 MiB. One dirty page then
@@ -104,8 +104,8 @@ def read_in(fd: int, start: int, end: int) -> None:
     """
     if hasattr(os, "posix_fadvise"):
         with suppress(OSError):  # advisory only
-            for offset in range(start, end, _READ_AT_ONCE):
-                os.posix_fadvise(fd, offset, min(end - offset, _READ_AT_ONCE), os.POSIX_FADV_WILLNEED)
+            for offset in range(start, end, _READAHEAD_BYTES):
+                os.posix_fadvise(fd, offset, min(end - offset, _READAHEAD_BYTES), os.POSIX_FADV_WILLNEED)
 
 
 def clear(directory: Path) -> None:
@@ -114,7 +114,7 @@ def clear(directory: Path) -> None:
         shutil.rmtree(directory)
 
 
-def sync_names(directory: Path) -> None:
+def sync_directory(directory: Path) -> None:
     """Fsync `directory`, because a store is installed by renaming. Raises `OSError`."""
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -169,7 +169,7 @@ def _allocate(fd: int, size: int) -> None:
     while (at := _next_hole(fd, at, size)) < size:
         # There is no concurrent writer. Write back what is read, rather than zeros, because a file system may
         # report a hole where data is still only in the page cache.
-        at += os.pwrite(fd, os.pread(fd, min(size - at, _FILLED_AT_ONCE), at), at)
+        at += os.pwrite(fd, os.pread(fd, min(size - at, _FILL_CHUNK_BYTES), at), at)
 
 
 def _next_hole(fd: int, start: int, size: int) -> int:

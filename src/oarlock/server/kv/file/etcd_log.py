@@ -107,7 +107,7 @@ class RestoredCluster(NamedTuple):
     """The description of each member, in JSON."""
 
 
-def restoration(directory: Path) -> RestoredCluster | None:
+def restored_cluster(directory: Path) -> RestoredCluster | None:
     """Return the cluster in a freshly restored WAL; None if etcd created the WAL or has run on it since.
 
     Raises:

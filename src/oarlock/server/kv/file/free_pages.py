@@ -33,7 +33,7 @@ three are the number of the child page."""
 _number = struct.Struct("=Q").unpack_from
 _NO_PAGE = (1 << 64) - 1
 _BRANCH = 0x01
-_ELSEWHERE = 0x01
+_BIG_DATA = 0x01
 """Node flag: the value is on overflow pages, and the node holds the first page number."""
 
 Read = Callable[[int, int], bytes]
@@ -91,7 +91,7 @@ def _places(read: Read, page_size: int, number: int) -> Iterator[tuple[int, int]
             yield from _places(read, page_size, low | high << 16 | top << 32)
             continue
         (transaction,) = _number(page, offset + 8)
-        if top & _ELSEWHERE:
+        if top & _BIG_DATA:
             (value,) = _number(page, offset + 8 + key_size)
             yield transaction, value * page_size + _HEADER
         else:

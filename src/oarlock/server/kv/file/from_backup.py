@@ -85,7 +85,7 @@ def content_fingerprint(path: Path) -> int:
 
 def _from_etcd(backup: Path, directory: Path, verify: bool) -> None:
     size = backup.stat().st_size
-    if excess := size % _SECTOR_BYTES:  # a digest, unless bytes were added or truncated
+    if excess := size % _SECTOR_BYTES:  # a digest, unless bytes were added or removed
         size -= excess
         if verify:
             _verify(backup)
@@ -127,8 +127,8 @@ def _verify(backup: Path) -> None:
     """Raise `StorageError` if the digest of an etcd snapshot is wrong."""
     if backup.stat().st_size % _SECTOR_BYTES != DIGEST_BYTES:
         raise StorageError(
-            f"{backup}: this snapshot is damaged: bytes were added or truncated, so its checksum is "
-"wrong. Copy it again, or restore it unchecked with --skip-hash-check"
+            f"{backup}: this snapshot is damaged: bytes were added or removed, so its checksum is "
+            "wrong. Copy it again, or restore it unchecked with --skip-hash-check"
         )
     try:
         for _ in _pages(backup):

@@ -24,7 +24,7 @@ from oarlock.server.kv import state
 from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.bbolt import Database
 from oarlock.server.kv.file import environment
-from oarlock.server.kv.file.snapshot import ROOM_BYTES
+from oarlock.server.kv.file.snapshot import HEADROOM_BYTES
 from oarlock.server.kv.file.sorting import Sorter
 from oarlock.server.kv.lease_table import Leases
 from oarlock.server.kv.records import (
@@ -43,11 +43,11 @@ if TYPE_CHECKING:
 
 _revision = struct.Struct(">QxQ")
 _number = struct.Struct(">Q")
-_AT_ONCE = 100
+_BATCH_SIZE = 100
 """Changes per LMDB call. A single change may be several megabytes."""
 _GROWTH = 2
 """Ratio of the store's file size to etcd's, allowing for one index entry per change."""
-_ROOM_BYTES = 64 << 20
+_HEADROOM_BYTES = 64 << 20
 _PIECE_BYTES = 32 << 20
 """Bytes of changes per transaction."""
 _ENTRY_BYTES = 200
@@ -84,14 +84,14 @@ def import_database(
     Raises:
         StorageError: the file is corrupt, or the disk is full.
     """
-    room = _GROWTH * size + _ROOM_BYTES
+    map_bytes = _GROWTH * size + _HEADROOM_BYTES
     while True:
         work = _Import(database, directory)
         try:
-            _import(work, directory, room, release)
+            _import(work, directory, map_bytes, release)
             return
         except lmdb.MapFullError:
-            room *= 2
+            map_bytes *= 2
             (directory / environment.DATA_FILE).unlink()
         except lmdb.Error as error:
             raise StorageError(f"{directory}: cannot create the key-value store: {error}") from error
@@ -99,11 +99,11 @@ def import_database(
             work.close()
 
 
-def _import(work: _Import, directory: Path, room: int, release: Callable[[], None]) -> None:
+def _import(work: _Import, directory: Path, map_bytes: int, release: Callable[[], None]) -> None:
     """Write the store in chunks, closing it after each one to release the mapped memory."""
     complete, used = False, 0
     while not complete:
-        env = environment.open_at(directory, room)
+        env = environment.open_at(directory, map_bytes)
         try:
             tables = Tables.of(env)
             with env.begin(write=True) as txn:
@@ -113,7 +113,7 @@ def _import(work: _Import, directory: Path, room: int, release: Callable[[], Non
             env.close()
         release()
     # LMDB never shrinks its file, so return the unused space to the file system.
-    os.truncate(directory / environment.DATA_FILE, used + min(used // 2, ROOM_BYTES))
+    os.truncate(directory / environment.DATA_FILE, used + min(used // 2, HEADROOM_BYTES))
 
 
 class _Import:
@@ -140,13 +140,13 @@ class _Import:
         self._txn, self._tables = txn, tables
         entries: _Pairs = []
         left = _PIECE_BYTES
-        while left > 0 and (changes := list(islice(self._changes, _AT_ONCE))):
+        while left > 0 and (changes := list(islice(self._changes, _BATCH_SIZE))):
             entries += self._copy(changes)
             left -= sum(len(record) + _ENTRY_BYTES for _, record in changes)
         if entries:
             self._index.add(entries)
         with txn.cursor(tables.index) as cursor:
-            while left > 0 and (entries := list(islice(self._entries, _AT_ONCE))):
+            while left > 0 and (entries := list(islice(self._entries, _BATCH_SIZE))):
                 cursor.putmulti(entries)  # with `append`, lmdb before version 3 skips duplicates
                 left -= len(entries) * _ENTRY_BYTES
         if left > 0:

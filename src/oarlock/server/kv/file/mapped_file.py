@@ -42,9 +42,9 @@ LONG_WRITE_NS = 60_000_000_000
 FREE_PARTS = 8
 """One growth step takes at most 1/FREE_PARTS of the free disk space, but at least the headroom."""
 _STEP_BYTES = 1 << 20
-READ_IN_BYTES_MAX = 512 << 20
+PREFETCH_BYTES_MAX = 512 << 20
 """Maximum bytes prefetched at startup, which takes a slow disk a few seconds."""
-HOLD_OFF_SECONDS = 0.2
+BACKOFF_SECONDS = 0.2
 """How long reader threads back off while the map is waiting to grow."""
 
 Result = TypeVar("Result")
@@ -91,7 +91,7 @@ class MappedFile:
         self._may_read = threading.Event()
         self._may_read.set()
         self._captures: list[StoreCapture] = []
-        self._capture_room = 0
+        self._capture_headroom = 0
         """Extra headroom for copies, estimated from those that were aborted."""
         self._busy = False
         """Whether a worker thread is writing."""
@@ -107,13 +107,15 @@ class MappedFile:
         self._map_size = int(env.info()["map_size"])
         self._refused_at = 0
         self.size = (int(env.info()["last_pgno"]) + 1) * self._page_size
-        self._read_in(self.size)
+        self._prefetch(self.size)
 
-    def _read_in(self, start: int) -> None:
-        """Prefetch the file from `start` on, including the next unused pages: see `environment.read_in`."""
-        self._read_up_to = self.size + 2 * _STEP_BYTES
+    def _prefetch(self, start: int) -> None:
+        """Prefetch the file from `start` on, including the next unused pages: see `environment.prefetch`."""
+        self._prefetched_to = self.size + 2 * _STEP_BYTES
         with suppress(OSError), (self.path / DATA_FILE).open("rb", buffering=0) as file:
-            environment.read_in(file.fileno(), max(start, self.size - READ_IN_BYTES_MAX), self._read_up_to)
+            environment.prefetch(
+                file.fileno(), max(start, self.size - PREFETCH_BYTES_MAX), self._prefetched_to
+            )
 
     def close(self) -> None:
         """Fsync and close the file. Idempotent.
@@ -121,7 +123,7 @@ class MappedFile:
         Raises:
             DiskFailure: fsync failed, so the state on disk is unknown.
         """
-        with self._alone():
+        with self._exclusive():
             if self._closed:
                 return
             self._closed = True
@@ -129,7 +131,7 @@ class MappedFile:
             self._drop_reader()
             try:
                 self._env.sync(True)
-                environment.sync_names(self.path)
+                environment.sync_directory(self.path)
             except (lmdb.Error, OSError) as error:
                 raise DiskFailure(f"{self.path}: cannot sync the key-value store: {error}") from error
             finally:
@@ -169,7 +171,7 @@ class MappedFile:
         self._written()
         return result
 
-    async def _transact_beside(self, work: Callable[[], Result], in_thread: InThread) -> Result:
+    async def _transact_in_thread(self, work: Callable[[], Result], in_thread: InThread) -> Result:
         """Like `_transact`, but in a worker thread, while the event loop keeps reading the previous state.
 
         Until it finishes, the file is neither copied nor defragmented, and only grows between attempts.
@@ -201,8 +203,8 @@ class MappedFile:
 
     def _written(self) -> None:
         self.size = (self._env.info()["last_pgno"] + 1) * self._page_size
-        if self.size + _STEP_BYTES > self._read_up_to:
-            self._read_in(max(self.size, self._read_up_to))
+        if self.size + _STEP_BYTES > self._prefetched_to:
+            self._prefetch(max(self.size, self._prefetched_to))
         for capture in self._captures:
             capture.move_pin(self._env)
         if not self.full and self.size > self._refused_at and self._is_tight():
@@ -224,7 +226,7 @@ class MappedFile:
             raise StoreDamaged(f"{self.path}: the key-value store is damaged: {error}") from error
         raise DiskFailure(f"{self.path}: cannot write the key-value store: {error}") from error
 
-    def _make_room(self, size: int) -> None:
+    def _reserve(self, size: int) -> None:
         """Announce that a transaction is about to write roughly `size` bytes.
 
         If that much does not fit, the transaction restarts after growing the file, before it has done much
@@ -307,13 +309,13 @@ class MappedFile:
                 self.mark.writing()
         except OSError as error:
             raise DiskFailure(f"{self.path}: cannot grow the key-value store: {error}") from error
-        with self._alone():
+        with self._exclusive():
             self._drop_reader()
             for capture in self._cancel_captures():
                 # Extrapolate the store's growth to the end of this copy, and add 50 %.
                 grown = (self.size - capture.size) * capture.size // max(capture.copied, PIECE_BYTES)
-                room = max(2 * self._capture_room, self._headroom(), grown + grown // 2)
-                self._capture_room = min(room, self.size)
+                headroom = max(2 * self._capture_headroom, self._headroom(), grown + grown // 2)
+                self._capture_headroom = min(headroom, self.size)
             try:
                 self._env.set_mapsize(size)
                 self._map_size = size
@@ -332,12 +334,10 @@ class MappedFile:
         if self._busy:
             raise CaptureFailed(f"{self.path}: a large command is being applied")
         self._captures = [capture for capture in self._captures if capture.open]
-        lacking = self._headroom() + self._capture_room - (self._map_size - self.size)
+        lacking = self._headroom() + self._capture_headroom - (self._map_size - self.size)
         if lacking > 0 and not self._captures and not self._mapping.locked():
-            try:
+            with suppress(DiskFull):  # try with the available space
                 self._grow(lacking)
-            except DiskFull:
-                pass  # try with the available space
         try:
             pin = self._env.begin()
         except lmdb.Error as error:
@@ -351,7 +351,7 @@ class MappedFile:
         return capture
 
     @property
-    def _in_use_elsewhere(self) -> bool:
+    def _maintenance_blocked(self) -> bool:
         """Whether maintenance must wait for a copy or a writer thread.
 
         During a copy, the pages that maintenance frees would have to be rescued, or would make the file grow.
@@ -387,13 +387,13 @@ class MappedFile:
     def _reading(self) -> Iterator[None]:
         """Acquire the map for reading. Only one thread reads at a time."""
         with self._readers:
-            if not self._may_read.wait(HOLD_OFF_SECONDS):
+            if not self._may_read.wait(BACKOFF_SECONDS):
                 self._may_read.set()  # no write arrived: stop backing off
             with self._mapping:
                 yield
 
     @contextmanager
-    def _alone(self) -> Iterator[None]:
+    def _exclusive(self) -> Iterator[None]:
         """Give the event loop exclusive access to the map, ahead of all queued readers."""
         self._may_read.clear()
         try:

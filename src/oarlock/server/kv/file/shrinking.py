@@ -23,7 +23,7 @@ from oarlock.server.kv.records import Tables
 
 SHRINK_BYTES = 64 << 20
 """Minimum free space for which a file is shrunk at startup."""
-ROOM = 1.25
+SIZE_FACTOR = 1.25
 """Size of the new file, relative to the pages in use. The copy is denser; if it does not fit, the original
 stays."""
 _STEP_BYTES = 1 << 20
@@ -54,7 +54,7 @@ def shrink(path: Path, staging: Path, map_bytes: int, check: Callable[[lmdb.Envi
             if free * 2 < pages or free * page_size < SHRINK_BYTES:
                 return
             with closing(
-                Rewrite(env, staging, max(map_bytes, int((pages - free) * page_size * ROOM)))
+                Rewrite(env, staging, max(map_bytes, int((pages - free) * page_size * SIZE_FACTOR)))
             ) as copy:
                 while copy.step():
                     pass
@@ -103,7 +103,7 @@ def _copy(source: lmdb.Environment, target: lmdb.Environment, file: Path) -> Gen
             records = iter(reading.cursor(getattr(old, name)))
             while some := list(_some(records)):
                 end = target.info()["last_pgno"] * target.stat()["psize"]
-                environment.read_in(opened.fileno(), end, end + 4 * _STEP_BYTES)
+                environment.prefetch(opened.fileno(), end, end + 4 * _STEP_BYTES)
                 # Before version 3, lmdb only appends duplicates to the transaction's default table.
                 with target.begin(getattr(new, name), write=True) as writing, writing.cursor() as copy:
                     if copy.putmulti(some, append=True)[1] < len(some):  # skips unsorted records

@@ -45,7 +45,7 @@ PIECE_BYTES = 1 << 20
 
 With smaller chunks, the copying thread would wait for the GIL more often.
 """
-ROOM_BYTES = 128 << 20
+HEADROOM_BYTES = 128 << 20
 """Maximum headroom in a staged store's file, so that it need not grow right after it is installed."""
 RESCUED_BYTES_MAX = 64 << 20
 """Memory limit for rescued pages. Beyond it, the pin does not advance and the store grows."""
@@ -215,10 +215,10 @@ class _Pages:
         differs = self._differs[first : first + len(piece) // size]
         if True not in differs:
             return piece
-        mended, zeros = bytearray(piece), bytes(size)
+        patched, zeros = bytearray(piece), bytes(size)
         for place in compress(range(len(differs)), differs):
-            mended[place * size : (place + 1) * size] = self._rescued.pop(first + place, zeros)
-        return bytes(mended)
+            patched[place * size : (place + 1) * size] = self._rescued.pop(first + place, zeros)
+        return bytes(patched)
 
 
 class StagedStore:
@@ -287,12 +287,12 @@ def prepare(
                 for chunk in chunks:
                     # Prefetch before writing, so that the page cache does not use large folios.
                     os.ftruncate(file.fileno(), written + len(chunk))
-                    environment.read_in(file.fileno(), written, written + len(chunk))
+                    environment.prefetch(file.fileno(), written, written + len(chunk))
                     written += _write_all(file.fileno(), chunk)
                     if written - synced >= SYNC_BYTES:
                         os.fsync(file.fileno())
                         synced = written
-                os.ftruncate(file.fileno(), written + min(written // 2, ROOM_BYTES))
+                os.ftruncate(file.fileno(), written + min(written // 2, HEADROOM_BYTES))
             env = environment.open_at(directory, map_bytes)
             on_failure.callback(env.close)
             expected = (int(env.info()["last_pgno"]) + 1) * int(env.stat()["psize"])

@@ -19,7 +19,7 @@ from oarlock.server.kv.commands import COMPACT, PUT
 from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.kv.slices import Table
 from oarlock.transport import ChannelNetwork
-from tests.server.api.upkeep.test_corruption_check import Group, Replica, holds
+from tests.server.api.background.test_corruption_check import Group, Replica, holds
 
 GROUP = 1
 
@@ -36,7 +36,7 @@ class Members(Group):
     def __init__(self, path: Path, size: int) -> None:
         super().__init__(path, size, silent=tuple(range(1, size + 1)))
         self.left: dict[int, StorageError] = {}
-        self.healing: dict[int, CorruptionHandler] = {}
+        self.handler: dict[int, CorruptionHandler] = {}
         self.network = ChannelNetwork()
 
     async def start(self, member: int, after: StorageError | None = None) -> StoreCheck:
@@ -51,8 +51,8 @@ class Members(Group):
             self.left[member] = error
 
         store = self.stores[member]
-        self.healing[member] = CorruptionHandler(store, replica, leave, after=after, timeout=1)  # type: ignore[arg-type]
-        check = StoreCheck(store, replica, replica, self.healing[member])  # type: ignore[arg-type]
+        self.handler[member] = CorruptionHandler(store, replica, leave, after=after, timeout=1)  # type: ignore[arg-type]
+        check = StoreCheck(store, replica, replica, self.handler[member])  # type: ignore[arg-type]
         check._checks._patience = 0.2
         return check
 
@@ -117,7 +117,7 @@ async def test_two_of_three_members_wait_for_the_third_one(
     monkeypatch.setattr(store_check, "ATTEMPTS_MAX", 1 << 60)
     members.damage(2)
     async with comparing(members, (1, 2)):
-        await holds(lambda: len(members.healing) == 2)
+        await holds(lambda: len(members.handler) == 2)
         async with comparing(members, (3,)):
             await holds(lambda: 2 in members.left)
         assert list(members.left) == [2]
@@ -193,7 +193,7 @@ async def test_a_store_that_stays_damaged_is_not_rebuilt_again_and_again(
     async with comparing(members, (1,), StoreDamaged("it was damaged")):
         await holds(lambda: caplog.text.count("although it was just rebuilt") > 2 * len(Table))
         assert not members.left
-        assert members.healing[1].after is not None
+        assert members.handler[1].after is not None
 
 
 @of(3)

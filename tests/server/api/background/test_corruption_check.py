@@ -203,11 +203,11 @@ async def test_old_reports_are_ignored(tmp_path: Path) -> None:
 
 async def test_a_member_is_compared_before_it_serves(tmp_path: Path) -> None:
     async with group(tmp_path, 3, leads=False) as members:
-        await members.comparisons[2].check_first()
+        await members.comparisons[2].check_initially()
         members.damage(3)
         with pytest.raises(StorageError, match="differs from the majority's"):
-            await members.comparisons[3].check_first()
-        await members.comparisons[2].check_first()
+            await members.comparisons[3].check_initially()
+        await members.comparisons[2].check_initially()
         assert not members.alarms, "a member that does not serve is no reason to stop the cluster"
 
 
@@ -215,8 +215,8 @@ async def test_a_member_without_any_answers_still_serves(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with group(tmp_path, 3, silent=(1, 2), leads=False, timeout=0.05) as members:
-        await members.comparisons[3].check_first()
-        assert "could not be compared" in caplog.text
+        await members.comparisons[3].check_initially()
+        assert "skipping the initial corruption check" in caplog.text
 
 
 async def test_a_corrupt_member_serves_no_keys_even_when_the_alarm_is_disarmed(tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ NO_SPACE = "etcdserver: mvcc: database space exceeded"
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quota, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(quota, "POLL_SECONDS", 0.01)
     monkeypatch.setattr(quota, "PAUSE_SECONDS", 0.001)
 
 
