@@ -93,7 +93,7 @@ async def test_jobs_of_disconnected_clients_are_skipped(jobs: Jobs) -> None:
     gone.cancelled = True
     jobs.gate.set()
     assert await first == "a"
-    with pytest.raises(RpcError, match="gone"):
+    with pytest.raises(RpcError, match="disconnected"):
         await second
     assert jobs.done == ["a"]
 
