@@ -20,7 +20,7 @@ DOMAIN = "cluster.test"
 
 def test_discovery_excludes_other_ways_to_name_the_members() -> None:
     for flag, value in (("--initial-cluster", "a=http://a:1"), ("--join", "http://a:1")):
-        with pytest.raises(UsageError, match=f"--discovery-srv and {flag} exclude each other"):
+        with pytest.raises(UsageError, match=f"--discovery-srv and {flag} are mutually exclusive"):
             load_settings(["--name=a", "--discovery-srv", DOMAIN, flag, value], {})
 
 

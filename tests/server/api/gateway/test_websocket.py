@@ -156,7 +156,7 @@ async def test_the_deepest_transaction_is_answered(member: SingleMember, depth: 
     assert answer["responses"][1]["response_range"]["kvs"][0]["key"] == A
 
 
-@pytest.mark.parametrize("encoder", ["etcd.gateway.json_messages._plain", "etcd.kv.encode_txn"])
+@pytest.mark.parametrize("encoder", ["server.api.gateway.json_messages._plain", "server.api.kv.encode_txn"])
 async def test_a_response_that_cannot_be_encoded_becomes_an_error(
     member: SingleMember, monkeypatch: pytest.MonkeyPatch, encoder: str
 ) -> None:
