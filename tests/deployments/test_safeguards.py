@@ -17,7 +17,9 @@ import pytest
 
 import oarlock
 from oarlock.library import replica_check, watchdog
-from oarlock.library.checksum_files import ChecksumFiles, read_checksums
+from oarlock.library.checked_machine import CheckedMachine, state_sums
+from oarlock.library.checksum_files import ChecksumFiles, RecordedChecksums, read_checksums
+from oarlock.machine import Command, MachineAdapter, encode_call
 from oarlock.monitoring.doctor import diagnose
 from oarlock.server.processes import HOST, PortReservation
 from tests.deployments import banks
@@ -94,6 +96,20 @@ async def test_a_replay_that_only_changes_the_state_is_refused(
     for directory, balance in (("a", 100), ("crashed", 99)):
         async with member(QuietWithFee(), directory) as replica:
             assert await replica.query(Accounts.balances) == {"ann": balance}
+
+
+def test_no_snapshot_is_taken_before_the_replayed_state_is_verified() -> None:
+    deposit = encode_call(Quiet.deposit, ("ann", 100), {}, Quiet())
+    recorded, before = RecordedChecksums(), MachineAdapter(Quiet())
+    before.apply([Command(1, 1, deposit), Command(2, 1, deposit)], 2)
+    recorded.states[2] = state_sums(before)
+    replayed = CheckedMachine(MachineAdapter(Quiet()), None)
+    replayed.expect(recorded)
+    replayed.apply([Command(1, 1, deposit)], 1)
+    with pytest.raises(oarlock.OarlockError, match="only verified at index 2"):
+        replayed.capture()
+    replayed.apply([Command(2, 1, deposit)], 2)
+    replayed.capture().close()
 
 
 def test_new_code_can_be_tried_on_a_copy(member: Make, tmp_path: Path) -> None:

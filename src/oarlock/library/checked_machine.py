@@ -78,6 +78,8 @@ class CheckedMachine:
         self._stops: dict[int, list[Callable[[], None]]] = {}
         self._equal_at = 0
         """The latest index at which the replayed state is known to match the recorded state."""
+        self._last_recorded = 0
+        """The index of the last recorded state."""
         self._seconds = 0.0
 
     @property
@@ -98,7 +100,7 @@ class CheckedMachine:
         indexes = sorted(index for index in recorded.states if index > self.applied_index)
         for index in indexes[:: -(len(indexes) // _STATES_MAX + 1)]:
             self.at(index, partial(self._check_state, recorded.states[index], last=index == indexes[-1]))
-        recorded.states = {}
+        self._last_recorded, recorded.states = max(indexes, default=0), {}
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if not self._opened:
@@ -118,6 +120,9 @@ class CheckedMachine:
     def capture(self) -> Capture:
         if (error := self.halted()) is not None:
             raise OarlockError(f"this member applies nothing: {error}")
+        if self.applied_index < self._last_recorded:
+            # The snapshot would replace the log, from which the previous code can still rebuild the state.
+            raise OarlockError(f"the replay is only verified at index {self._last_recorded}")
         with self._noting_failure():
             capture = self.adapter.capture(whole=self.closing)
         return ChunkSource(partial(self._chunks, capture), capture.close)
