@@ -1,7 +1,7 @@
-"""Builds msgspec's decoders one after another, because building two at the same time can crash the process.
+"""Serializes the construction of msgspec decoders, because building two concurrently can crash the process.
 
 msgspec prepares a type when the first decoder for it is built. The process crashes if another thread uses the
-type before that is finished. So code that may run in several threads gets its decoders from here.
+type before that is finished. So multithreaded code gets its decoders from here.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from typing import Any, TypeVar
 import msgspec
 
 T = TypeVar("T")
-_turn = threading.RLock()
+_lock = threading.RLock()
 
 
 def json_decoder(type_: type[T]) -> msgspec.json.Decoder[T]:
     """Return a decoder for JSON. Raises `TypeError` if the type cannot be decoded."""
-    with _turn:
+    with _lock:
         return msgspec.json.Decoder(type_)
 
 
@@ -31,5 +31,5 @@ def msgpack_decoder(
         dec_hook: Called with a type that msgspec does not know, and the decoded plain data. It returns the
             object of that type.
     """
-    with _turn:
+    with _lock:
         return msgspec.msgpack.Decoder(type_, dec_hook=dec_hook)

@@ -13,15 +13,15 @@
     │   ├── CorruptSnapshot
     │   ├── IncompatibleCode       the state machine's code does not fit the log or the snapshot
     │   ├── DataDirError           this member cannot use the data directory
-    │   │   └── DataLost           the data are lost or out of date, so this member returns as a new one
-    │   └── DiskFailure            a write or sync failed: the process has to end
+    │   │   └── DataLost           the data is lost or stale, so this member rejoins as a new member
+    │   └── DiskFailure            a write or sync failed: the process must exit
     │       └── DiskFull
     ├── WireError                  a peer broke the protocol
     ├── SnapshotUnavailable        the peer does not have the requested snapshot
     ├── RequestError               a command or query failed
     │   ├── NotLeader
     │   ├── Busy                   a limit was reached: try again later
-    │   │   └── NoRoom             this member's disk is full
+    │   │   └── OutOfSpace         this member's disk is full
     │   ├── RequestTimeout
     │   ├── OutcomeUnknown         the command may or may not be applied
     │   ├── CommandFailed          the command raised an exception
@@ -29,14 +29,14 @@
     │   ├── WrongVersion           the cluster's version of the state machine does not allow it
     │   ├── ChangeRefused          a membership change or leadership transfer is not allowed
     │   └── Stopped                this member is stopping or has stopped
-    ├── LeadershipLost             this member no longer leads, or cannot be sure: see `Replica.leadership`
+    ├── LeadershipLost             this member has stepped down, or may have: see `Replica.leadership`
     ├── RpcError                   a gRPC call failed (in oarlock.rpc.grpc)
     ├── Full                       a replicated collection is full (in oarlock.batteries)
     ├── CaptureFailed              the state could not be captured for a snapshot (in oarlock.machine)
     ├── StormFailed                a state machine has failed its test (in oarlock.sim)
     ├── Compacted                  a watch needs compacted revisions (in oarlock.client)
     │   └── ClusterRestored        the cluster has lost the history that a watch has followed
-    └── LeaseLost                  a lease has ended, and its lock or leadership with it (in oarlock.client)
+    └── LeaseLost                  a lease has ended, along with its lock or leadership (in oarlock.client)
 
 Details are in attributes, so that no program has to parse messages. For example, `outcome_unknown` of a
 `RequestError` says whether the command may still be applied.
@@ -76,7 +76,7 @@ class UsageError(OarlockError):
 
 
 class NotAvailable(UsageError):
-    """Something that the settings name, such as a record in DNS, is missing now. A retry may find it."""
+    """A resource named in the settings, such as a DNS record, does not exist yet. A retry may succeed."""
 
 
 class StorageError(OarlockError):
@@ -123,10 +123,10 @@ class DataDirError(StorageError):
 
 
 class DataLost(DataDirError):
-    """This member has lost its data, or has a stale copy. It can return as a new member.
+    """This member's data is lost or stale. The member can rejoin with a new ID.
 
     Attributes:
-        peer_urls: Peer URLs of members that are known to run, in addition to those in the settings.
+        peer_urls: Peer URLs of members that are known to be running, in addition to those in the settings.
     """
 
     def __init__(self, message: str, peer_urls: tuple[str, ...] = ()) -> None:
@@ -135,11 +135,11 @@ class DataLost(DataDirError):
 
 
 LOST_DATA = (DataLost, CorruptLog, CorruptSnapshot)
-"""Errors that a member does not survive with its data, but after which it can return as a new member."""
+"""Errors after which a member's data is unusable, but the member can rejoin with a new ID."""
 
 
 class DiskFailure(StorageError):
-    """A write or sync failed. The process must end.
+    """A write or sync failed. The process must exit.
 
     Failed writes are never retried, because the contents of the disk are unknown afterwards.
     """
@@ -150,9 +150,9 @@ class DiskFull(DiskFailure):
 
 
 class IncompatibleCode(StorageError):
-    """This code cannot continue with what the cluster has logged or stored. The data are intact.
+    """The state machine's code is incompatible with the log or the snapshot. The data is intact.
 
-    The message names the command, field or version. The member continues once it runs suitable code.
+    The message names the command, field or version. The member resumes once it runs compatible code.
     """
 
 
@@ -161,11 +161,11 @@ class WireError(OarlockError):
 
 
 class LeadershipLost(OarlockError):
-    """This member no longer leads the cluster, or cannot be sure that it does: another one may lead."""
+    """This member has stepped down, or can no longer confirm that it is the leader."""
 
 
 class SnapshotUnavailable(OarlockError):
-    """The member that was asked for a snapshot does not have it."""
+    """The peer does not have the requested snapshot."""
 
 
 class RequestError(OarlockError):
@@ -194,12 +194,15 @@ class Busy(RequestError):
     """A limit was reached, for example the number of waiting requests. Nothing was done: try again later."""
 
 
-class NoRoom(Busy):
+class OutOfSpace(Busy):
     """This member's disk is full, so it cannot write to its log. Nothing was done."""
 
 
+NoRoom = OutOfSpace  # compat: 0.1
+
+
 class RequestTimeout(RequestError):
-    """There was no answer in time. `outcome_unknown` says whether the command may still be applied."""
+    """The request timed out. `outcome_unknown` says whether the command may still be applied."""
 
     def __init__(self, seconds: float, outcome_unknown: bool, why: str = "") -> None:
         self.seconds = seconds
@@ -221,7 +224,7 @@ class CommandFailed(RequestError):
 class SessionExpired(RequestError):
     """The client session has expired or never existed. This call did not execute the command.
 
-    If the call repeated an earlier attempt, the cluster no longer knows whether that attempt executed the
+    If the call retried an earlier attempt, the cluster no longer knows whether that attempt executed the
     command (Raft dissertation, 6.3).
     """
 
@@ -239,7 +242,7 @@ class WrongVersion(RequestError):
 
 
 class ChangeReason(enum.IntEnum):
-    """The reason for which a membership change or leadership transfer was refused.
+    """The reason for which a membership change or leadership transfer was rejected.
 
     Members of different versions send these numbers to each other, so a reason must keep its number.
     """
@@ -265,13 +268,13 @@ class ChangeReason(enum.IntEnum):
     INVALID = 10
     """The change contradicts itself."""
     NO_TARGET = 11
-    """No member can take over the leadership: the target is not a voter, not connected, or does not exist."""
+    """There is no transfer target: the chosen member is not a voter, not connected, or does not exist."""
     ABORTED = 12
-    """The target did not take over in time. The old leader continues."""
+    """The leadership transfer timed out, and the old leader stays in place."""
 
 
 class ChangeRefused(RequestError):
-    """A membership change or leadership transfer was refused. Nothing was changed.
+    """A membership change or leadership transfer was rejected. Nothing was changed.
 
     Attributes:
         reason: The reason as a `ChangeReason`, so that a program need not parse the message.

@@ -7,7 +7,7 @@ import logging
 import sys
 import threading
 
-from oarlock.host.log_stream import WAITING_MAX, LogStream
+from oarlock.host.log_stream import BUFFER_MAX, LogStream
 from oarlock.server.logs import LogFormat
 from tests.polling import PATIENCE
 
@@ -21,7 +21,7 @@ def test_lines_wait_up_to_a_limit_and_the_rest_is_counted() -> None:
             return super().write(text)
 
     stream = LogStream(pipe := Pipe())
-    lines = [f"{number:1023}\n" for number in range(WAITING_MAX // 1024 + 7)]
+    lines = [f"{number:1023}\n" for number in range(BUFFER_MAX // 1024 + 7)]
     for line in lines:
         stream.write(line)
     reads.set()

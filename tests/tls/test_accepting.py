@@ -178,10 +178,10 @@ async def test_an_error_is_not_logged_repeatedly_and_few_errors_are_remembered(
     certificates: Certificates, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with listening(server_context(certificates)) as port:
-        for number in range(3 * accepting.COMPLAINTS_MAX):
+        for number in range(3 * accepting.LOGGED_ERRORS_MAX):
             port.acceptor.complain("rude", number, "it is rude")
             port.acceptor.complain(f"host-{number}", 1, "it is rude")
-        assert len(port.acceptor._complaints) == accepting.COMPLAINTS_MAX
+        assert len(port.acceptor._logged_errors) == accepting.LOGGED_ERRORS_MAX
     assert caplog.text.count("from rude:") == 1
 
 

@@ -13,7 +13,7 @@ import pytest
 from oarlock.errors import UsageError
 from oarlock.tls import Certificates, client_context, common_name, server_context
 from oarlock.tls.authority import Authority
-from oarlock.tls.names import stands_for
+from oarlock.tls.names import matches_host
 
 
 def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext, host: str = "localhost") -> ssl.SSLObject:
@@ -222,7 +222,7 @@ def test_a_certificate_is_valid_for_the_hosts_in_it(host: str, fits: bool) -> No
         ("IP Address", "10.0.0.1"),
         ("IP Address", "0:0:0:0:0:0:0:1"),
     )
-    assert stands_for({"subjectAltName": names}, host) is fits
+    assert matches_host({"subjectAltName": names}, host) is fits
 
 
 def test_openssl_accepts_our_certificates(authority: Authority) -> None:

@@ -1,7 +1,7 @@
 """`monotonic`: reads the kernel's monotonic clock, even while a test has replaced `time.monotonic`.
 
-freezegun replaces that function in all threads and modules, so its readings jump by decades, forwards and
-back. A member that believed them would expire every lock at once, and none afterwards.
+freezegun patches that function in every thread and module, so its readings jump back and forth by decades. A
+member that relied on them would expire every lock immediately, and none afterwards.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 
 _CLOCK = getattr(time, "CLOCK_UPTIME_RAW", getattr(time, "CLOCK_MONOTONIC", None))
-"""The clock behind `time.monotonic`: the first on macOS, the second on Linux. Windows has neither."""
+"""The clock behind `time.monotonic`: UPTIME_RAW on macOS, MONOTONIC on Linux, none on Windows."""
 
 monotonic: Callable[[], float] = (
     partial(time.monotonic) if _CLOCK is None else partial(time.clock_gettime, _CLOCK)

@@ -1,4 +1,4 @@
-"""File descriptors: raise their limit, keep some in reserve, and wait if there are none."""
+"""File descriptors: raise their limit, keep some in reserve, and wait when they run out."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ _log = logging.getLogger(__name__)
 Result = TypeVar("Result")
 
 EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE})
-"""Error numbers of a call that found no free descriptor. Such a call has done nothing."""
+"""Errno values for descriptor exhaustion. The failed call has had no effect."""
 RESERVE = 256
-"""Descriptors that clients cannot take, for files and peers. At most a quarter of the limit is reserved."""
+"""Descriptors reserved for files and peers, out of clients' reach. Capped at a quarter of the limit."""
 RETRY_SECONDS = 0.05
-_ENOUGH = (1 << 20, 10_240)
+_SOFT_LIMITS = (1 << 20, 10_240)
 """Soft limits to try: Linux's usual maximum, and that of macOS, whose hard limit is infinite."""
 
 
@@ -27,7 +27,7 @@ def raise_limit() -> None:
     import resource
 
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for enough in _ENOUGH:
+    for enough in _SOFT_LIMITS:
         wanted = enough if hard == resource.RLIM_INFINITY else min(enough, hard)
         with suppress(OSError, ValueError):
             if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -36,10 +36,9 @@ def raise_limit() -> None:
 
 
 def is_in_reserve(connection: asyncio.BaseTransport) -> bool:
-    """Return whether a new connection has taken a descriptor of the reserve.
+    """Return whether a new connection uses one of the reserved descriptors.
 
-    The system hands out the lowest free number. So the reserve consists of the highest numbers, and nothing
-    has to be counted.
+    The kernel allocates the lowest free number, so reserving the highest numbers needs no counting.
     """
     socket = connection.get_extra_info("socket")
     if socket is None:
@@ -53,9 +52,9 @@ def is_in_reserve(connection: asyncio.BaseTransport) -> bool:
 
 
 def with_descriptor(call: Callable[[], Result]) -> Result:
-    """Return the result of a call that needs a descriptor. If there is none, wait, as for a slow disk.
+    """Run a call that opens a descriptor, and retry while descriptors are exhausted.
 
-    An event loop does not wait, and gets the `OSError`: it may have to close connections first.
+    On an event loop, the `OSError` is raised instead, because the loop may have to close connections first.
     """
     warned = False
     while True:

@@ -1,4 +1,4 @@
-"""Keeps text from outside from moving a terminal's cursor, or forging a line of a log or a table."""
+"""Escapes untrusted text, so that it cannot control a terminal or forge a log line or table row."""
 
 from __future__ import annotations
 
@@ -16,5 +16,5 @@ def one_line(text: str) -> str:
 
 
 def for_terminal(data: bytes) -> bytes:
-    """Return the data with escapes for the control characters that a terminal would obey."""
+    """Return the data with escapes for the control characters that a terminal would interpret."""
     return _FOR_TERMINALS.sub(lambda found: one_line(found[0].decode()).encode(), data)

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 COPY_ON_WRITE = frozenset({"bcachefs", "btrfs", "zfs"})
-"""File systems that write a changed page to a new place, so that allocated space is no guarantee there."""
+"""Copy-on-write file systems, where preallocation does not guarantee that a write succeeds."""
 _REMOTE = re.compile(r"(nfs|cifs|smb|9p|afs|ceph|lustre|gluster|fuse\.(sshfs|gluster|s3|rclone)).*")
 _MOUNTS = Path("/proc/self/mountinfo")
 _ESCAPED = re.compile(r"\\([0-7]{3})")
@@ -16,8 +16,8 @@ def kind_of(path: Path, mounts: Path = _MOUNTS) -> str:
     """Return the type of a path's file system as `mount` names it, such as "ext4"; "" if it is unknown.
 
     Args:
-        path: it need not exist yet.
-        mounts: the file in which the system lists its mounts.
+        path: need not exist yet.
+        mounts: the kernel's mount table.
     """
     try:
         lines = mounts.read_text(errors="surrogateescape").splitlines()

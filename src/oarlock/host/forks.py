@@ -1,9 +1,9 @@
 """Close inherited files and sockets in forked children.
 
 A forked child, such as a worker of `multiprocessing`, starts with a copy of every descriptor of its parent.
-Suppose that a member is killed, but a child of its process lives on. The child would still hold the port and
-the lock of the data directory, so the member could not restart. The connections would also stay open, so the
-other members would not notice that the member is gone.
+If a member is killed but a child survives, the child still holds the port and the data directory's lock, so
+the member cannot restart. The peer connections also stay open, so the other members do not detect the
+failure.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ if TYPE_CHECKING:
     import asyncio
 
 _CAN_FORK = hasattr(os, "register_at_fork")
-"""Whether the system has fork. Windows does not, and its sockets are no descriptors."""
+"""Whether the system has fork. Windows does not, and its sockets are not file descriptors."""
 _private: dict[int, tuple[int, int]] = {}
 """The device and inode of each descriptor, because its number may be reused after it was closed."""
 _process = os.getpid()
-"""The process that has opened them."""
+"""The process that opened the descriptors in `_private`."""
 
 
 def keep_from_children(descriptor: int) -> None:
@@ -44,10 +44,10 @@ def _identity(descriptor: int) -> tuple[int, int]:
 def close_inherited() -> None:
     """Close the parent's private descriptors, if this is a forked child that still has them.
 
-    Python calls this after a fork. A program that forks in C, as uWSGI does, bypasses that.
+    Runs as an at-fork handler. A program that forks in C, as uWSGI does, bypasses these handlers.
 
-    Nothing is unlocked or shut down, because that would affect the parent. The numbers stay in use, for the
-    null device, because the objects that the child inherited may still write to them and close them.
+    Nothing is unlocked or shut down, because that would affect the parent. The descriptors are redirected to
+    /dev/null, because inherited objects may still write to them and close them.
     """
     global _process, _private
     if _process == os.getpid():

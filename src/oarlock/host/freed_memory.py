@@ -1,23 +1,22 @@
-"""Makes the C library keep freed memory for its next use."""
+"""Tunes glibc's malloc to keep freed memory for reuse."""
 
 from __future__ import annotations
 
 _OPTIONS = {
     -1: 32 << 20,  # M_TRIM_THRESHOLD: bytes of free memory that an arena keeps
-    -3: 16 << 20,  # M_MMAP_THRESHOLD: size from which on each object gets pages of its own
+    -3: 16 << 20,  # M_MMAP_THRESHOLD: allocations of this size or more use mmap
     -8: 2,  # M_ARENA_MAX: otherwise each thread would have an arena, and keep as much
 }
-"""The numbers of the options are those in glibc's malloc.h."""
+"""Parameters of mallopt, numbered as in glibc's malloc.h."""
 
 
 def keep_freed_memory() -> None:
     """Let this process keep up to 64 MiB of freed memory, if its C library is glibc.
 
-    By default, glibc returns the free end of an arena to the system as soon as it has 128 KiB. The next large
-    objects get new pages, and the system clears each of them first. When a snapshot is copied piece by piece,
-    that takes longer than everything else.
+    By default, glibc trims an arena once 128 KiB at its top are free. Later large allocations then fault in
+    freshly zeroed pages, which dominates the cost of copying a snapshot in chunks.
     """
-    import ctypes  # not above: it would slow down `oarlock --help`
+    import ctypes  # imported late, to speed up `oarlock --help`
 
     try:
         set_option = ctypes.CDLL(None).mallopt

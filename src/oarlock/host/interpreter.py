@@ -1,4 +1,4 @@
-"""Finds the Python interpreter that matches this process, also if a server such as uWSGI has embedded it."""
+"""Finds the Python interpreter that matches this process, even if a server such as uWSGI has embedded it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A stream for the log that never makes its writers wait for long, even if nobody reads it."""
+"""A stream for log output that never blocks its writers for long, even if the reader has stalled."""
 
 from __future__ import annotations
 
@@ -7,30 +7,30 @@ import threading
 from contextlib import suppress
 from typing import TextIO
 
-WAITING_MAX = 1 << 20
-"""Characters that may wait for the reader: some thousand lines. Further lines are dropped, and counted."""
-PROMPT_SECONDS = 0.01
-"""The usual `patience`: enough that a crash does not lose the last lines."""
+BUFFER_MAX = 1 << 20
+"""Maximum buffered characters: a few thousand lines. Further lines are dropped and counted."""
+FLUSH_SECONDS = 0.01
+"""Default write timeout: long enough that a crash does not lose the last lines."""
 
 
 class LogStream(io.TextIOBase):
-    """Passes text to another stream in a thread, because a write to a full pipe or a hung disk blocks."""
+    """Forwards text to another stream from a thread, because a write to a full pipe or a hung disk blocks."""
 
     def __init__(self, target: TextIO) -> None:
-        self.patience = PROMPT_SECONDS
-        """How long `write` waits for a reader that has kept up."""
+        self.patience = FLUSH_SECONDS
+        """How long `write` waits for its text to be flushed, unless there is a backlog."""
         self._target = target
         self._changed = threading.Condition()
         self._waiting: list[str] = []
         self._size = 0
-        """Characters that wait or are being written."""
+        """Characters that are buffered or being written."""
         self._dropped = 0
-        threading.Thread(target=self._pass_on, name="oarlock-log", daemon=True).start()
+        threading.Thread(target=self._forward, name="oarlock-log", daemon=True).start()
 
     def write(self, text: str, /) -> int:
         with self._changed:
             behind = self._size
-            if behind >= WAITING_MAX:
+            if behind >= BUFFER_MAX:
                 self._dropped += text.count("\n")
             else:
                 self._add(text)
@@ -39,7 +39,7 @@ class LogStream(io.TextIOBase):
         return len(text)
 
     def drain(self, seconds: float) -> None:
-        """Wait until everything is written, for at most this long."""
+        """Wait until everything is written, or the timeout expires."""
         with self._changed:
             self._changed.wait_for(lambda: not self._size, seconds)
 
@@ -48,13 +48,13 @@ class LogStream(io.TextIOBase):
         self._size += len(text)
         self._changed.notify_all()
 
-    def _pass_on(self) -> None:
+    def _forward(self) -> None:
         while True:
             with self._changed:
                 self._changed.wait_for(lambda: self._waiting)
                 waiting, self._waiting = self._waiting, []
             text = "".join(waiting)
-            with suppress(OSError, ValueError):  # there is nowhere to report that
+            with suppress(OSError, ValueError):  # there is nowhere to report the error
                 self._target.write(text)
                 self._target.flush()
             with self._changed:

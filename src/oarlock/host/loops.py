@@ -1,8 +1,7 @@
 """Check that an object is only used on the event loop on which it was created.
 
-An object that uses asyncio, such as a `Replica`, is not safe to use from another event loop or thread: a
-command would be sent, but its answer would be lost. So the object checks the caller's event loop before it
-sends anything.
+An asyncio object such as a `Replica` is not safe to use from another event loop or thread: a command would be
+sent, but its response would be lost. So the object checks the caller's event loop first.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ class OwnLoop:
     Args:
         what: the object, for error messages: "this Replica".
         example: a call of the object, for error messages: "replica.submit(…)".
-        again: advice for error messages: what to do if the loop has ended or the process was forked.
+        again: advice for error messages: what to do if the loop is closed or the process was forked.
     """
 
     __slots__ = ("_again", "_example", "_loop", "_process", "_what", "create_future")
@@ -50,15 +49,15 @@ class OwnLoop:
     def check(self) -> None:
         """Raise `UsageError` unless the caller runs on this loop."""
         if asyncio._get_running_loop() is not self._loop:
-            raise UsageError(self._objection())
+            raise UsageError(self._misuse_message())
 
     def check_process(self) -> None:
         """Raise `UsageError` in a forked child."""
         if os.getpid() != self._process:
-            raise UsageError(self._objection())
+            raise UsageError(self._misuse_message())
 
     def call(self, function: Callable[[], T], timeout: float) -> T:
-        """Call a function that reads the object, from any thread, while nothing else changes the object.
+        """Call a function that reads the object, from any thread, without racing against the loop.
 
         Raises:
             UsageError: in a forked child.
@@ -70,16 +69,16 @@ class OwnLoop:
         if not self.runs:
             return function()
 
-        async def look() -> T:
+        async def run() -> T:
             return function()
 
-        looking = Call(self._loop, look).start()
-        if not looking.wait(timeout):
-            looking.cancel()
+        call = Call(self._loop, run).start()
+        if not call.wait(timeout):
+            call.cancel()
             raise RequestTimeout(timeout, False, f"the event loop of {self._what} is busy")
-        return looking.result()
+        return call.result()
 
-    def _objection(self) -> str:
+    def _misuse_message(self) -> str:
         if os.getpid() != self._process:
             return f"{self._what} belongs to process {self._process}, which forked this one: {self._again}"
         if self._loop.is_closed():

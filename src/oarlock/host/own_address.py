@@ -12,7 +12,7 @@ _UP, _REJECT = 0x1, 0x200
 """Flags of a route, from <linux/route.h>."""
 _SIOCGIFADDR = 0x8915
 _NOT_FOR_OTHERS = 0x01 | 0x20 | 0x40
-"""Flags of an IPv6 address that is temporary, deprecated or not verified yet, from <linux/if_addr.h>."""
+"""Flags of an IPv6 address that is temporary, deprecated or tentative, from <linux/if_addr.h>."""
 
 
 def own_address(ipv6: bool = False, tables: Path = _TABLES) -> str:
@@ -32,8 +32,8 @@ def _address4(tables: Path) -> str:
     import fcntl  # here, because Windows lacks it
 
     request = struct.pack("256s", min(routes)[1].encode())
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
-        return str(IPv4Address(fcntl.ioctl(asking, _SIOCGIFADDR, request)[20:24]))
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        return str(IPv4Address(fcntl.ioctl(probe, _SIOCGIFADDR, request)[20:24]))
 
 
 def _address6(tables: Path) -> str:

@@ -1,7 +1,6 @@
-"""Looks up servers in DNS: SRV records, which name the hosts and ports of a service (RFC 2782).
+"""Discovers servers through DNS SRV records (RFC 2782).
 
-The standard library only finds addresses, so this needs the package dnspython. It is not imported before the
-first look-up.
+The standard library resolves only addresses, so this module needs dnspython, which is imported on first use.
 """
 
 from __future__ import annotations
@@ -11,9 +10,9 @@ import re
 from oarlock.errors import NotAvailable, UsageError
 
 SECONDS = 5.0
-"""Time limit for one look-up, whatever the number of name servers."""
+"""Timeout for one lookup, across all name servers."""
 RECORDS_MAX = 100
-"""More than any cluster needs. A longer list is refused."""
+"""More than any cluster needs. A longer list is rejected."""
 _HOST = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 
 
@@ -24,10 +23,10 @@ def find_servers(service: str, domain: str) -> list[tuple[str, int]]:
         service: A name such as "etcd-server", for the records of ``_etcd-server._tcp.DOMAIN``.
 
     Returns:
-        No server if the domain has no such records.
+        An empty list if the domain has no such records.
 
     Raises:
-        UsageError: It is unknown whether there are such records, or they are unusable.
+        UsageError: The lookup failed, or the records are unusable.
     """
     try:
         from dns.exception import DNSException, Timeout

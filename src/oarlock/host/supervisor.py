@@ -1,8 +1,8 @@
 """Notify systemd, or another supervisor that speaks the sd_notify(3) protocol, of the service's state.
 
-With `Type=notify`, systemd considers a service started when the service says so. It kills a service that has
-neither started nor asked for more time within 90 seconds. Each message is one datagram to the socket that the
-variable `NOTIFY_SOCKET` names. Nothing here raises: the service works the same if no supervisor listens.
+With `Type=notify`, systemd considers a service started once it reports readiness, and kills a service that
+has neither done so nor requested an extension within 90 seconds. Each message is one datagram to the socket
+in `NOTIFY_SOCKET`. Nothing here raises: the service works the same without a supervisor.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from contextlib import contextmanager
 _log = logging.getLogger(__name__)
 
 EXTENSION_SECONDS = 60.0
-"""How much more time a slow start requests. It repeats the request three times as often."""
+"""The timeout extension that a slow start requests. The request is sent three times per period."""
 _SEND_SECONDS = 0.5
 
 
@@ -44,7 +44,7 @@ class Supervisor:
     def __enter__(self) -> Supervisor:
         if self._address:
             # In a thread, because recovery may keep the event loop busy for minutes.
-            threading.Thread(target=self._ask_for_time, name="supervisor", daemon=True).start()
+            threading.Thread(target=self._extend_timeout, name="supervisor", daemon=True).start()
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -54,16 +54,16 @@ class Supervisor:
         """Report that the service is ready for requests."""
         self._started.set()
         if not self._stopping:
-            self._tell("READY=1")
+            self._notify("READY=1")
 
     def alive(self) -> None:
-        """Report that the service is not stuck. The supervisor only watches it once it has started."""
+        """Ping the watchdog, which the supervisor arms only after startup."""
         if self._started.is_set():
-            self._tell("WATCHDOG=1", 0)
+            self._notify("WATCHDOG=1", 0)
 
     @contextmanager
     def recovering(self) -> Iterator[None]:
-        """Call `alive` in a thread meanwhile, because a recovery may keep the event loop busy for minutes."""
+        """Ping the watchdog from a thread during a recovery, which may block the event loop for minutes."""
         done = threading.Event()
 
         def ping() -> None:
@@ -83,14 +83,14 @@ class Supervisor:
         self._started.set()
         if not self._stopping:
             self._stopping = True
-            self._tell("STOPPING=1")
+            self._notify("STOPPING=1")
 
-    def _ask_for_time(self) -> None:
+    def _extend_timeout(self) -> None:
         while not self._started.is_set():
-            self._tell(f"EXTEND_TIMEOUT_USEC={EXTENSION_SECONDS * 1e6:.0f}")
+            self._notify(f"EXTEND_TIMEOUT_USEC={EXTENSION_SECONDS * 1e6:.0f}")
             self._started.wait(EXTENSION_SECONDS / 3)
 
-    def _tell(self, message: str, seconds: float = _SEND_SECONDS) -> None:
+    def _notify(self, message: str, seconds: float = _SEND_SECONDS) -> None:
         if not self._address:
             return
         # A leading @ stands for Linux's abstract namespace, whose sockets have no file.
@@ -100,7 +100,7 @@ class Supervisor:
                 sender.settimeout(seconds)
                 sender.sendto(message.encode(), address)
         except (OSError, ValueError) as error:
-            # The next message is sent anyway: the supervisor may be busy, and would kill a silent service.
+            # Keep sending: the supervisor may just be busy, and would kill a silent service.
             if not self._warned:
                 self._warned = True
-                _log.warning("cannot tell the supervisor at NOTIFY_SOCKET=%s: %s", self._address, error)
+                _log.warning("cannot notify the supervisor at NOTIFY_SOCKET=%s: %s", self._address, error)

@@ -1,4 +1,4 @@
-"""Read text files as people save them: with a byte-order mark, in UTF-16, with any system's line ends."""
+"""Read text files that may have a byte-order mark, UTF-16 encoding or any line endings."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 from oarlock.errors import UsageError
 
-_MARKS = (
+_BOMS = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, because it begins with that mark
     (codecs.BOM_UTF32_BE, "utf-32-be"),
@@ -18,7 +18,7 @@ _MARKS = (
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 _ODD = re.compile(r"[\xa0\xad\u2000-\u200b\u202f\u2060\u3000\ufeff]|(?<![^\s=,\[(])[‘“„]")
-"""Spaces that look like plain ones or like nothing, and typographic quotes at the start of a word."""
+"""Invisible or lookalike spaces, and typographic quotes at the start of a word."""
 
 
 def odd_character(text: str) -> str:
@@ -29,7 +29,7 @@ def odd_character(text: str) -> str:
 
 def marked_encoding(data: bytes) -> tuple[bytes, str]:
     """Return the byte-order mark at the start of a text, which may be empty, and its encoding."""
-    return next((known for known in _MARKS if data.startswith(known[0])), (b"", "utf-8"))
+    return next((known for known in _BOMS if data.startswith(known[0])), (b"", "utf-8"))
 
 
 def read_text(path: str | os.PathLike[str]) -> str:

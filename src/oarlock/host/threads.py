@@ -1,8 +1,8 @@
 """Calls between a program's threads and an event loop that runs in another thread, also under gevent.
 
-gevent's monkey patching turns threads into greenlets. An event loop in a greenlet would seem to run in every
-other greenlet, and would stop whenever one of them blocks. So the loop gets a native thread, and results
-return through the hub of the caller's thread, whose other greenlets continue meanwhile.
+gevent's monkey patching turns threads into greenlets. An event loop in a greenlet would appear to be running
+in every other greenlet, and would stall whenever one of them blocks. So the loop gets a native thread, and
+results return through the calling thread's hub, whose other greenlets keep running.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary
 
 R = TypeVar("R")
 Messenger = Callable[[Callable[[], object]], object]
-"""Takes a function that does not block, from any thread, and calls it where the receiver notices it."""
+"""Schedules a non-blocking callback, from any thread, so that it can wake the receiving thread."""
 
 
 def unpatched(module: str, name: str) -> Any:
@@ -43,7 +43,7 @@ def start_thread(target: Callable[[], object], name: str) -> None:
 
 
 def messenger() -> Messenger:
-    """Return the way in which other threads can release locks and set futures for which this one waits."""
+    """Return a `Messenger` with which other threads can wake the current thread or greenlet."""
     if not _has_greenlets():
         return _call
     gevent = sys.modules["gevent"]
@@ -85,29 +85,29 @@ _inboxes: WeakKeyDictionary[object, _Inbox] = WeakKeyDictionary()
 class Call(Generic[R]):
     """A call of a coroutine function on the event loop of another thread.
 
-    Unlike a future of `concurrent.futures`, it has no lock that the loop has to acquire. An exception from a
-    signal handler could leave such a lock held, and the loop would stop for good.
+    Unlike a `concurrent.futures.Future`, a `Call` has no lock that the loop must acquire. An exception from a
+    signal handler could leave such a lock held and deadlock the loop.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, ask: Callable[[], Awaitable[R]]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitable[R]]) -> None:
         self._loop = loop
-        self._ask = ask
+        self._function = function
         self._task: asyncio.Task[R] | None = None
-        """Only the loop refers to it: freeing a task runs code that would swallow a signal's exception."""
+        """Referenced only on the loop: a task's finalizer would swallow a signal handler's exception."""
         self._result: R
         self._error: BaseException | None = None
         self._done = False
-        self._tell = messenger()
+        self._notify = messenger()
         self._pending = threading.Lock()
         self._pending.acquire()
 
     def start(self) -> Call[R]:
-        """Let the loop begin the call."""
+        """Schedule the call on the loop."""
         self._loop.call_soon_threadsafe(self._begin)
         return self
 
     def cancel(self, keep: Callable[[R], object] = lambda result: None) -> None:
-        """Let the loop cancel the call. If there is a result already, the loop passes it to `keep`."""
+        """Cancel the call. If it has already completed, the loop passes its result to `keep`."""
 
         def cancel() -> None:
             if self._task is not None and not self._task.cancel():
@@ -118,7 +118,7 @@ class Call(Generic[R]):
         self._loop.call_soon_threadsafe(cancel)
 
     def wait(self, seconds: float | None) -> bool:
-        """Wait until the call is done, and return whether it is. None: no time limit."""
+        """Wait until the call is done, and return whether it is. None: no timeout."""
         if not self._done and (seconds is None or seconds > 0):
             self._pending.acquire(timeout=-1 if seconds is None else min(seconds, threading.TIMEOUT_MAX))
         return self._done
@@ -134,7 +134,7 @@ class Call(Generic[R]):
         self._task.add_done_callback(self._end)
 
     async def _run(self) -> R:
-        return await self._ask()
+        return await self._function()
 
     def _end(self, task: asyncio.Task[R]) -> None:
         if self._done:
@@ -144,4 +144,4 @@ class Call(Generic[R]):
         if self._error is None:
             self._result = task.result()
         self._done = True
-        self._tell(self._pending.release)
+        self._notify(self._pending.release)

@@ -34,7 +34,7 @@ def server_name(path: str) -> str:
 
 
 def bind_socket(path: str) -> socket.socket:
-    """Create a Unix socket and bind it to a path. A socket that a killed process has left there is replaced.
+    """Create a Unix socket and bind it to a path. A stale socket file is replaced.
 
     Raises:
         OSError: A process listens on the socket, or the path cannot be used.
@@ -44,7 +44,7 @@ def bind_socket(path: str) -> socket.socket:
         try:
             bound.bind(path)
         except OSError as error:
-            if error.errno != errno.EADDRINUSE or not _is_abandoned(path):
+            if error.errno != errno.EADDRINUSE or not _is_stale(path):
                 raise
             os.unlink(path)
             bound.bind(path)
@@ -63,8 +63,8 @@ def remove_socket(path: str, inode: int) -> None:
         pass
 
 
-def _is_abandoned(path: str) -> bool:
-    """Whether no process listens on an existing socket. A file of another kind is never abandoned."""
+def _is_stale(path: str) -> bool:
+    """Return whether the path is a socket on which no process listens."""
     with socket.socket(socket.AF_UNIX) as probe:
-        probe.setblocking(False)  # a busy server would make us wait
+        probe.setblocking(False)  # a busy server would block the probe
         return probe.connect_ex(path) == errno.ECONNREFUSED and stat.S_ISSOCK(os.stat(path).st_mode)

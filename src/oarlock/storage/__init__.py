@@ -6,11 +6,11 @@ Read the modules in this order:
   segments can be deleted), `recovery` (reading the log after a crash), `writer` (appending), `disk` (group
   commit).
 - For snapshots: `snapshot_file` (one file), `snapshots` (the directory).
-- Then `datadir` (lock, identity, and whether the key-value store is intact) and `space` (full disks).
-- For a server's store: `dirty_marker` (whether it survived a kill), `write_back` (when it reaches the disk).
+- Then `datadir` (lock, identity, and whether the key-value store is intact) and `space` (disk budget).
+- For a server's store: `dirty_marker` (whether it survived a kill), `write_back` (background writeback).
 
-All of them use the file system through `files`; for tests, `memory_files` simulates a disk.
-`docs/internals/storage.md` describes the formats and each kind of crash.
+All file access goes through `files`; `memory_files` simulates a disk for tests. `docs/internals/storage.md`
+describes the formats and each kind of crash.
 """
 
 from __future__ import annotations

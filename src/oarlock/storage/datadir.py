@@ -6,22 +6,20 @@
     IDENTITY      format version, cluster ID and member ID; only a forced recovery changes them
     LAST_USE      the machine's boot ID when the directory was last opened, and whether it was closed cleanly;
                   without this file, the store is rebuilt
-    FOUNDING      only for founding members: shows whether another founder has lost its data
+    FOUNDING      initial members only: detects that another initial member has lost its data
                   (`oarlock.storage.incarnations`)
     HISTORY       which log the data belongs to; LANDMARKS names some of its committed entries
                   (`oarlock.node.history`)
-    FORCED        only while `--force-new-cluster` must have no effect (`oarlock.node.force_new_cluster`)
-    LOST          only while the member suspects its data (`oarlock.node.suspicion`)
-    PEERS         the addresses of the other members, in case the log is lost
-    quarantine/   the data from before the member was replaced (`oarlock.node.quarantine`)
-    wal/          the write-ahead log, and a copy of HISTORY, because it may be a volume of its own
-    snapshots/    the newest snapshot, and perhaps an unfinished one
-    kv/           the state machine's store, derived from log and snapshot; only synced when it is closed
+    FORCED        exists while `--force-new-cluster` must be ignored (`oarlock.node.force_new_cluster`) LOST
+    exists while the member's data is suspected to be stale (`oarlock.node.suspicion`) PEERS         the
+    addresses of the other members, in case the log is lost quarantine/   the data from before the member was
+    replaced (`oarlock.node.quarantine`) wal/          the write-ahead log, and a copy of HISTORY, because it
+    may be a separate volume snapshots/    the newest snapshot, and possibly an unfinished one kv/
+    the state machine's store, derived from log and snapshot; only synced when it is closed
 
-**The store** in kv/ is kept after a clean shutdown. It is also kept if only the process was killed, and the
-machine kept running (`oarlock.storage.dirty_marker` checks this). Otherwise, `DataDir.open` deletes the
-store, and the member rebuilds it from the newest snapshot and the log. This always works, because the log
-keeps every entry after that snapshot.
+**The store** in kv/ is kept after a clean shutdown, or if the process was killed but the machine stayed up
+(`oarlock.storage.dirty_marker` checks this). Otherwise `DataDir.open` deletes the store, and the member
+rebuilds it from the newest snapshot and the log, which retains every entry after that snapshot.
 
 **The IDs** of the member and its cluster do not change while it belongs to this cluster. An existing member
 reads them from IDENTITY, because its command-line flags may be out of date.
@@ -41,7 +39,7 @@ import msgspec
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, DataDirError, DataLost, DiskFailure, NotAvailable, StorageError
 from oarlock.storage import space
-from oarlock.storage.dirty_marker import DirtyMarkerFile, reason_for_doubt, remove_mark
+from oarlock.storage.dirty_marker import DirtyMarkerFile, reason_to_distrust, remove_marker
 from oarlock.storage.disk import disk_failure
 from oarlock.storage.files import FULL, DirectoryReplaced, Files, Lock, RealFiles
 from oarlock.storage.recovery import recover
@@ -49,8 +47,8 @@ from oarlock.storage.snapshots import DiskSnapshots
 
 FORMAT_VERSION = 1
 GUARDED_VERSION = 2
-"""Format of a directory with data that the member must not use as they are: they are given up, or a recovery
-was interrupted. Releases that do not know this refuse the directory."""
+"""Format version of a directory whose data is quarantined, or whose forced recovery was interrupted. Releases
+that lack these features reject the directory."""
 T = TypeVar("T")
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -69,13 +67,13 @@ class Identity(msgspec.Struct, frozen=True):
     cluster_id: str
     member_id: str
     token: str = ""
-    """The name that the founders gave the cluster, or ""."""
+    """The cluster token given at bootstrap, or ""."""
     checksum: int | None = None
-    """CRC-32C of the fields above, because a member with a wrong ID would vote as another one. None in files
-    of old versions."""
+    """CRC-32C of the fields above: a member with a corrupted ID would vote as another member. May be None in
+    files written by 0.1."""
     recovering: bool = False
-    """Whether this member begins a new cluster, and its log does not say so yet: see
-    `oarlock.node.force_new_cluster`."""
+    """Whether a forced recovery has started but is not yet recorded in the log
+    (`oarlock.node.force_new_cluster`)."""
 
     @property
     def expected_checksum(self) -> int:
@@ -83,7 +81,7 @@ class Identity(msgspec.Struct, frozen=True):
         return int(google_crc32c.value(msgspec.json.encode(fields)))
 
     def changed(self, **fields: Any) -> Identity:
-        """Return a copy with other values in these fields, and with the right checksum."""
+        """Return a copy with these fields replaced and the checksum recomputed."""
         copy = msgspec.structs.replace(self, **fields)
         return msgspec.structs.replace(copy, checksum=copy.expected_checksum)
 
@@ -96,7 +94,7 @@ class Identity(msgspec.Struct, frozen=True):
 class LastUse(msgspec.Struct, frozen=True):
     """The content of the file LAST_USE in a data directory: how the directory was last used.
 
-    `boot_id` is the machine's boot ID when the directory was opened. A restarted machine has a new one.
+    `boot_id` is the machine's boot ID when the directory was opened. It changes on every reboot.
     """
 
     boot_id: str
@@ -113,7 +111,7 @@ class DataDir:
         snapshots_dir: the snapshots' directory, for `DiskSnapshots`.
         kv_dir: the directory of the state machine's store. It is empty if the store has to be rebuilt.
         created: whether the directory is new: no member had used it before.
-        boot_id_matches: whether the machine has been running without a restart since the last use.
+        boot_id_matches: whether the machine has not rebooted since the directory was last used.
         clean_shutdown: whether the directory was closed cleanly after the last use.
         store_discarded: whether `open` deleted the store, because it might have been damaged.
     """
@@ -130,9 +128,9 @@ class DataDir:
         self._files = files
         self._lock: Lock | None = lock
         self._boot_id = ""
-        self._has_marks = False
-        self._mark: DirtyMarkerFile | None = None
-        self._store_doubted = False
+        self._uses_marker = False
+        self._marker: DirtyMarkerFile | None = None
+        self._store_suspect = False
 
     @classmethod
     def open(
@@ -149,7 +147,7 @@ class DataDir:
         """Lock the directory, and check that it belongs to this member.
 
         Args:
-            token: the name that the founders gave the cluster. It is stored in a new directory.
+            token: the cluster token given at bootstrap. It is stored in a new directory.
             create: create the directory if it does not exist or is empty.
             boot_id: the machine's boot ID. Only tests and the simulator set it; the store is then trusted
                 whenever the ID is the same.
@@ -165,7 +163,7 @@ class DataDir:
             directory = cls.locked(path, RealFiles() if files is None else files, create)
             try:
                 directory._boot_id = current_boot_id() if boot_id is None else boot_id
-                directory._has_marks = boot_id is None
+                directory._uses_marker = boot_id is None
                 space.begin(directory._files, path)
                 directory._check_identity(cluster_id, member_id, token)
                 directory._begin_use()
@@ -200,13 +198,13 @@ class DataDir:
         """Return whether a member has used this directory before. An empty one does not count."""
         files = RealFiles() if files is None else files
         try:
-            return "IDENTITY" in files.list_dir(path) and not _never_begun(path, files)
+            return "IDENTITY" in files.list_dir(path) and not _first_start_interrupted(path, files)
         except OSError:
             return False
 
     @staticmethod
     def identity(path: Path | str, files: Files | None = None) -> Identity | None:
-        """Return whose directory this is; None if no member has used it. Locks and creates nothing.
+        """Return the directory's identity; None if no member has used it. Locks and creates nothing.
 
         Raises:
             DataDirError: the directory is damaged, unreadable, or from a newer version.
@@ -214,7 +212,11 @@ class DataDir:
         path = Path(path)
         files = RealFiles() if files is None else files
         try:
-            found = None if _never_begun(path, files) else read_file(files, path / "IDENTITY", Identity)
+            found = (
+                None
+                if _first_start_interrupted(path, files)
+                else read_file(files, path / "IDENTITY", Identity)
+            )
         except NotADirectoryError:
             return None
         except OSError as error:
@@ -226,7 +228,7 @@ class DataDir:
                 f"{path}: data format {found.format_version} is newer than this program's "
                 f"{GUARDED_VERSION}: use the newer version of Oarlock"
             )
-        if found.checksum not in (None, found.expected_checksum):
+        if found.checksum not in (None, found.expected_checksum):  # compat: 0.1 (None)
             raise _damaged(path / "IDENTITY", "the checksum is wrong")
         try:
             _ = found.ids
@@ -235,43 +237,43 @@ class DataDir:
         return found
 
     def mark_store(self) -> DirtyMarkerFile:
-        """Return the store's mark, which must be told of every write from now on.
+        """Return the store's dirty marker, which must be notified of every write from now on.
 
-        Without it, the next start only trusts the store if this use ends cleanly.
+        Without a marker, the next start trusts the store only after a clean shutdown.
         """
-        if self._mark is None:
-            self._mark = DirtyMarkerFile(self.kv_dir, self._boot_id)
-        return self._mark
+        if self._marker is None:
+            self._marker = DirtyMarkerFile(self.kv_dir, self._boot_id)
+        return self._marker
 
     def doubt_store(self, reason: str) -> None:
-        """Make the next start rebuild the store and log the reason, even if this use ends cleanly."""
-        self._store_doubted = True
-        if self._mark is not None:
-            self._mark.doubt(reason)
-        elif self._has_marks:
-            remove_mark(self.kv_dir)
+        """Make the next start rebuild the store and log the reason, even after a clean shutdown."""
+        self._store_suspect = True
+        if self._marker is not None:
+            self._marker.doubt(reason)
+        elif self._uses_marker:
+            remove_marker(self.kv_dir)
 
     def close(self, *, clean: bool) -> None:
         """Unlock the directory. Idempotent.
 
         Args:
-            clean: whether the log is closed, and the store is synced and closed. If in doubt, pass False:
-                this only costs time at the next start, if more than this process has ended.
+            clean: whether the log is closed, and the store is synced and closed. False is always safe: at
+                worst, the next start rebuilds the store.
         """
         if self._lock is None:
             return
         try:
-            if clean and not self._store_doubted:
+            if clean and not self._store_suspect:
                 self.write("LAST_USE", LastUse(self._boot_id, True))
-                if self._mark is not None:
-                    self._mark.remove()
+                if self._marker is not None:
+                    self._marker.remove()
         except OSError as error:
             raise DiskFailure(
                 f"{self.path}: cannot record the clean shutdown: {error.strerror or error}"
             ) from error
         finally:
-            if self._mark is not None:
-                self._mark.close()
+            if self._marker is not None:
+                self._marker.close()
             self._lock.close()
             self._lock = None
 
@@ -291,7 +293,7 @@ class DataDir:
                     f"{self.path}: belongs to {what} {its}, not to {ours}: use another data directory, or "
                     "the settings with which it was created"
                 )
-        # These are written after the log, which may be on a volume of its own.
+        # These files are written after the log, which may be on a separate volume.
         if {"PEERS", "LANDMARKS"} & {*self._files.list_dir(self.path)} and not self.has_log():
             raise DataLost(f"{self.path}: the log is missing: is the volume of {self.wal_dir} mounted?")
 
@@ -308,22 +310,22 @@ class DataDir:
             reason = self._reason_for_doubt()
             if reason:
                 self._discard_store(reason)
-            elif self._has_marks:
-                self.mark_store()  # now, because the start may fail before the store is opened
+            elif self._uses_marker:
+                self.mark_store()  # right away: startup may fail before the store is opened
         for directory in (self.wal_dir, self.snapshots_dir, self.kv_dir):
             _check_link(directory)
         self._files.make_dir(self.wal_dir)
         self._files.make_dir(self.snapshots_dir)
         self.kv_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._files.sync_dir(self.path)
-        # Last, so that a crash before the store is deleted cannot make a bad store look good.
+        # Written last, so that a crash before the store is deleted cannot make a bad store look valid.
         self.write("LAST_USE", LastUse(self._boot_id, False))
 
     def _last_use(self) -> LastUse | None:
         try:
             return read_file(self._files, self.path / "LAST_USE", LastUse)
         except DataDirError:
-            _log.warning("%s: damaged; it is written again", self.path / "LAST_USE")
+            _log.warning("%s: damaged; rewriting it", self.path / "LAST_USE")
             return None
 
     def _reason_for_doubt(self) -> str:
@@ -332,21 +334,21 @@ class DataDir:
             return ""
         if not self.boot_id_matches:
             return "this machine restarted without a clean shutdown, or LAST_USE is lost"
-        return reason_for_doubt(self.kv_dir, self._boot_id) if self._has_marks else ""
+        return reason_to_distrust(self.kv_dir, self._boot_id) if self._uses_marker else ""
 
     def _discard_store(self, reason: str) -> None:
         _log.warning("%s: %s: the store is rebuilt from the snapshot and the log", self.path, reason)
         self.store_discarded = True
-        if self._has_marks:
-            remove_mark(self.kv_dir)  # first, because the reason for doubt may not be found a second time
+        if self._uses_marker:
+            remove_marker(self.kv_dir)  # first, because the reason for doubt may not be found a second time
         self.check_store_can_be_rebuilt()
         clear_store(self.kv_dir)
 
     def check_store_can_be_rebuilt(self) -> None:
-        """Read the snapshot and the log, because the store may be the last copy if they are damaged.
+        """Verify the snapshot and the log: if either is damaged, the store may be the last good copy.
 
         Raises:
-            StorageError: they cannot be read.
+            StorageError: the snapshot or the log cannot be read.
         """
         snapshot = DiskSnapshots(self.snapshots_dir, files=self._files).newest()
         try:
@@ -361,7 +363,7 @@ class DataDir:
     def read(self, name: str, kind: type[T]) -> T | None:
         """Return the content of a small file; None if there is none. Raises `DataDirError`."""
         try:
-            if _never_begun(self.path, self._files, name):
+            if _first_start_interrupted(self.path, self._files, name):
                 return None
             return read_file(self._files, self.path / name, kind)
         except OSError as error:
@@ -373,7 +375,7 @@ class DataDir:
 
 
 def write_file(files: Files, directory: Path, name: str, content: msgspec.Struct) -> None:
-    """Replace a small file atomically: after a crash, it is either the old or the new one. Raises OSError."""
+    """Replace a small file atomically: a crash leaves the old or the new content. Raises OSError."""
     temporary = directory / (name + ".tmp")
     file = files.create(temporary)
     try:
@@ -406,10 +408,10 @@ def _has_log(path: Path, files: Files) -> bool:
     return any(name != "lost+found" and not name.startswith("HISTORY") for name in names)
 
 
-def _never_begun(path: Path, files: Files, name: str = "IDENTITY") -> bool:
+def _first_start_interrupted(path: Path, files: Files, name: str = "IDENTITY") -> bool:
     """Return whether the first start was interrupted. Raises OSError.
 
-    After a power cut, some disks have a file's name, but not its content.
+    After a power cut, a file may exist without its content.
     """
     content = _read(files, path / name)
     return content is not None and not content.strip(b"\0") and not _has_log(path, files)
@@ -450,9 +452,9 @@ def _check_link(path: Path) -> None:
 
 
 def unusable(path: Path, error: OSError, problem: str = "cannot use this data directory") -> StorageError:
-    """Return the exception for an error of the operating system.
+    """Translate an `OSError` into a storage error.
 
-    It is no `DataDirError` if the disk is full or was exchanged, because the same start can succeed later.
+    A full disk or a replaced directory is not a `DataDirError`, because a later start may succeed.
     """
     if error.errno in FULL or isinstance(error, DirectoryReplaced):
         return disk_failure(error, path)
@@ -460,7 +462,7 @@ def unusable(path: Path, error: OSError, problem: str = "cannot use this data di
 
 
 def current_boot_id() -> str:
-    """Return the machine's boot ID; "" if the system has none, so that no two uses have the same."""
+    """Return the machine's boot ID, or "" if the system has none. An empty ID never counts as a match."""
     try:
         return _BOOT_ID.read_text().strip()
     except OSError:

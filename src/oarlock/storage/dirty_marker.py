@@ -1,18 +1,17 @@
 """Decides whether a member whose process was killed can trust its key-value store.
 
-A server does not sync its store while it runs. If only the process is killed, the store loses nothing,
-because the operating system still has what was written. In other cases, the store may be damaged and still
-look intact. So the process keeps a small file in shared memory, the *mark*. The next process trusts the store
-only if:
+A server does not fsync its store while it runs. If only the process is killed, nothing is lost, because the
+writes are in the page cache. After other failures, the store may be damaged yet look intact. So the process
+keeps a small file in shared memory, the *dirty marker*, and the next process trusts the store only if:
 
-- The mark still exists. A restart of the member's container, for example, deletes it.
-- The machine has not restarted, and the store's file system was not unmounted.
-- Nobody has changed the store's file since the last process ended, for example by restoring a backup.
-- The kernel does not report a failed write to the store's file.
-- The last process was killed from outside. If an error in LMDB ended it, the same store could crash the next
-  process, too.
+- The marker still exists. Restarting the member's container, for example, deletes it.
+- The machine has not rebooted, and the store's file system was not unmounted.
+- The store's file has not changed since the last process exited, for example by a restore from backup.
+- The kernel reports no writeback error for the store's file.
+- The last process was killed from outside. If it crashed in LMDB, the same store could crash the next process
+  too.
 
-If in doubt, the store is rebuilt from the snapshot and the log, which only takes time.
+Otherwise the store is rebuilt from the snapshot and the log, which costs only time.
 """
 
 from __future__ import annotations
@@ -33,23 +32,22 @@ from oarlock.storage.write_back import PagesLost, wait_for_pages
 STORE_FILE = "data.mdb"
 """The store's file, which is never synced."""
 MARKS_MAX = 256
-"""Maximum number of marks for each user of a machine. Without it, marks of deleted data directories would
-remain."""
+"""Maximum number of markers per user, so that those of deleted data directories do not accumulate."""
 MEMORY = ("/dev/shm", "/run")
-"""These are usually file systems in memory. Others do no harm, because marks also name the boot."""
+"""Usually tmpfs mounts. A persistent file system is harmless, because a marker includes the boot ID."""
 
 TRANSACTION_NS = 1_000_000_000
 """Maximum duration of a transaction that was in progress when the process was killed."""
-_MARK_BYTES = 256
-"""Size of the mark. After it, there may be text from a crash or from `DirtyMarkerFile.doubt`."""
+_MARKER_BYTES = 256
+"""Size of the marker. A traceback or a reason from `DirtyMarkerFile.doubt` may follow it."""
 _CRASH_BYTES = 4096
 _CRASH_LINES = 8
-"""The signal, and the innermost functions."""
+"""Lines of a traceback to report: the signal and the innermost frames."""
 _STATX_MNT_ID_UNIQUE = 0x4000
 
 
 class DirtyMarkerFile:
-    """A mark in shared memory that shows whether a member's key-value store can still be trusted.
+    """A file in shared memory that records whether a member's key-value store can still be trusted.
 
     If there is no shared memory, this object does nothing, and the next start only trusts the store after a
     clean shutdown.
@@ -63,22 +61,22 @@ class DirtyMarkerFile:
         self._fd: int | None = None
         self._memory: mmap.mmap | None = None
         self._path: Path | None = None
-        self._notes_crashes = False
+        self._records_crashes = False
         self._written = memoryview(bytearray(8)).cast("q")
-        remove_mark(directory)
-        facts = _facts(directory, boot_id)
-        for place in _places() if facts else ():
+        remove_marker(directory)
+        facts = _fingerprint(directory, boot_id)
+        for place in _marker_dirs() if facts else ():
             path = place / _name(directory)
             with suppress(OSError):
-                _make_room(place)
+                _evict_oldest(place)
                 self._fd = os.open(
                     path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC, 0o600
                 )
                 self._path = path
                 fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                # Write all bytes now: if memory were full later, a missing page would crash the process.
+                # Write every byte now: faulting in a page on a full tmpfs would crash the process later.
                 os.write(self._fd, struct.pack("=q", time_ns()) + facts)
-                self._memory = mmap.mmap(self._fd, _MARK_BYTES)
+                self._memory = mmap.mmap(self._fd, _MARKER_BYTES)
                 self._written = memoryview(self._memory)[:8].cast("q")
                 return
             self.remove()
@@ -92,10 +90,10 @@ class DirtyMarkerFile:
         self._written[0] = time_ns()
 
     def note_crashes(self) -> None:
-        """Let Python write its traceback into the mark if this process crashes."""
+        """Have faulthandler write its traceback into the marker if this process crashes."""
         if self._fd is not None and not faulthandler.is_enabled():
             faulthandler.enable(self._fd, all_threads=False)
-            self._notes_crashes = True
+            self._records_crashes = True
 
     def doubt(self, reason: str) -> None:
         """Record why the store may be damaged. The next start rebuilds it, and logs the reason."""
@@ -107,10 +105,10 @@ class DirtyMarkerFile:
             self.remove()
 
     def close(self) -> None:
-        """Stop using the store without having closed it cleanly. Idempotent."""
-        if self._notes_crashes:
+        """Release the marker but leave it in place, as after an unclean shutdown. Idempotent."""
+        if self._records_crashes:
             faulthandler.disable()
-            self._notes_crashes = False
+            self._records_crashes = False
         self._written = memoryview(bytearray(8)).cast("q")
         if self._memory is not None:
             self._memory.close()
@@ -120,7 +118,7 @@ class DirtyMarkerFile:
             self._fd = None
 
     def remove(self) -> None:
-        """Delete the mark, because the store was closed cleanly or must not be trusted. Idempotent."""
+        """Delete the marker, because the store was closed cleanly or must not be trusted. Idempotent."""
         if self._path is not None:
             with suppress(OSError):
                 self._path.unlink()
@@ -128,23 +126,23 @@ class DirtyMarkerFile:
         self.close()
 
 
-def remove_mark(directory: Path) -> None:
-    """Delete the mark of the store in `directory`, if there is one, so that the store is not trusted."""
-    for place in _places():
+def remove_marker(directory: Path) -> None:
+    """Delete the marker of the store in `directory`, if any, so that the store is not trusted."""
+    for place in _marker_dirs():
         with suppress(OSError):
             (place / _name(directory)).unlink()
 
 
-def reason_for_doubt(directory: Path, boot_id: str) -> str:
+def reason_to_distrust(directory: Path, boot_id: str) -> str:
     """Return why a store that was not closed cleanly may have lost data; "" if it has not."""
-    mark = _read_mark(directory)
+    mark = _read_marker(directory)
     if not mark:
         return (
             "it is unknown how its last use ended, for example because a container restarted, or because an "
             "older version used it"
         )
-    written, facts, crash = struct.unpack_from("=q", mark)[0], mark[8:_MARK_BYTES], mark[_MARK_BYTES:]
-    if facts != _facts(directory, boot_id):
+    written, facts, crash = struct.unpack_from("=q", mark)[0], mark[8:_MARKER_BYTES], mark[_MARKER_BYTES:]
+    if facts != _fingerprint(directory, boot_id):
         return "its file system was mounted again since its last use"
     if crash:
         lines = [line.strip() for line in crash.decode("utf-8", "replace").split("\n") if line.strip()]
@@ -165,8 +163,8 @@ def reason_for_doubt(directory: Path, boot_id: str) -> str:
     return ""
 
 
-def _places() -> list[Path]:
-    """Return the directories in memory that belong only to this user."""
+def _marker_dirs() -> list[Path]:
+    """Return the tmpfs directories that are private to this user."""
     places = []
     for parent in MEMORY:
         place = Path(parent, f"oarlock-{os.geteuid()}")
@@ -178,8 +176,8 @@ def _places() -> list[Path]:
     return places
 
 
-def _make_room(place: Path) -> None:
-    """If there are too many marks, delete the oldest one that is not in use."""
+def _evict_oldest(place: Path) -> None:
+    """If there are too many markers, delete the oldest one that is not in use."""
     marks = sorted(place.iterdir(), key=lambda mark: mark.lstat().st_mtime_ns)
     for mark in marks:
         if len(marks) < MARKS_MAX:
@@ -196,26 +194,26 @@ def _make_room(place: Path) -> None:
 
 
 def _name(directory: Path) -> str:
-    """Return the name of a store's mark. It does not depend on the path, because a directory may be moved."""
+    """Return a marker's file name. It derives from the inode, because the directory may be moved."""
     found = directory.stat()
     return f"{found.st_dev:x}-{found.st_ino:x}"
 
 
-def _read_mark(directory: Path) -> bytes:
-    for place in _places():
+def _read_marker(directory: Path) -> bytes:
+    for place in _marker_dirs():
         with suppress(OSError), (place / _name(directory)).open("rb") as file:
-            mark = file.read(_MARK_BYTES + _CRASH_BYTES)
-            if len(mark) >= _MARK_BYTES:
+            mark = file.read(_MARKER_BYTES + _CRASH_BYTES)
+            if len(mark) >= _MARKER_BYTES:
                 return mark
     return b""
 
 
-def _facts(directory: Path, boot_id: str) -> bytes:
-    """Return what must be the same at the next start; empty if this is unknown."""
+def _fingerprint(directory: Path, boot_id: str) -> bytes:
+    """Return the boot, inode and mount that must match at the next start; empty if any is unknown."""
     mounted = _mounted(directory)
     if not boot_id or not mounted:
         return b""
-    return f"{boot_id} {_name(directory)} {mounted}".encode().ljust(_MARK_BYTES - 8)[: _MARK_BYTES - 8]
+    return f"{boot_id} {_name(directory)} {mounted}".encode().ljust(_MARKER_BYTES - 8)[: _MARKER_BYTES - 8]
 
 
 def _mounted(directory: Path) -> str:
@@ -244,7 +242,7 @@ def _mounted(directory: Path) -> str:
 
 
 def _write_failed(fd: int) -> bool:
-    """Return whether the kernel failed to write a page of the file, and has not reported it yet.
+    """Return whether the kernel has an unreported writeback error for the file.
 
     This writes nothing, and waits for at most one page.
     """

@@ -1,10 +1,10 @@
 """`DiskStorage`: stores a member's hard state and log on disk, with group commit.
 
-The event loop puts appends into a queue. A worker thread takes all waiting appends, merges them into one
-record, writes and syncs it, and notifies the event loop.
+The event loop queues appends. A worker thread merges all queued appends into one record, writes and fsyncs
+it, and notifies the event loop.
 
-**A full disk is treated like a slow one.** Appends that find no space wait in memory and are retried. The
-member only acknowledges them when they are durable.
+**A full disk is treated like a slow one.** Appends that fail with ENOSPC stay in memory and are retried. The
+member acknowledges them only once they are durable.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ OnDurable = Callable[[BaseException | None], None]
 BATCH_BYTES_MAX = 64 << 20
 """Maximum size of the entries that are merged into one record."""
 RETRY_SECONDS = 1.0
-"""How often to retry when the disk is out of space."""
+"""Retry interval while the disk is full."""
 FEW_APPENDS = 8
 """Up to this number, appends are merged without checking their size: the core limits the size of each."""
 
 
 class Append(msgspec.Struct, frozen=True):
-    """A hard state and entries that wait to be written to the log."""
+    """A hard state and entries queued for writing to the log."""
 
     hard_state: HardState | None
     entries: Sequence[Entry]
@@ -52,8 +52,8 @@ class Append(msgspec.Struct, frozen=True):
     """Entries up to this index may be deleted as soon as all earlier appends are written."""
 
 
-_NOTHING = Append(None, (), lambda failure: None)
-"""Writes nothing, but makes the worker run."""
+_WAKE_UP = Append(None, (), lambda failure: None)
+"""An empty append that only wakes the worker."""
 
 
 class DiskStorage:
@@ -61,17 +61,17 @@ class DiskStorage:
 
     Args:
         directory: created if it does not exist. Only one process may use it: `DataDir` holds the lock.
-        durable_index: index of the last entry that the state machine has applied. It was durable before it
-            was applied. So if neither the log nor a snapshot includes it, the log is corrupt.
+        durable_index: index of the last entry that the state machine has applied. Entries are durable before
+            they are applied, so the log is corrupt if neither it nor a snapshot includes this entry.
         snapshot_index: index of the newest snapshot. The log may end before this index, if a crash
             interrupted the installation of a snapshot from another member.
-        entries_kept: how many of the log's last entries stay in memory after the start, for followers that
-            lag a little. Entries that the state machine has yet to apply always stay.
-        segment_bytes: size of each new file of the log. None: 64 MiB, or less on a small disk.
+        entries_kept: number of trailing entries to keep in memory at startup, for slightly lagging followers.
+            Unapplied entries are always kept.
+        segment_bytes: size of each new segment. None: 64 MiB, or less on a small disk.
         space: limits how much of the disk the log may use; None: no limit.
         files: the file system; None for the real one.
         worker: runs the blocking writes and syncs; None for a new thread.
-        random: source of the random number in each file's header. Only tests and the simulator set it.
+        random: source of each segment's salt. Only tests and the simulator set it.
     """
 
     def __init__(
@@ -92,13 +92,13 @@ class DiskStorage:
         self._snapshot_index = snapshot_index
         self._entries_kept = entries_kept
         self._compact_to: Index = 0
-        """Used by the worker. It must not exceed what is written: a waiting append may replace entries that a
-        later one allows to be deleted, and the log would then have a gap."""
+        """Owned by the worker. Must not run ahead of what is written: a queued append may replace entries
+        that a later append allows to be deleted, which would leave a gap in the log."""
         self._space = space
         usual = SEGMENT_BYTES if space is None else space.segment_bytes
         self._segment_bytes = usual if segment_bytes is None else segment_bytes
         self._held: list[Append] = []
-        """Used by the worker: appends that found no space."""
+        """Owned by the worker: appends that failed with ENOSPC."""
         self._retry: asyncio.TimerHandle | None = None
         self._files: Files = RealFiles() if files is None else files
         self._worker: Worker[Append] = ThreadWorker() if worker is None else worker
@@ -107,15 +107,15 @@ class DiskStorage:
         self._started = False
         self._closed = False
         self.full = False
-        """Whether there is no space for the next segment. The rest of the current one is for requests in
-        progress, so new ones should be refused until `try_to_grow` succeeds."""
+        """Whether there is no space for the next segment. The rest of the current segment is for requests in
+        flight, so new requests should be rejected until `try_to_grow` succeeds."""
         self.lacks_snapshot_space = False
         """The latest result of `lacks`."""
         self._failure: BaseException | None = None
         """Set once, by the worker. All later appends fail with this error."""
 
     def load(self) -> Recovered:
-        """Read what is stored, remove a torn write, and prepare for appending. Blocks.
+        """Read the stored log, remove a torn write, and prepare for appending. Blocks.
 
         Raises:
             CorruptLog: the log is damaged, and not only by a torn write. The message names file and offset.
@@ -126,7 +126,7 @@ class DiskStorage:
         try:
             self._files.make_dir(self._directory)
             self._files.sync_dir(self._directory.parent)
-            # A process that was killed may have left names that are not durable yet.
+            # A killed process may have left directory entries that are not durable yet.
             self._files.sync_dir(self._directory)
             log, tail = recover(
                 self._files, self._directory, self._durable_index, self._snapshot_index, self._entries_kept
@@ -154,12 +154,12 @@ class DiskStorage:
 
     @property
     def awaits_snapshot(self) -> bool:
-        """Whether requests that can wait must wait for the next snapshot, because it only just fits."""
+        """Whether deferrable requests must wait for the next snapshot, which barely fits on the disk."""
         return self._space is not None and self._space.awaits_snapshot
 
     @property
     def blocked(self) -> bool:
-        """Whether an append waits for space."""
+        """Whether an append is waiting for disk space."""
         return bool(self._held)
 
     def append(
@@ -173,8 +173,8 @@ class DiskStorage:
         self._submit(Append(hard_state, entries, on_durable, base, 0 if base is None else base.index))
 
     def compact(self, index: Index) -> None:
-        """Let the worker delete old segments: see `oarlock.runtime.ports.LogStorage.compact`."""
-        self._submit(msgspec.structs.replace(_NOTHING, compact=index))
+        """Have the worker delete old segments: see `oarlock.runtime.ports.LogStorage.compact`."""
+        self._submit(msgspec.structs.replace(_WAKE_UP, compact=index))
 
     def _submit(self, append: Append) -> None:
         invariant(
@@ -186,10 +186,10 @@ class DiskStorage:
         self._worker.submit(append)
 
     def try_to_grow(self) -> bool:
-        """Return whether there is space. If not, the worker checks again, for the next call."""
+        """Return whether the log has space. If not, have the worker recheck before the next call."""
         if self.full and self._started and not self._closed and self._writer is not None:
-            self._writer.look_again()
-            self._worker.submit(_NOTHING)
+            self._writer.retry_preallocation()
+            self._worker.submit(_WAKE_UP)
         return not self.full
 
     def lacks(self, size: int) -> bool:
@@ -201,7 +201,7 @@ class DiskStorage:
             raise disk_failure(error, self._directory) from error
 
     async def close(self) -> None:
-        """Write all appends, call their callbacks, mark the log as closed cleanly, and close the files."""
+        """Flush queued appends, run their callbacks, mark the log as closed cleanly, and close the files."""
         if self._closed:
             return
         self._closed = True
@@ -218,7 +218,7 @@ class DiskStorage:
     def _store(self, appends: list[Append]) -> Callable[[], None]:
         """Write the appends, with one record and one sync unless they are too large. Called by the worker."""
         if self._held:
-            appends = self._held + [append for append in appends if append is not _NOTHING]
+            appends = self._held + [append for append in appends if append is not _WAKE_UP]
         written = 0
         if self._failure is None:
             try:
@@ -238,24 +238,23 @@ class DiskStorage:
         if self._held:
             self._held = []
             if self._failure is None:
-                _log.warning("%s: there is space again: this member takes part", self._directory)
+                _log.warning("%s: disk space is available again: resuming", self._directory)
         return partial(_deliver, appends, self._failure)
 
     def _hold(self, appends: list[Append], written: int, error: OSError) -> Callable[[], None]:
-        """Keep the appends that found no space: all but the first `written`. Called by the worker."""
+        """Keep the appends that hit ENOSPC: all but the first `written`. Called by the worker."""
         if not self._held:
             _log.error(
-                "%s: out of space: this member takes no part until there is space again (%s)",
+                "%s: out of space: pausing until space is freed (%s)",
                 self._directory,
                 error.strerror,
             )
         self._held = []
         for append in appends[written:]:
-            if append.on_durable is not _NOTHING.on_durable:
+            if append.on_durable is not _WAKE_UP.on_durable:
                 self._held.append(append)
             elif not any(held.base for held in self._held):
-                # Entries that one of our own snapshots covers were written long ago: delete them to free
-                # space.
+                # Entries covered by a local snapshot were written long ago: delete them to free space.
                 self._compact_to = max(self._compact_to, append.compact)
         self.full = True
         return partial(self._deliver_and_retry, appends[:written])
@@ -267,16 +266,16 @@ class DiskStorage:
 
     def _try_again(self) -> None:
         self._retry = None
-        self._worker.submit(_NOTHING)
+        self._worker.submit(_WAKE_UP)
 
     def _prepare(self) -> None:
-        """Do what can be done between two batches. Called by the worker."""
+        """Compact and preallocate between batches. Called by the worker."""
         if self._failure is None and self._writer is not None and not self._closed:
             try:
                 size = self._writer.size if self._held else 0
                 more = self._compact_to and self._writer.compact(self._compact_to)
                 if more or (self._held and self._writer.size < size):
-                    self._worker.submit(_NOTHING)
+                    self._worker.submit(_WAKE_UP)
                 self._writer.prepare()
                 self.full = self._writer.full or bool(self._held)
             except OSError as error:
@@ -288,15 +287,15 @@ class DiskStorage:
 def batches(appends: Sequence[Append], bytes_max: int) -> Iterator[Sequence[Append]]:
     """Yield the appends in groups, each of which becomes one record with at most `bytes_max` of data.
 
-    Usually there is only one group. But while a leader's disk hangs, its log continues to grow, and the size
-    of a record is limited. After the disk was full, small records are better: as soon as one is stored, its
-    entries can be applied and covered by a snapshot, which frees space for the next.
+    Usually there is one group. But a leader's log keeps growing while its disk is stalled, and a record's
+    size is limited. After ENOSPC, small records are better: once one is stored, its entries can be applied
+    and snapshotted, which frees space for the next.
     """
     if len(appends) <= FEW_APPENDS and bytes_max == BATCH_BYTES_MAX:
         yield appends
         return
     begin, size = 0, 0
-    # Appends before the last reset of the log only count towards it, because their entries are not written.
+    # Appends before the last reset add nothing to the size, because their entries are never written.
     reset = max([position for position, append in enumerate(appends) if append.base is not None], default=0)
     for position, append in enumerate(appends[reset:], start=reset):
         more = sum([len(entry.data) for entry in append.entries])
@@ -308,7 +307,7 @@ def batches(appends: Sequence[Append], bytes_max: int) -> Iterator[Sequence[Appe
 
 
 def merge(appends: Sequence[Append]) -> tuple[HardState | None, Sequence[Entry], CompactedPrefix | None]:
-    """Return one append that has the same effect as all of them in order."""
+    """Collapse a sequence of appends into a single equivalent one."""
     if len(appends) == 1:
         return appends[0].hard_state, appends[0].entries, appends[0].base
     hard_state: HardState | None = None
@@ -318,7 +317,7 @@ def merge(appends: Sequence[Append]) -> tuple[HardState | None, Sequence[Entry],
         if append.hard_state is not None:
             hard_state = append.hard_state
         if append.base is not None:
-            # It replaces all earlier entries, and an earlier base.
+            # A reset replaces all earlier entries, and an earlier base.
             base, entries = append.base, []
         if append.entries:
             if entries:
@@ -329,7 +328,7 @@ def merge(appends: Sequence[Append]) -> tuple[HardState | None, Sequence[Entry],
 
 
 def disk_failure(error: OSError, path: Path) -> DiskFailure:
-    """Return the exception for an error of the operating system while writing the log."""
+    """Translate an `OSError` from writing the log into a `DiskFailure`."""
     where = error.filename or path
     if error.errno in FULL:
         return DiskFull(f"{where}: the disk is out of space: free some, and start this member again")
@@ -342,7 +341,7 @@ def disk_failure(error: OSError, path: Path) -> DiskFailure:
 
 
 def _deliver(appends: list[Append], failure: BaseException | None) -> None:
-    """Call the callbacks on the event loop. An exception in one must not affect the others."""
+    """Run the callbacks on the event loop. An exception in one must not affect the others."""
     for append in appends:
         try:
             append.on_durable(failure)

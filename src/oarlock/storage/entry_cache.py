@@ -1,7 +1,7 @@
 """Selects the log entries that stay in memory when a member starts and reads its log.
 
-These are the entries that the state machine has yet to apply, and some earlier ones for followers that lag a
-little. So a member starts with no more entries in memory than it usually has, however long its log is.
+The cache keeps all unapplied entries, plus some earlier ones for slightly lagging followers. Memory use at
+startup therefore does not depend on the length of the log.
 """
 
 from __future__ import annotations
@@ -13,18 +13,17 @@ from oarlock.raft.types import CONFIGURATION, CompactedPrefix, Entry, Index, Ski
 ENTRIES_KEPT = 10_000
 """Maximum number of applied entries that are kept, as in a running member."""
 BYTES_KEPT = 8 << 20
-"""Maximum size of these entries."""
+"""Maximum total size of the applied entries that are kept."""
 
 
 class EntryCache:
-    """Collects the last entries of a log that is being read, and forgets earlier ones to save memory.
+    """Keeps the tail of a log while it is being read, and evicts earlier entries to save memory.
 
     Args:
         unneeded: index of the last entry that is not needed, because the state machine or a snapshot
             includes it. Later entries are always kept.
         count: how many of the log's last entries are kept even if they are not needed.
-        covered: index of the newest snapshot. `left_out` reports how large the forgotten entries after this
-            index are.
+        covered: index of the newest snapshot. `left_out` reports the size of the evicted entries after it.
     """
 
     def __init__(self, unneeded: Index = 0, count: int = ENTRIES_KEPT, covered: Index = 0) -> None:
@@ -33,23 +32,23 @@ class EntryCache:
         self._count = count
         self._covered = covered
         self._before = CompactedPrefix()
-        """The last entry that is not kept."""
+        """The last evicted entry."""
         self._configurations: list[Entry] = []
-        """The configuration entries among those that are not kept."""
+        """The evicted configuration entries."""
         self._bytes = 0
-        """Size of the entries that are not kept and that no snapshot covers."""
+        """Size of the evicted entries that no snapshot covers."""
         self._new_bytes = 0
-        """Bytes that were added since `leave_out`."""
+        """Bytes added since the last eviction."""
 
     def begin(self, base: CompactedPrefix) -> None:
-        """Forget everything: the log starts after `base`."""
+        """Clear the cache: the log starts after `base`."""
         self.entries.clear()
         self._configurations.clear()
         self._bytes = 0
         self._before = base
 
     def add(self, entries: Sequence[Entry], size: int, committed: Index) -> None:
-        """Add entries, which replace all others from their first index on.
+        """Add entries, truncating any existing ones from their first index on.
 
         Args:
             size: approximate size of the entries.
@@ -59,10 +58,10 @@ class EntryCache:
         self.entries += entries
         self._new_bytes += size
         if self._new_bytes >= BYTES_KEPT:
-            self.leave_out(committed)
+            self.evict(committed)
 
-    def leave_out(self, committed: Index) -> None:
-        """Forget the entries that are not needed, except for the last one, whose term may be needed."""
+    def evict(self, committed: Index) -> None:
+        """Evict unneeded entries, except the last one, whose term may still be needed."""
         self._new_bytes = 0
         droppable = min(self._unneeded, committed) - self._before.index - 1
         begin = len(self.entries)

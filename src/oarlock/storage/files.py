@@ -1,10 +1,9 @@
-"""The interface to the file system, and its implementation by the operating system.
+"""The file system interface, and its implementation on the real operating system.
 
-Log, snapshots and data directory only use files through these small protocols. So tests and the simulator can
-expose the production code to lost syncs, torn writes, full disks and bit rot.
+The log, the snapshots and the data directory access files only through these small protocols, so tests and
+the simulator can expose production code to lost syncs, torn writes, full disks and bit rot.
 
-Data is durable after a sync of its file. The name of a new or renamed file is durable after a sync of its
-directory.
+Data is durable once its file is synced. A new or renamed file's name is durable once its directory is synced.
 """
 
 from __future__ import annotations
@@ -25,16 +24,16 @@ from oarlock.host import keep_from_children
 from oarlock.host.descriptors import with_descriptor
 
 _FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
-"""On macOS, the command that syncs a file. Its fsync leaves the data in the disk's volatile cache."""
+"""The fcntl that flushes a file on macOS, where fsync leaves the data in the disk's volatile cache."""
 _NOT_SUPPORTED = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOTTY, errno.ENOSYS})
-"""Error numbers of a call that a system or file system lacks. Such a call has done nothing."""
+"""Errno values for an unsupported system call, which has had no effect."""
 _ZEROS = bytes(1 << 20)
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
-"""Error numbers of a full disk."""
+"""Errno values for a full disk."""
 
 
 class DirectoryReplaced(OSError):
-    """Another directory has taken the place of one that this process has locked."""
+    """A directory that this process has locked was replaced by another one."""
 
     def __init__(self, directory: Path) -> None:
         text = "another directory was mounted or moved here while this member ran"
@@ -72,7 +71,7 @@ class Lock(Protocol):
 
 
 class Space(NamedTuple):
-    """How large a file system is, and how much of it is free, in bytes."""
+    """The total and free size of a file system, in bytes."""
 
     total: int
     free: int
@@ -86,7 +85,7 @@ class Files(Protocol):
         """Open an existing file for reading and writing."""
 
     def create(self, path: Path) -> File:
-        """Create an empty file. If there is one with this name, it is emptied."""
+        """Create an empty file, truncating any existing one."""
 
     def rename(self, source: Path, target: Path) -> None:
         """Rename atomically. This is durable after `sync_dir`."""
@@ -106,9 +105,9 @@ class Files(Protocol):
         """Return the size of the file system that contains an existing directory."""
 
     def lock(self, path: Path) -> Lock:
-        """Lock a file, which is created if necessary, until `Lock.close` or the end of the process.
+        """Lock a file, creating it if necessary, until `Lock.close` or process exit.
 
-        A real file then contains the process ID, for people.
+        A real lock file contains the process ID, for diagnostics.
 
         Raises:
             BlockingIOError: another process has locked the file.
@@ -136,7 +135,7 @@ def _sync(fd: int) -> None:
             return
         except OSError as error:
             if error.errno not in _NOT_SUPPORTED:
-                raise  # never sync again: the second call would succeed although data is lost
+                raise  # never retry a sync: it would succeed although data was lost
     os.fsync(fd)
 
 
@@ -170,9 +169,8 @@ class RealFile:
             written += more
 
     def write_through(self, data: bytes, offset: int) -> None:
-        # RWF_DSYNC syncs what the same system call writes. The disk takes as long as for two calls, but after
-        # each call, this thread has to wait for the interpreter lock, which can take longer than the sync if
-        # the event loop is busy.
+        # RWF_DSYNC writes and syncs in one system call. The disk takes just as long, but this thread has to
+        # reacquire the GIL after every call, which can take longer than the sync if the event loop is busy.
         if self._writes_through:
             try:
                 if os.pwritev(self._fd, [data], offset, os.RWF_DSYNC) == len(data):
@@ -180,7 +178,7 @@ class RealFile:
             except OSError as error:
                 if error.errno not in (errno.EOPNOTSUPP, errno.ENOSYS):
                     raise
-                self._writes_through = False  # the system does not know the flag, and wrote nothing
+                self._writes_through = False  # the flag is unsupported, and nothing was written
         self.pwrite(data, offset)
         self.fdatasync()
 
@@ -198,7 +196,7 @@ class RealFile:
             except OSError as error:
                 if error.errno not in _NOT_SUPPORTED:
                     raise
-        # The space cannot be reserved, so a full disk is noticed later.
+        # The space cannot be reserved, so a full disk is detected later.
         os.ftruncate(self._fd, max(size, self.size()))
 
     def close(self) -> None:
@@ -206,7 +204,7 @@ class RealFile:
 
 
 class UnsyncedFile(RealFile):
-    """A real file whose syncs do nothing: data survives the end of a process, but not a power cut."""
+    """A real file whose syncs do nothing: data survives a process crash, but not a power cut."""
 
     __slots__ = ()
 
@@ -234,15 +232,15 @@ class RealLock:
 class RealFiles:
     """The operating system's file system.
 
-    A volume may be mounted over a directory while this process has the lock in it. The same paths then lead
-    to another member's files, so they are refused.
+    A volume may be mounted over a directory while this process holds its lock. The same paths would then lead
+    to another member's files, so access to them is rejected.
     """
 
     _file: type[RealFile] = RealFile
 
     def __init__(self) -> None:
         self._locked: dict[Path, os.stat_result] = {}
-        """The directories with a lock."""
+        """The locked directories, as they were when the lock was taken."""
 
     def check_in_place(self, path: Path) -> None:
         """Raise `DirectoryReplaced` if the path is in a locked directory that has been replaced."""
@@ -309,7 +307,7 @@ class RealFiles:
 
 
 class UnsyncedFiles(RealFiles):
-    """Real files without syncs: their data survives the end of a process, but not a power cut."""
+    """Real files without syncs: their data survives a process crash, but not a power cut."""
 
     _file = UnsyncedFile
 

@@ -1,10 +1,10 @@
-"""Remembers the *incarnations* of a cluster's founding members, in the file FOUNDING.
+"""Records the *incarnations* of a cluster's initial members, in the file FOUNDING.
 
-An incarnation is a random number in a founding member's data directory. A member that comes back with another
-number has lost its data, and is refused: `oarlock.node.bootstrap` explains the rule.
+An incarnation is a random number in an initial member's data directory. A member that returns with a
+different one has lost its data, and is rejected: `oarlock.node.bootstrap` explains the rule.
 
-The file is missing if the log was created by an older release or restored from a backup. Without the file, a
-founder cannot tell whether another one has lost its data.
+The file is missing if the log was restored from a backup or created by an early build of 0.1. Without it, a
+member cannot detect that another initial member has lost its data.
 """
 
 from __future__ import annotations
@@ -30,24 +30,24 @@ class _Content(msgspec.Struct, frozen=True):
 
     incarnation: _Number
     bound: dict[_Number, Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{0,16}$")]]
-    """The first incarnation of each founder that this member heard of, or ""."""
+    """The first incarnation seen of each other initial member, or ""."""
     takes_part: bool = False
-    """Whether this member has begun to take part."""
+    """Whether this member has started to participate."""
 
 
 class Incarnations:
-    """Remembers the *incarnation* of each founding member, to notice when one has lost its data.
+    """Records the *incarnation* of each initial member, to detect that one has lost its data.
 
-    An incarnation is a random number in a founder's data directory. A founder that has lost its data comes
-    back with another one.
+    An incarnation is a random number in an initial member's data directory, so it changes when the data is
+    lost.
 
     Args:
         directory: this member's data directory, or None to keep everything in memory.
-        others: IDs of the cluster's other founders; empty if this member is not a founder.
-        random: draws the incarnation. Only the simulator sets it.
+        others: IDs of the other initial members; empty if this member is not an initial member.
+        random: generates the incarnation. Only the simulator sets it.
 
     Raises:
-        DataLost: this member took part before, but its log is missing.
+        DataLost: this member has participated before, but its log is missing.
     """
 
     def __init__(
@@ -64,7 +64,7 @@ class Incarnations:
 
     @property
     def unconfirmed(self) -> int:
-        """This member's incarnation while it waits for the other founders; 0 once it takes part."""
+        """This member's incarnation while it waits for the other initial members; 0 once it participates."""
         content = self._content
         return 0 if content is None or content.takes_part else int(content.incarnation, 16)
 
@@ -73,23 +73,23 @@ class Incarnations:
         return self._content is None or self._content.takes_part
 
     def known(self, own: NodeId) -> dict[NodeId, int]:
-        """Return the incarnations of the founders, including this member's own, as far as they are known."""
+        """Return the known incarnations of the initial members, including this member's own."""
         if self._content is None:
             return {}
         named = {**self._content.bound, f"{own:x}": self._content.incarnation}
         return {int(name, 16): int(value, 16) for name, value in named.items() if value.strip("0")}
 
     def begin(self) -> None:
-        """Record that this member takes part from now on."""
+        """Record that this member participates from now on."""
         if self._content is not None and not self._content.takes_part:
             self._store(msgspec.structs.replace(self._content, takes_part=True))
 
     def bind(self, founder: NodeId, incarnation: int) -> bool:
-        """Return whether this member is bound to this incarnation of a founder. The first one binds it.
+        """Record an initial member's incarnation on first sight, and return whether it matches the record.
 
         Args:
-            incarnation: 0 for a founder that takes part already. If it loses its data, it returns with
-                another one.
+            incarnation: 0 for a member that already participates. If that member loses its data, it returns
+                with a nonzero incarnation.
         """
         content = self._content
         name, value = f"{founder:x}", f"{incarnation:x}"

@@ -1,13 +1,13 @@
-"""Keeps track of a log's hard state, its last entry, and its files, which are called segments.
+"""Tracks a log's hard state, last entry and segment files.
 
-Each segment starts with a *summary* of this state. So earlier segments can be deleted without copying
+Each segment starts with a *summary* of this state, so earlier segments can be deleted without copying
 anything from them. This raises two questions.
 
 **When are the earlier segments no longer needed?** Usually, as soon as a snapshot includes all their entries.
 `Segment.covered` explains the exception.
 
-**Is a file lost, or was it deleted on purpose?** Each summary also has the number of the first segment that
-the log needs. A missing file with a lower number was deleted on purpose. Any other missing file is lost.
+**Was a missing file lost, or deleted on purpose?** Each summary records the number of the first segment that
+the log needs. A missing file with a lower number was deleted on purpose; any other was lost.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Summary(NamedTuple):
     last: CompactedPrefix
     """The log's last entry."""
     first_segment: int
-    """Number of the segment with which the log starts. Earlier ones may have been deleted."""
+    """Number of the log's first segment. Earlier ones may have been deleted."""
 
 
 @dataclass
@@ -56,7 +56,7 @@ class LogState:
 
     hard_state: HardState = field(default_factory=HardState)
     base: CompactedPrefix = field(default_factory=CompactedPrefix)
-    """The entry before the log's first one when it was read, or after the latest reset."""
+    """The entry preceding the log's first entry, as of recovery or the latest reset."""
     last: CompactedPrefix = field(default_factory=CompactedPrefix)
     """The last entry, or the base if there is none."""
     commit_index: Index = 0
@@ -69,11 +69,10 @@ class LogState:
         return Summary(self.hard_state, self.last, self.first_segment)
 
     def add_segment(self, number: int, size: int) -> None:
-        """Add a new segment, which starts after all records so far."""
         self.segments.append(Segment(number, size, self.last.index))
 
     def problem(self, entries: Sequence[Entry], base: CompactedPrefix | None) -> str | None:
-        """Return why this batch cannot follow, or None if it can."""
+        """Return why this batch cannot be appended, or None if it can."""
         before, last = (self.base, self.last) if base is None else (base, base)
         if entries and not before.index < entries[0].index <= last.index + 1:
             return f"entry {entries[0].index} does not fit entries {before.index + 1} to {last.index}"
@@ -103,7 +102,7 @@ class LogState:
                 segment.covered = None
 
     def first_needed(self, index: Index) -> int:
-        """Return the last segment with which the log can start when a snapshot covers `index`."""
+        """Return the first segment that is still needed once a snapshot covers `index`."""
         for segment in reversed(self.segments):
             if segment.covered is not None and segment.covered <= index:
                 return segment.number

@@ -14,7 +14,7 @@ class MemoryStorage:
     """Hard state and log in memory (implements `oarlock.runtime.ports.LogStorage`).
 
     Args:
-        previous: another storage whose content this one takes over, as after a restart.
+        previous: a storage whose content is inherited, to simulate a restart.
     """
 
     def __init__(self, previous: MemoryStorage | None = None) -> None:
@@ -26,7 +26,7 @@ class MemoryStorage:
         self._closed = False
 
     size = 0
-    """The log takes nothing on the disk, and so never lacks space."""
+    """The log uses no disk space, so it is never full."""
     bytes_max = math.inf
     full = lacks_snapshot_space = awaits_snapshot = blocked = False
 

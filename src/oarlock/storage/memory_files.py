@@ -1,8 +1,8 @@
 """Simulates a disk in memory that can lose whatever was not synced.
 
-Each file has a durable content and a list of writes since the last sync. Each directory has durable names and
-a list of changes since the last `sync_dir`. `crash` keeps or loses each unsynced sector and each unsynced
-name at random. Whatever was synced is never lost.
+Each file has durable content and a list of writes since its last sync. Each directory has durable names and a
+list of changes since its last `sync_dir`. `crash` keeps or drops each unsynced sector and name at random.
+Synced data is never lost.
 
 The disk outlives the simulated processes that use it. `MemoryFiles.for_process` gives each process its own
 view of the disk, with its own locks and its own simulated errors.
@@ -20,13 +20,13 @@ from typing import NamedTuple
 from oarlock.storage.files import Space
 
 SECTOR_BYTES = 512
-_ENDLESS = 1 << 50
+_UNLIMITED = 1 << 50
 
 Before = Callable[[str, Path], None]
 
 
 class _Inode:
-    """The content of a file on the simulated disk. It remains while the file is open, even without a name."""
+    """The content of a file on the simulated disk. It outlives an unlink while the file is open."""
 
     __slots__ = ("current", "durable", "unsynced")
 
@@ -34,8 +34,7 @@ class _Inode:
         self.current = bytearray()
         self.durable = bytearray()
         self.unsynced: list[tuple[int, bytes]] = []
-        """Writes as offset and data, the oldest first. A write without data extends the file to the
-        offset."""
+        """Writes as (offset, data), oldest first. An empty write extends the file to its offset."""
 
     def apply(self, change: tuple[int, bytes], image: bytearray) -> None:
         offset, data = change
@@ -97,9 +96,9 @@ class _Disk:
 
     @property
     def total(self) -> int:
-        return self.capacity or _ENDLESS
+        return self.capacity or _UNLIMITED
 
-    def check_room(self, more: int, path: Path) -> None:
+    def check_space(self, more: int, path: Path) -> None:
         """Raise OSError if a file cannot grow by this many bytes."""
         if more > 0 and (self.capacity or self.occupied) and self.used + more > self.total:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(path))
@@ -131,7 +130,7 @@ class MemoryFile:
 
     def pwrite(self, data: bytes, offset: int) -> None:
         self._files.before("pwrite", self._path)
-        self._files._disk.check_room(offset + len(data) - self.size(), self._path)
+        self._files._disk.check_space(offset + len(data) - self.size(), self._path)
         self._inode.change((offset, data))
 
     def write_through(self, data: bytes, offset: int) -> None:
@@ -148,7 +147,7 @@ class MemoryFile:
 
     def preallocate(self, size: int) -> None:
         self._files.before("preallocate", self._path)
-        self._files._disk.check_room(size - self.size(), self._path)
+        self._files._disk.check_space(size - self.size(), self._path)
         self._inode.change((max(size, self.size()), b""))
 
     def close(self) -> None:
@@ -193,7 +192,7 @@ class MemoryFiles:
             if lock.files is self:
                 lock.close()
 
-    # ── Files ──────────────────────────────────────────────────────────────────────────────────────
+    # ---- Files
 
     def open(self, path: Path) -> MemoryFile:
         self.before("open", path)
@@ -243,7 +242,7 @@ class MemoryFiles:
         self._disk.capacity = capacity
 
     def leave_room(self, room: int | None) -> None:
-        """Let other programs fill the disk, except for `room` bytes; None: they delete their files again."""
+        """Simulate other programs filling the disk until `room` bytes are left; None undoes this."""
         disk = self._disk
         disk.occupied = 0
         if room is not None:
@@ -259,14 +258,13 @@ class MemoryFiles:
         disk.locks[path] = lock = MemoryLock(self, path)
         return lock
 
-    # ── faults, and access for tests ───────────────────────────────────────────────────────────────
+    # ---- Faults, and access for tests
 
     def crash(self, random: Random | None = None) -> None:
-        """Simulate a power cut: all processes end, and unsynced changes may be lost.
+        """Simulate a power cut: all processes die, and unsynced changes may be lost.
 
         Args:
-            random: decides which unsynced sectors and names reached the disk nevertheless. Without it, none
-                did.
+            random: selects the unsynced sectors and names that reached the disk anyway. None: all are lost.
         """
         disk = self._disk
         if random is not None:
@@ -285,7 +283,7 @@ class MemoryFiles:
             inode.unsynced.clear()
 
     def flip(self, path: Path, position: int, bit: int) -> None:
-        """Flip one bit of a byte, as if the disk had a defect."""
+        """Flip one bit of a byte, to simulate bit rot."""
         inode = self._disk.inode(path)
         for image in (inode.durable, inode.current):
             if position < len(image):
@@ -300,7 +298,7 @@ class MemoryFiles:
         return bytes(self._disk.inode(path).current)
 
     def durable(self) -> dict[Path, bytes]:
-        """Return the content of each file that would certainly survive a power cut now."""
+        """Return the content of each file that is guaranteed to survive a power cut now."""
         return {path: bytes(self._disk.durable[path].durable) for path in sorted(self._disk.durable)}
 
     def copy(self) -> MemoryFiles:

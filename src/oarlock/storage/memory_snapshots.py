@@ -17,14 +17,14 @@ class MemorySnapshots:
     """Snapshots in memory (implements `oarlock.runtime.ports.SnapshotStorage`).
 
     Args:
-        previous: another storage whose content this one takes over, as after a restart.
+        previous: a storage whose content is inherited, to simulate a restart.
     """
 
     def __init__(self, previous: MemorySnapshots | None = None) -> None:
         self._stored: dict[Index, tuple[StoredSnapshot, bytes]] = {}
         self._parts: dict[StoredSnapshot, bytearray] = {}
-        self._changing = threading.Lock()
-        """Held while one of the dictionaries is changed, because several threads do that."""
+        self._lock = threading.Lock()
+        """Guards both dictionaries, which several threads modify."""
         if previous is not None:
             self._stored.update(previous._stored)
             self._parts.update(previous._parts)
@@ -44,7 +44,7 @@ class MemorySnapshots:
 
     def publish(self, stored: StoredSnapshot, data: bytes) -> None:
         """Add a complete snapshot."""
-        with self._changing:
+        with self._lock:
             self._stored[stored.snapshot.index] = stored, data
 
     def open(self, index: Index) -> MemoryReader | None:
@@ -52,11 +52,11 @@ class MemorySnapshots:
         return None if found is None else MemoryReader(found[1])
 
     def receive(self, snapshot: Snapshot, size: int, checksum: int) -> MemoryReceiver:
-        promised = StoredSnapshot(snapshot, size, checksum)
-        with self._changing:
-            part = self._parts.get(promised, bytearray())
-            self._parts = {promised: part}
-        return MemoryReceiver(self, promised, part)
+        expected = StoredSnapshot(snapshot, size, checksum)
+        with self._lock:
+            part = self._parts.get(expected, bytearray())
+            self._parts = {expected: part}
+        return MemoryReceiver(self, expected, part)
 
     def chunks(self, index: Index) -> Iterator[bytes]:
         found = self._stored.get(index)
@@ -68,7 +68,7 @@ class MemorySnapshots:
 
     def keep(self, indexes: Iterable[Index]) -> None:
         indexes = list(indexes)
-        with self._changing:
+        with self._lock:
             newest = max(self._stored, default=0)
             wanted = {*indexes, newest}
             self._stored = {index: found for index, found in self._stored.items() if index in wanted}
@@ -95,34 +95,36 @@ class MemoryReader:
 class MemoryReceiver:
     """Receives a snapshot in memory (implements `oarlock.runtime.ports.SnapshotReceiver`)."""
 
-    def __init__(self, storage: MemorySnapshots, promised: StoredSnapshot, part: bytearray) -> None:
+    def __init__(self, storage: MemorySnapshots, expected: StoredSnapshot, part: bytearray) -> None:
         self._storage = storage
-        self._promised = promised
+        self._expected = expected
         self._part = part
         self.received = len(part)
         self._closed = False
 
     def add(self, chunk: bytes) -> None:
-        """Store the next bytes. Raises `WireError`, and deletes all, if they are more than announced."""
+        """Store the next chunk. If it exceeds the announced size, discard all and raise `WireError`."""
         invariant(not self._closed, "add() is called before finish() and close()")
-        if len(self._part) + len(chunk) > self._promised.size:
-            self._throw_away()
-            raise WireError(f"received more than the {self._promised.size} bytes of the snapshot")
+        if len(self._part) + len(chunk) > self._expected.size:
+            self._abort()
+            raise WireError(f"received more than the {self._expected.size} bytes of the snapshot")
         self._part += chunk
         self.received = len(self._part)
 
     def finish(self) -> StoredSnapshot:
         invariant(not self._closed, "finish() is called once, before close()")
-        data, promised = bytes(self._part), self._promised
-        self._throw_away()
-        if (len(data), google_crc32c.value(data)) != (promised.size, promised.checksum):
-            raise WireError(f"received other data than the announced snapshot of {promised.size} bytes")
-        self._storage.publish(promised, data)
-        return promised
+        data, expected = bytes(self._part), self._expected
+        self._abort()
+        if (len(data), google_crc32c.value(data)) != (expected.size, expected.checksum):
+            raise WireError(
+                f"the received data does not match the announced snapshot of {expected.size} bytes"
+            )
+        self._storage.publish(expected, data)
+        return expected
 
     def close(self) -> None:
         self._closed = True
 
-    def _throw_away(self) -> None:
+    def _abort(self) -> None:
         self._closed = True
-        self._storage._parts.pop(self._promised, None)
+        self._storage._parts.pop(self._expected, None)

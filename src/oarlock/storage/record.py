@@ -11,9 +11,9 @@
 
 All numbers are little-endian. The payload checksum covers the payload and its padding. The header checksum
 covers the fields after it in the header, the segment's salt (a random number at the start of the file) and
-the record's offset in the file. So a record is only valid in its own place. A copy of its bytes, for example
-in a reused block of the disk, is invalid. Recovery relies on this when it searches for a valid record after
-an invalid one.
+the record's offset in the file. A record is therefore valid only at its original position, and a stray copy,
+such as one in a reused disk block, is not. Recovery relies on this when it scans for a valid record after an
+invalid one.
 
 The header has its own checksum, so that it can be trusted even if the payload is damaged.
 """
@@ -57,7 +57,7 @@ class RecordKind(enum.IntEnum):
     CLOSED = 2
     """The log was closed cleanly here, so everything before this record is complete. No payload."""
     SUMMARY = 3
-    """The result of all earlier records (`oarlock.storage.log_state`). The first record of each segment."""
+    """The state after all earlier records (`oarlock.storage.log_state`). The first record of each segment."""
     RESET = 4
     """A base and a batch, which replace the whole log."""
 
@@ -116,9 +116,9 @@ def _header_crc(checked: bytes, salt: int, offset: int) -> int:
 
 
 def decode_header(data: bytes, offset: int, salt: int) -> RecordHeader | str:
-    """Return the header at `offset`, or a phrase that says why it is invalid."""
+    """Return the header at `offset`, or the reason why it is invalid."""
     if len(data) - offset < HEADER_BYTES:
-        return "a record header that the end of the file cuts off"
+        return "a truncated record header"
     magic, header_crc = _PREFIX.unpack_from(data, offset)
     if magic != _MAGIC:
         return "not the beginning of a record"
@@ -130,10 +130,10 @@ def decode_header(data: bytes, offset: int, salt: int) -> RecordHeader | str:
 
 
 def decode_payload(data: bytes, offset: int, header: RecordHeader) -> bytes | str:
-    """Return the payload of the record at `offset`, or a phrase that says why it is invalid."""
+    """Return the payload of the record at `offset`, or the reason why it is invalid."""
     begin, end = offset + HEADER_BYTES, offset + header.record_bytes
     if end > len(data):
-        return f"a record of {header.record_bytes} bytes that the end of the file cuts off"
+        return f"a truncated record of {header.record_bytes} bytes"
     if _crc32c(data[begin:end]) != header.payload_crc:
         return f"a record of {header.record_bytes} bytes with a wrong checksum"
     return data[begin : begin + header.length]

@@ -4,13 +4,13 @@ The writer syncs each record before it writes the next. Two rules follow:
 
 1. An invalid record that is followed by a valid one, or by another segment, was durable once. This is
    **corruption**, and the files are not changed.
-2. An invalid record with nothing valid after it is treated as **torn**: a write that a crash interrupted, and
-   that was never acknowledged. It is replaced by zeros, with a warning.
+2. An invalid record with nothing valid after it is treated as **torn**: a crash interrupted the write, so it
+   was never acknowledged. It is zeroed, with a warning.
 
-A clean shutdown adds a final record without data. So rule 1 also finds damage to the last record with data.
-Without a clean shutdown, such damage looks the same as a torn write.
+A clean shutdown appends a final empty record, so rule 1 also detects damage to the last data record. After an
+unclean shutdown, such damage is indistinguishable from a torn write.
 
-These are corruption, too:
+The following also count as corruption:
 
 - A file that is shorter than its header says.
 - A segment without a valid first record.
@@ -106,12 +106,12 @@ def recover(
     """Read all segments, remove a torn write, and return what is stored. The tail is None without segments.
 
     Args:
-        durable_index: last entry that was certainly durable. If it is missing, the log is corrupt, unless a
-            snapshot covers it.
+        durable_index: last entry known to be durable. If it is missing, the log is corrupt, unless a snapshot
+            covers it.
         snapshot_index: last entry that the newest snapshot covers.
         entries_kept: number of unneeded entries that are kept in memory.
-        repair: whether to remove a torn write and obsolete files. If not, nothing is changed, and nothing
-            must be appended.
+        repair: whether to remove a torn write and obsolete files. If False, nothing is modified, and the
+            caller must not append.
 
     Raises:
         CorruptLog: the log is corrupt. Nothing was changed.
@@ -129,12 +129,12 @@ def recover(
         raise CorruptLog(directory / segment_name(1), 0, "the file is missing, and so are all later ones")
     tail: Tail | None = None
     broken = ""
-    """Why the previous segment ended where it did."""
+    """Why reading the previous segment stopped."""
     for path in paths:
         file = files.open(path)
         try:
             segment = last if last is not None and path is paths[-1] else _load(file, path)
-            _check_place(segment, path, log, tail, broken)
+            _check_continuity(segment, path, log, tail, broken)
             begun, offset, broken = _read_segment(segment, path, log)
             if segment is last:
                 _check_end(last, path, offset, broken)
@@ -157,12 +157,12 @@ def recover(
         number = segment_number(name)
         if repair and (name == PREPARED_NAME or (number is not None and number < begin)):
             files.remove(directory / name)
-    log.kept.leave_out(log.state.commit_index)
+    log.kept.evict(log.state.commit_index)
     return log, tail
 
 
 def find_end(files: Files, directory: Path) -> tuple[CompactedPrefix, Index] | None:
-    """Return the last entry and the commit index of a log that may be damaged; None if they are not certain.
+    """Return the last entry and the commit index of a log that may be damaged; None if uncertain.
 
     Raises OSError.
     """
@@ -203,7 +203,7 @@ def find_end(files: Files, directory: Path) -> tuple[CompactedPrefix, Index] | N
 
 
 def _last_segment(files: Files, path: Path) -> tuple[_Segment, int]:
-    """Return the last segment, and the number of the first one, which its last valid summary has.
+    """Return the last segment, and the number of the first segment according to the last valid summary.
 
     Raises `CorruptLog` if the segment's header or summary is damaged.
     """
@@ -227,16 +227,16 @@ def _load(file: File, path: Path) -> _Segment:
     return _Segment(decode_segment_header(data, path), data)
 
 
-def _check_place(segment: _Segment, path: Path, log: Log, before: Tail | None, broken: str) -> None:
+def _check_continuity(segment: _Segment, path: Path, log: Log, before: Tail | None, broken: str) -> None:
     """Raise `CorruptLog` unless this segment is complete and continues the log.
 
     Args:
         before: the previous segment.
-        broken: why it ended where it did.
+        broken: why reading the previous segment stopped.
     """
     header, size = segment.header, len(segment.data)
     if header.number != segment_number(path.name):
-        raise CorruptLog(path, 0, f"this is segment {header.number} with another name")
+        raise CorruptLog(path, 0, f"this is segment {header.number} under the wrong name")
     if size < header.size:
         raise CorruptLog(path, size, f"the file is too short: it had {header.size} bytes")
     if before is None:
@@ -290,7 +290,7 @@ def _read_segment(segment: _Segment, path: Path, log: Log) -> tuple[int, int, st
 
 
 def _add(record: RecordHeader, payload: bytes, log: Log) -> str | None:
-    """Add a valid record to the log. Return the problem if its content does not fit here, or None."""
+    """Add a valid record to the log. Return why it is inconsistent with earlier records, or None."""
     if record.sequence != log.state.next_sequence:
         return f"record {record.sequence} instead of {log.state.next_sequence}"
     log.state.next_sequence += 1
@@ -308,7 +308,7 @@ def _add(record: RecordHeader, payload: bytes, log: Log) -> str | None:
 
 
 def _add_summary(payload: bytes, log: Log) -> str | None:
-    """Start with the first summary, and compare all later ones with the records before them."""
+    """Initialize the state from the first summary, and verify each later one against the state."""
     summary, state = decode_summary(payload), log.state
     if log.begun and (summary.hard_state, summary.last) != (state.hard_state, state.last):
         return f"a summary that contradicts earlier records: {summary.hard_state}, {summary.last}"
@@ -323,7 +323,7 @@ def _add_summary(payload: bytes, log: Log) -> str | None:
 def _add_batch(record: RecordHeader, base: CompactedPrefix | None, payload: bytes, log: Log) -> str | None:
     hard_state, entries = decode_batch(payload)
     if entries and (entries[0].index, entries[-1].index) != (record.first_index, record.last_index):
-        return "other entries than the record's header says"
+        return "entries that do not match the record header"
     if problem := log.state.problem(entries, base):
         return problem
     log.state.add(hard_state, entries, base)
@@ -353,7 +353,7 @@ def _torn_bytes(
 
 
 def _cut(file: File, path: Path, offset: int, broken: str, torn: int) -> None:
-    """Replace a torn write by zeros."""
+    """Zero a torn write."""
     _log.warning(
         "%s: removed a torn write of %d bytes at offset %d (%s); it was never acknowledged",
         *(path, torn, offset, broken),
@@ -363,17 +363,17 @@ def _cut(file: File, path: Path, offset: int, broken: str, torn: int) -> None:
 
 
 def _write_again(file: File, data: bytes, begin: int, end: int) -> None:
-    """Make the last record durable, because it may only be in the page cache, unlike all earlier ones.
+    """Rewrite and sync the last record, which, unlike earlier ones, may exist only in the page cache.
 
-    This happens if the previous process was killed during its last write, or ended because the sync failed.
-    Linux may then consider the pages clean, so that a sync alone would do nothing.
+    This happens if the previous process was killed during its last write, or exited because fsync failed.
+    Linux may then consider the pages clean, so fsync alone would do nothing.
     """
     file.pwrite(data[begin:end], begin)
     file.fdatasync()
 
 
 def _end_of_data(data: bytes) -> int:
-    """Return the offset after which there are only zeros. Fast, because these may be most of a segment."""
+    """Return the offset of the trailing zeros. They may fill most of a segment, so this has to be fast."""
     end = len(data)
     while end > 0:
         begin = max(end - len(_ZEROS), 0)

@@ -1,21 +1,21 @@
-"""Creates segments: the files that the log consists of.
+"""Creates segments: the files that make up the log.
 
-They are called ``00000000000000000001.log`` and so on, without gaps. Each starts with a header::
+Segments are named ``00000000000000000001.log`` and so on, without gaps. Each starts with a header::
 
     offset  0       8         12    16     24       32               40            48     56
             | magic | version | crc | salt | number | first sequence | first index | size | zeros |
               8       u32       u32   u64    u64      u64              u64           u64    8
 
-A segment only gets its name when its header, its first record and all earlier records are durable. So an
-invalid header or first record means damage, never an interrupted creation. An invalid record at the end of
-the previous segment means damage, too.
+A segment gets its final name only when its header, its first record and all earlier records are durable. So
+an invalid header or first record means corruption, never an interrupted creation, and so does an invalid
+record at the end of the previous segment.
 
 The first record is a summary of all earlier records (`oarlock.storage.log_state`). So earlier segments can
 simply be deleted when a snapshot covers them.
 
-The space for a whole segment is reserved (fallocate), so that a full disk is noticed early. In addition,
-zeros are written a little ahead of the log. Without them, the first write to each block would change the
-file's metadata, and syncs would take about twice as long.
+Each segment is preallocated with fallocate, so that a full disk is detected early. Zeros are also written
+slightly ahead of the log: otherwise the first write to each block would change the file's metadata, and syncs
+would take about twice as long.
 """
 
 from __future__ import annotations
@@ -55,10 +55,9 @@ class SegmentHeader(NamedTuple):
     first_sequence: int
     """Sequence number of the segment's first record."""
     first_index: int
-    """Index after the log's last entry when the segment was created. For people."""
+    """Index after the log's last entry when the segment was created. For debugging only."""
     size: int
-    """Size of the file in bytes. It is reserved before the segment gets its name, so a shorter file is
-    damaged."""
+    """File size in bytes. Segments are preallocated before they are named, so a shorter file is damaged."""
 
 
 def segment_name(number: int) -> str:
@@ -84,7 +83,7 @@ def decode_segment_header(data: bytes, path: Path) -> SegmentHeader:
         DataDirError: another version of Oarlock wrote it.
     """
     if len(data) < SEGMENT_HEADER_BYTES:
-        raise CorruptLog(path, len(data), "the end of the file cuts off the segment header")
+        raise CorruptLog(path, len(data), "the segment header is truncated")
     data = data[:SEGMENT_HEADER_BYTES]
     magic, version, crc, *fields = _HEADER.unpack(data)
     if magic != _MAGIC or google_crc32c.value(data[:12] + bytes(4) + data[16:]) != crc:
@@ -92,14 +91,14 @@ def decode_segment_header(data: bytes, path: Path) -> SegmentHeader:
     if version != FORMAT_VERSION:
         advice = "newer version of Oarlock" if version > FORMAT_VERSION else "version that wrote it"
         raise DataDirError(
-            f"{path}: written in log format {version}, this program knows format {FORMAT_VERSION}: "
+            f"{path}: written in log format {version}, this program reads format {FORMAT_VERSION}: "
             f"use the {advice}"
         )
     return SegmentHeader._make(fields)
 
 
 class SegmentMaker:
-    """Creates the log's files. `prepare` reserves space for the next one, to notice a full disk early.
+    """Creates segment files. `prepare` preallocates the next one, to detect a full disk early.
 
     Args:
         space: keeps a reserve on the disk, which is freed if a new file does not fit. None: no reserve.
@@ -113,14 +112,14 @@ class SegmentMaker:
         self._directory = directory
         self._segment_bytes = segment_bytes
         self._file: File | None = None
-        """A reserved and durable file that has zeros at the start, but no header yet."""
+        """The preallocated next segment: durable and zeroed at the start, but without a header."""
 
     @property
     def prepared(self) -> bool:
         return self._file is not None
 
     def prepare(self) -> File:
-        """Reserve the next segment. Raises OSError, for instance on a full disk."""
+        """Preallocate the next segment. Raises OSError, for instance on a full disk."""
         if self._file is None:
             self._file = self._files.create(self._directory / PREPARED_NAME)
             try:
@@ -135,8 +134,7 @@ class SegmentMaker:
     def make(self, header: SegmentHeader, first_record: bytes) -> File:
         """Create a durable segment of `header.size` bytes, which is at least the usual size.
 
-        Raises OSError. If there was no space, this can be tried again, because the segment has no records
-        yet.
+        Raises OSError. The call can be retried after ENOSPC, because the segment has no records yet.
         """
         try:
             return self._make(header, first_record)
@@ -163,16 +161,15 @@ class SegmentMaker:
         except OSError as error:
             file.close()
             if error.errno in FULL:
-                # This cannot be tried again: the segment exists, so the previous one must not change any
-                # more.
+                # Not retryable: the new segment exists, so the previous one must no longer change.
                 raise OSError(
-                    errno.EIO, f"cannot sync the names in it: {error.strerror}", str(self._directory)
+                    errno.EIO, f"cannot sync the directory: {error.strerror}", str(self._directory)
                 ) from error
             raise
         return file
 
     def close(self) -> None:
-        """Delete the file that was reserved, if there is one."""
+        """Delete the preallocated file, if any."""
         file, self._file = self._file, None
         if file is not None:
             file.close()

@@ -35,7 +35,7 @@ from oarlock.storage.files import FULL, File
 FORMAT_VERSION = 1
 BLOCK_BYTES = 64 << 10
 SYNC_BYTES = 8 << 20
-"""How often to sync while writing. The log's syncs would have to wait for one very long sync at the end."""
+"""Bytes between syncs while writing. A single large sync at the end would stall the log's syncs."""
 PIECE_BYTES = 1 << 20
 """Approximate size of one read or write."""
 _PAGE_BYTES = 4096
@@ -45,7 +45,7 @@ _CRC_BYTES = 4
 _MAGIC = b"OARLOCKS"
 _TRAILER = struct.Struct("<II8s")
 _FOOTER_BYTES_MAX = 16 << 20
-"""Limit for what is read if the length is damaged. No configuration is that large."""
+"""Bounds the read if the footer's length is corrupted. No configuration is this large."""
 
 _crc32c = google_crc32c.value
 _extend = google_crc32c.extend
@@ -99,7 +99,7 @@ def read_footer(file: File, path: Path) -> Footer:
         raise CorruptSnapshot(path, "the file is too short")
     length, crc, magic = _TRAILER.unpack(trailer)
     if magic != _MAGIC or length > min(size - _TRAILER.size, _FOOTER_BYTES_MAX):
-        raise CorruptSnapshot(path, "the file does not end like a snapshot")
+        raise CorruptSnapshot(path, "the file has no snapshot footer")
     payload = file.read(size - _TRAILER.size - length, length)
     if _footer_crc(payload) != crc:
         raise CorruptSnapshot(path, "the footer has a wrong checksum")
@@ -107,7 +107,7 @@ def read_footer(file: File, path: Path) -> Footer:
         version = msgspec.msgpack.decode(payload, type=list)[0]
         if version != FORMAT_VERSION:
             raise DataDirError(
-                f"{path}: written in snapshot format {version}, this program knows format {FORMAT_VERSION}: "
+                f"{path}: written in snapshot format {version}, this program reads format {FORMAT_VERSION}: "
                 "use the newer version of Oarlock"
             )
         footer = msgpack_decoder(Footer).decode(payload)
@@ -126,7 +126,7 @@ class BlockWriter:
     Args:
         blocks: number of blocks that the file already has, from an interrupted transfer.
         checksum: the checksum of the data in these blocks.
-        sparse: whether to save space by leaving out pages of zeros. This requires a new file.
+        sparse: whether to save space by leaving holes for zero pages. This requires a new file.
     """
 
     def __init__(
@@ -156,7 +156,7 @@ class BlockWriter:
             self._write(data[begin : min(begin + step, whole)])
 
     def finish(self, snapshot: Snapshot) -> StoredSnapshot:
-        """Write the remaining data and the footer, and make the file durable, but not its name."""
+        """Write the remaining data and the footer, and sync the file, but not its directory."""
         if self._rest:
             self._write(self._rest)
         stored = StoredSnapshot(snapshot, self.size, self.checksum)
@@ -197,7 +197,7 @@ class BlockReader:
         self.size = size
 
     def read(self, offset: int, size: int) -> bytes:
-        """Return `size` bytes of the data, or fewer at its end. Blocks for the disk.
+        """Return `size` bytes of the data, or fewer at its end. Blocks on disk I/O.
 
         Raises:
             CorruptSnapshot: the data is damaged.
@@ -288,7 +288,7 @@ def valid_blocks(file: File, size: int, block_bytes: int) -> tuple[int, int]:
 
 
 def snapshot_failure(error: OSError, path: Path) -> DiskFailure:
-    """Return the exception for an error of the operating system that only affects a snapshot."""
+    """Translate an `OSError` that affects only a snapshot into a `DiskFailure`."""
     where = error.filename or path
     if error.errno in FULL or error.errno == errno.EFBIG:
         return DiskFull(f"{where}: the disk is out of space for a snapshot: free some")

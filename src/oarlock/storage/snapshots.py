@@ -10,8 +10,8 @@ A file is written with a temporary name, synced and renamed, and then the direct
 snapshot is only deleted after that (`DiskSnapshots.keep`). `oarlock.storage.snapshot_file` describes the
 files.
 
-**A damaged snapshot is an error**, because the log entries that it covers were deleted. The member has to get
-its data from the other members again.
+**A damaged snapshot is an error**, because the log entries that it covers were deleted. The member has to
+fetch its data from its peers again.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class DiskSnapshots:
     Args:
         directory: created if it does not exist. Only one process may use it: `DataDir` holds the lock.
         files: the file system.
-        block_bytes: number of bytes for each checksum in new snapshots. Only tests set it.
+        block_bytes: size of a checksummed block in new snapshots. Only tests set it.
         space: keeps a reserve on the disk, which is freed if a snapshot does not fit. None: no reserve.
     """
 
@@ -73,7 +73,7 @@ class DiskSnapshots:
         self._receiving = threading.Lock()
         """Held while transfers are started or removed."""
         self._naming = threading.Lock()
-        """Held while snapshots are renamed or deleted. No other lock is acquired meanwhile."""
+        """Held while snapshots are renamed or deleted. No other lock is acquired under it."""
         self._loaded = False
 
     def newest_index(self) -> Index:
@@ -89,7 +89,7 @@ class DiskSnapshots:
             raise self._unusable(error) from None
 
     def newest(self) -> Snapshot | None:
-        """Check and return the newest snapshot, without changing anything. Raises what `load` raises."""
+        """Check and return the newest snapshot, without changing anything. Raises like `load`."""
         index = self.newest_index()
         return self._check(index).snapshot if index else None
 
@@ -103,12 +103,12 @@ class DiskSnapshots:
         try:
             self._files.make_dir(self._directory)
             self._files.sync_dir(self._directory.parent)
-            # A process that was killed may have left names that are not durable yet.
+            # A killed process may have left directory entries that are not durable yet.
             self._files.sync_dir(self._directory)
             names = self._files.list_dir(self._directory)
             newest = _newest(names)
             stored = self._check(newest) if newest else None
-            self._tidy(names, newest)
+            self._remove_obsolete(names, newest)
             return stored
         except OSError as error:
             if error.errno in FULL or error.errno == errno.EIO:
@@ -125,7 +125,7 @@ class DiskSnapshots:
             footer = read_footer(file, path)
             if footer.stored.snapshot.index != index:
                 raise CorruptSnapshot(
-                    path, f"this is snapshot {footer.stored.snapshot.index} with another name"
+                    path, f"this is snapshot {footer.stored.snapshot.index} under the wrong name"
                 )
             reader = BlockReader(file, path, footer.stored.size, footer.block_bytes)
             if checksum_of(reader.pieces()) != footer.stored.checksum:
@@ -135,7 +135,7 @@ class DiskSnapshots:
         self._stored[index] = footer.stored, footer.block_bytes
         return footer.stored
 
-    def _tidy(self, names: list[str], newest: Index) -> None:
+    def _remove_obsolete(self, names: list[str], newest: Index) -> None:
         """Delete older snapshots and leftovers."""
         parts = [name for name in names if (match := _PART.fullmatch(name)) and int(match[1], 16) > newest]
         for name in names:
@@ -164,7 +164,7 @@ class DiskSnapshots:
     def write(self, snapshot: Snapshot, chunks: Iterable[bytes]) -> StoredSnapshot:
         """Write a snapshot: see `oarlock.runtime.ports.SnapshotStorage.write`.
 
-        If this fails, the unfinished file is deleted. Exceptions of `chunks` are passed on.
+        If this fails, the unfinished file is deleted. Exceptions from `chunks` propagate.
 
         Raises:
             DiskFull, DiskFailure: only this snapshot is lost.
@@ -213,7 +213,7 @@ class DiskSnapshots:
         Interrupted transfers of other snapshots are deleted. An open receiver of the same snapshot is closed.
 
         Raises:
-            DiskFull, DiskFailure: there is no space, and nothing of the snapshot is left.
+            DiskFull, DiskFailure: there is no space, and the partial file was deleted.
         """
         with self._receiving:
             return self._receive(snapshot, size, checksum)
@@ -230,11 +230,11 @@ class DiskSnapshots:
             file = self._files.open(path) if name in names else self._files.create(path)
             needed = data_bytes(size, self._block_bytes)
             if file.size() > needed:
-                # It has a footer, but not its final name. Another version's footer may be longer than ours.
+                # Complete but not yet renamed. Start over: another version's footer may be longer than ours.
                 file.close()
                 file = self._files.create(path)
             file.preallocate(needed)
-            # Zeros must be written, too, because the file may have old data.
+            # Not sparse: zeros must be written too, because the file may contain old data.
             blocks, so_far = valid_blocks(file, size, self._block_bytes) if name in names else (0, 0)
         except OSError as error:
             if file is not None:
@@ -242,8 +242,8 @@ class DiskSnapshots:
             self._discard(path)
             raise snapshot_failure(error, path) from error
         writer = BlockWriter(file, self._block_bytes, blocks=blocks, checksum=so_far)
-        promised = StoredSnapshot(snapshot, size, checksum)
-        self._receivers[name] = receiver = DiskReceiver(self, promised, path, file, writer)
+        expected = StoredSnapshot(snapshot, size, checksum)
+        self._receivers[name] = receiver = DiskReceiver(self, expected, path, file, writer)
         return receiver
 
     def chunks(self, index: Index) -> Iterator[bytes]:
@@ -263,7 +263,7 @@ class DiskSnapshots:
             reader.close()
 
     def keep(self, indexes: Iterable[Index]) -> None:
-        """Delete the others: see `oarlock.runtime.ports.SnapshotStorage.keep`. Raises `DiskFailure`."""
+        """Delete other snapshots: see `oarlock.runtime.ports.SnapshotStorage.keep`. Raises `DiskFailure`."""
         indexes = list(indexes)
         try:
             with self._naming:
@@ -314,14 +314,14 @@ def _newest(names: list[str]) -> Index:
 class DiskReceiver:
     """A snapshot that is being received (implements `oarlock.runtime.ports.SnapshotReceiver`).
 
-    Only one method runs at a time: `close` waits until the current one ends.
+    Methods are serialized by a lock, so `close` waits for a call in progress.
     """
 
     def __init__(
-        self, storage: DiskSnapshots, promised: StoredSnapshot, path: Path, file: File, writer: BlockWriter
+        self, storage: DiskSnapshots, expected: StoredSnapshot, path: Path, file: File, writer: BlockWriter
     ) -> None:
         self._storage = storage
-        self._promised = promised
+        self._expected = expected
         self._path = path
         self._file = file
         self._writer = writer
@@ -330,22 +330,22 @@ class DiskReceiver:
         self._closed = False
 
     def add(self, chunk: bytes) -> None:
-        """Store the next bytes.
+        """Store the next chunk.
 
         Raises:
-            WireError: there are more than announced. The file was deleted.
+            WireError: the data exceeds the announced size. The file was deleted.
             DiskFull, DiskFailure: the disk failed. The file was deleted.
-            StorageError: the receiver is closed, perhaps because another one replaced it.
+            StorageError: the receiver is closed, possibly because another one replaced it.
         """
         with self._lock:
             self._check_open()
-            if self.received + len(chunk) > self._promised.size:
-                self._throw_away()
-                raise WireError(f"received more than the {self._promised.size} bytes of the snapshot")
+            if self.received + len(chunk) > self._expected.size:
+                self._abort()
+                raise WireError(f"received more than the {self._expected.size} bytes of the snapshot")
             try:
                 self._writer.add(chunk)
             except OSError as error:
-                self._throw_away()
+                self._abort()
                 raise snapshot_failure(error, self._path) from error
             self.received = self._writer.size
 
@@ -353,18 +353,18 @@ class DiskReceiver:
         """Complete the snapshot: see `oarlock.runtime.ports.SnapshotReceiver.finish`."""
         with self._lock:
             self._check_open()
-            promised = self._promised
-            if (self._writer.size, self._writer.checksum) != (promised.size, promised.checksum):
-                self._throw_away()
+            expected = self._expected
+            if (self._writer.size, self._writer.checksum) != (expected.size, expected.checksum):
+                self._abort()
                 raise WireError(
                     f"received {self._writer.size} bytes with checksum {self._writer.checksum:08x}, instead "
-                    f"of {promised.size} bytes with checksum {promised.checksum:08x}"
+                    f"of {expected.size} bytes with checksum {expected.checksum:08x}"
                 )
             try:
-                stored = self._writer.finish(promised.snapshot)
+                stored = self._writer.finish(expected.snapshot)
                 self._storage._publish(self._path, stored)
             except OSError as error:
-                self._throw_away()
+                self._abort()
                 raise snapshot_failure(error, self._path) from error
             self._release()
             return stored
@@ -383,7 +383,7 @@ class DiskReceiver:
         self._file.close()
         del self._storage._receivers[self._path.name]
 
-    def _throw_away(self) -> None:
+    def _abort(self) -> None:
         # First delete the file: after the release, another receiver may create one with the same name.
         self._storage._discard(self._path)
         self._release()

@@ -1,8 +1,8 @@
-"""Divides the space on a member's disk, and keeps a reserve for a full disk.
+"""Budgets the space on a member's disk, and keeps a reserve for when it fills up.
 
-A member must be able to write even if its disk is full: deletions and compactions go through the log, and the
-log only becomes shorter after a new snapshot. So a file, the *reserve*, occupies some space. It is deleted
-when an important write finds no space, and created again when there is enough space.
+A member must be able to write even on a full disk: deletions and compactions go through the log, and the log
+shrinks only after a new snapshot. So a ballast file, the *reserve*, holds some space. It is deleted when an
+essential write fails with ENOSPC, and recreated once there is enough space.
 
 ::
 
@@ -10,7 +10,7 @@ when an important write finds no space, and created again when there is enough s
 
 Usually, the log is much smaller: about an eighth of the disk, or 1 GiB if that is less.
 
-`oarlock.server.api.background.quota` decides when the server refuses requests.
+`oarlock.server.api.background.quota` decides when the server rejects requests.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from oarlock.storage.files import FULL, Files
 _log = logging.getLogger(__name__)
 
 RESERVE_NAME = "ffffffffffffffff.tmp"
-"""The name of an unfinished snapshot, so that every version of Oarlock deletes the file at the start."""
+"""Named like an unfinished snapshot, so that versions without a reserve delete the file at startup."""
 SEGMENT_BYTES = 64 << 20
-"""Size of a segment, as in etcd. The log is deleted in units of segments. Creating one takes a few syncs,
-which is little compared to the thousand batches that it holds."""
+"""Segment size, as in etcd. The log is deleted in whole segments. Creating one takes a few syncs, which is
+negligible next to the thousand batches that it holds."""
 SEGMENT_BYTES_MIN = 1 << 20
 USUAL_LOG_SHARE = 4
 USUAL_LOG_BYTES = 1 << 30
@@ -35,16 +35,16 @@ USUAL_LOG_BYTES = 1 << 30
 LONG_LOG_SEGMENTS = 4
 """A log with more segments can be shortened by a snapshot."""
 SEGMENTS_MIN = 64
-"""Number of segments that fit on any disk: on a small disk, they are smaller."""
+"""Minimum number of segments per disk. Small disks get smaller segments."""
 RESERVE_BYTES_MAX = 64 << 20
 
 
 class DiskSpace:
-    """The disk space of one data directory, which log and snapshots share. Can be used from any thread.
+    """The disk space of one data directory, which log and snapshots share. Thread-safe.
 
     Args:
         snapshots: the directory of the snapshots. It must exist.
-        segment_bytes: size of each of the log's files; None: 64 MiB, or less on a small disk.
+        segment_bytes: size of each log segment; None: 64 MiB, or less on a small disk.
     """
 
     def __init__(self, files: Files, snapshots: Path, segment_bytes: int | None = None) -> None:
@@ -71,8 +71,7 @@ class DiskSpace:
         """Whether a snapshot is being written."""
         self._lacking = False
         self.awaits_snapshot = False
-        """Whether the next snapshot only just fits. It will shorten the log, so requests that can wait must
-        wait."""
+        """Whether the next snapshot barely fits. Deferrable requests must wait until it shortens the log."""
 
     @property
     def free(self) -> int:
@@ -82,8 +81,8 @@ class DiskSpace:
     def lacks(self, snapshot: int, log: int) -> bool:
         """Return whether the disk has too little space for the next snapshot, more log, and the reserve.
 
-        While a snapshot is being written, this is unknown, and the previous answer is returned. Raises
-        OSError.
+        While a snapshot is being written, free space is not meaningful, so the previous result is returned.
+        Raises OSError.
 
         Args:
             snapshot: size of the next snapshot.
@@ -99,7 +98,7 @@ class DiskSpace:
         return self._lacking
 
     def refill(self) -> bool:
-        """Create the reserve if there is twice as much space. Return whether it exists."""
+        """Create the reserve if twice its size is free. Return whether it exists."""
         if not self.has_reserve:
             try:
                 if self.free < 2 * self.reserve_bytes:
@@ -117,7 +116,7 @@ class DiskSpace:
         return self.has_reserve
 
     def release(self) -> bool:
-        """Delete the reserve, for an important write. Return whether there was one."""
+        """Delete the reserve, to make space for an essential write. Return whether there was one."""
         existed, self.has_reserve = self.has_reserve, False
         return remove_reserve(self._files, self._directory) and existed
 

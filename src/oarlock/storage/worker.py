@@ -1,6 +1,6 @@
 """Runs the log's blocking work in a separate thread, or, for tests, on the event loop.
 
-While the thread waits for the disk, more work arrives. The thread then takes all of it at once, so that many
+Work accumulates while the thread waits for the disk. The thread then takes it as one batch, so that many
 writes share one sync (group commit).
 """
 
@@ -25,9 +25,9 @@ class Worker(Protocol[T]):
         """Start the worker. Called once, on the event loop.
 
         Args:
-            work: gets all items that were submitted since its last call, in order. It returns a function,
-                which is called on the event loop's thread. It never raises.
-            afterwards: called after each `work`, when the loop has been notified. It never raises.
+            work: receives all items submitted since its last call, in order, and returns a callback to run on
+                the event loop. Must not raise.
+            afterwards: called after each `work`, when the loop has been notified. Must not raise.
         """
 
     def submit(self, item: T) -> None: ...
@@ -37,7 +37,7 @@ class Worker(Protocol[T]):
 
 
 class ThreadWorker(Generic[T]):
-    """A `Worker` with a thread of its own.
+    """A `Worker` with a dedicated thread.
 
     This is faster than an executor, which needs a future and two locks for each piece of work.
     """
@@ -51,7 +51,7 @@ class ThreadWorker(Generic[T]):
     def start(self, work: Callable[[list[T]], Callable[[], None]], afterwards: Callable[[], None]) -> None:
         self._loop = asyncio.get_running_loop()
         self._stopped = self._loop.create_future()
-        # As a daemon, the thread does not keep a process alive that forgets to close its storage.
+        # A daemon thread, so that a process that forgets to close its storage can still exit.
         self._thread = threading.Thread(
             target=self._run, args=(work, afterwards), name=self._name, daemon=True
         )

@@ -1,10 +1,10 @@
-"""Writes the changed pages of a key-value store to the disk in small steps, so that the log never waits long.
+"""Flushes a key-value store's dirty pages in small steps, so that they never stall the log.
 
-The store need not be durable, but the system writes its changed pages nevertheless: usually every 30 seconds,
-and all at once. The log's syncs wait behind them, and so does every client. So a thread passes through the
-file again and again, and leaves little for the system.
+The store need not be durable, but the kernel writes its dirty pages back anyway, usually in one burst every
+30 seconds. The log's syncs queue behind that burst, and so does every client. So a thread sweeps the file
+repeatedly and leaves little for the kernel.
 
-The thread's share of the disk is limited. If the store changes faster than that, the system writes the rest.
+The thread's share of disk time is limited. If the store changes faster, the kernel writes the rest.
 """
 
 from __future__ import annotations
@@ -23,42 +23,42 @@ from pathlib import Path
 _log = logging.getLogger(__name__)
 
 SHARE = 0.05
-"""The part of the time in which the thread may keep the disk busy. A slow disk gets fewer pages."""
+"""Fraction of the time for which the thread may keep the disk busy."""
 ENTRY_BYTES_MAX = 16 << 10
-"""Most bytes to write for each applied entry. It limits the disk's wear if the system holds the file in large
-pieces, and counts a whole one as changed for a single page."""
+"""Maximum bytes written per applied entry. Limits disk wear if the kernel caches the file in large folios,
+where one changed page dirties the whole folio."""
 ENTRIES_PER_SECOND_MAX = 5000
-"""Above this rate, the thread rests: it would take time from the clients, and still not keep up."""
-LOOK_SECONDS = 0.25
-"""Least time between two passes."""
+"""Above this rate the thread pauses: it would slow down clients and still not keep up."""
+POLL_SECONDS = 0.25
+"""Minimum interval between two passes."""
 FEW_BYTES = 512 << 10
-"""Changes that are not worth a pass."""
+"""A pass is skipped unless more than this many bytes are dirty."""
 STEP_SECONDS = 0.001
-"""How long a step should take: about as long as a sync of the log."""
+"""Target duration of a step: about that of one log sync."""
 STEP_BYTES_MIN, STEP_BYTES_MAX = 256 << 10, 8 << 20
-REST_SECONDS_MAX = 2.0
-"""Longest rest after a step. One stall of the disk must not stop the thread for a minute."""
+PAUSE_SECONDS_MAX = 2.0
+"""Maximum pause after a step, so that one disk stall cannot idle the thread for a minute."""
 
 _WRITE, _WAIT_AFTER = 2, 4
 """Flags of sync_file_range."""
-_REFUSALS = frozenset({errno.ENOSYS, errno.EPERM, errno.EINVAL, errno.ESPIPE, errno.EOPNOTSUPP})
-"""The errors with which a system refuses that call. Any other may come from the disk, which has many."""
+_UNSUPPORTED = frozenset({errno.ENOSYS, errno.EPERM, errno.EINVAL, errno.ESPIPE, errno.EOPNOTSUPP})
+"""Errno values that mean sync_file_range is unavailable. Any other value may be a disk error."""
 
 
 class PagesLost(OSError):
-    """The disk has failed to store a changed page. The system may drop it, and read its old content again."""
+    """Writeback of a dirty page failed. The kernel may drop the page and reread its old content."""
 
 
 class WriteBack:
-    """A thread that writes a store's changed pages to the disk. Except on Linux, it does nothing.
+    """A thread that flushes a store's dirty pages. It does nothing except on Linux.
 
-    Create it in the thread that changes the store: the bytes that this thread writes make a pass due.
+    Create it in the thread that modifies the store: passes are triggered by that thread's I/O counters.
 
     Args:
         file: the store's file. A snapshot may replace it at any time.
-        applied_index: returns how far the store has applied the log.
-        on_lost: called in the thread, which then ends, if the disk has failed to store a page. The system
-            reports that only once, so the next start would not notice it.
+        applied_index: returns the store's applied index.
+        on_lost: called in the flushing thread, which then exits, after a writeback error. The kernel reports
+            such an error only once, so the next start would miss it.
     """
 
     def __init__(
@@ -67,9 +67,9 @@ class WriteBack:
         self._file = file
         self._applied_index = applied_index
         self._on_lost = on_lost
-        self._changer = threading.get_native_id()
-        self._looked = time.monotonic(), applied_index()
-        """When the rate of entries was last measured, and the applied index then."""
+        self._writer_thread = threading.get_native_id()
+        self._sample = time.monotonic(), applied_index()
+        """Time and applied index of the last rate measurement."""
         self._closing = threading.Event()
         self._thread = threading.Thread(target=self._run, name="oarlock-write-back", daemon=True)
         self._thread.start()
@@ -82,10 +82,10 @@ class WriteBack:
     def _run(self) -> None:
         if sys.platform != "linux":
             return
-        written, index = 0, self._looked[1]
-        while self._rest(LOOK_SECONDS):
+        written, index = 0, self._sample[1]
+        while self._pause(POLL_SECONDS):
             try:
-                changed, size = changed_bytes(self._changer), self._file.stat().st_size
+                changed, size = changed_bytes(self._writer_thread), self._file.stat().st_size
                 applied = self._applied_index()
                 if FEW_BYTES < min(changed - written, size) <= ENTRY_BYTES_MAX * (applied - index):
                     written, index = changed, applied
@@ -93,11 +93,11 @@ class WriteBack:
             except PagesLost as error:
                 return self._on_lost(error)
             except OSError as error:
-                if error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):  # these may pass
-                    return _log.info("the system alone decides when to write %s: %s", self._file, error)
+                if error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):  # transient
+                    return _log.info("leaving writeback of %s to the kernel: %s", self._file, error)
 
     def _pass(self, end: int) -> None:
-        """Write the file up to `end`. Steps are large where few pages have changed."""
+        """Flush the file up to `end`, in larger steps where few pages are dirty."""
         offset, size = 0, STEP_BYTES_MIN
         while offset < end:
             began = time.monotonic()
@@ -105,36 +105,36 @@ class WriteBack:
             taken = time.monotonic() - began
             offset += size
             size = min(2 * size, STEP_BYTES_MAX) if taken < STEP_SECONDS else max(size // 2, STEP_BYTES_MIN)
-            if not self._rest(min(taken / SHARE, REST_SECONDS_MAX)):
+            if not self._pause(min(taken / SHARE, PAUSE_SECONDS_MAX)):
                 return
 
-    def _rest(self, seconds: float) -> bool:
-        """Wait this long, and then while the store is busy. Return False if the thread has to end."""
+    def _pause(self, seconds: float) -> bool:
+        """Sleep for `seconds`, then for as long as the store is busy. Return False if closed."""
         while not self._closing.wait(seconds):
-            (then, before), now = self._looked, time.monotonic()
-            if max(now - then, seconds) < LOOK_SECONDS:
+            (then, before), now = self._sample, time.monotonic()
+            if max(now - then, seconds) < POLL_SECONDS:
                 return True
-            self._looked = now, self._applied_index()
-            if self._looked[1] - before <= ENTRIES_PER_SECOND_MAX * (now - then):
+            self._sample = now, self._applied_index()
+            if self._sample[1] - before <= ENTRIES_PER_SECOND_MAX * (now - then):
                 return True
-            seconds = LOOK_SECONDS
+            seconds = POLL_SECONDS
         return False
 
 
 def changed_bytes(thread: int) -> int:
-    """Return how many bytes of files a thread has changed so far. Raises `OSError`.
+    """Return how many bytes of page cache a thread has dirtied so far. Raises `OSError`.
 
-    A page counts again once the system has written it.
+    A page counts again if it is dirtied after writeback.
     """
     counts = Path(f"/proc/self/task/{thread}/io").read_bytes().split()
     return int(counts[counts.index(b"write_bytes:") + 1])
 
 
 def write_range(file: Path, offset: int, size: int) -> None:
-    """Write the changed pages in a part of a file, without making them durable.
+    """Write back the dirty pages in a range of a file, without making them durable.
 
     Raises:
-        PagesLost: the disk has failed to store a page of the file, now or earlier.
+        PagesLost: writeback of a page of the file failed, now or earlier.
         OSError: nothing was written.
     """
     fd = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
@@ -145,11 +145,11 @@ def write_range(file: Path, offset: int, size: int) -> None:
 
 
 def wait_for_pages(fd: int, offset: int, size: int, *, write: bool) -> None:
-    """Wait for the pages of a range that are on their way to the disk. Raises like `write_range`."""
+    """Wait for in-flight writeback of a range. Raises like `write_range`."""
     flags = _WRITE | _WAIT_AFTER if write else _WAIT_AFTER
     if _libc().sync_file_range(fd, ctypes.c_int64(offset), ctypes.c_int64(size), flags):
         number = ctypes.get_errno()
-        raise (OSError if number in _REFUSALS else PagesLost)(number, os.strerror(number))
+        raise (OSError if number in _UNSUPPORTED else PagesLost)(number, os.strerror(number))
 
 
 @cache

@@ -30,7 +30,7 @@ from oarlock.wire.entries import encode_batch
 
 _log = logging.getLogger(__name__)
 _SUMMARY_RECORD_BYTES = record_bytes(SUMMARY_BYTES)
-_LEFT_BYTES = _SUMMARY_RECORD_BYTES + record_bytes(0)
+_HEADROOM_BYTES = _SUMMARY_RECORD_BYTES + record_bytes(0)
 """Space that batches leave free in each segment, so that the log can be compacted and closed on a full
 disk."""
 
@@ -38,9 +38,8 @@ disk."""
 class LogWriter:
     """Appends records to the log's files, and syncs each record before the next one is written.
 
-    After an `OSError` for lack of space, the writer can still be used: the next record replaces the one that
-    did not fit. After any other `OSError`, the state of the log on the disk is unknown, and the writer must
-    not be used again.
+    The writer remains usable after ENOSPC: the next record overwrites the one that did not fit. After any
+    other `OSError`, the log's state on disk is unknown, and the writer must not be used again.
 
     Args:
         space: limits how much of the disk the log may use; None: no limit.
@@ -59,21 +58,21 @@ class LogWriter:
         self._files = files
         self._directory = directory
         self._bytes_max: float = math.inf if space is None else space.log_bytes_max
-        self._maker = SegmentMaker(files, directory, segment_bytes, space)
+        self._allocator = SegmentMaker(files, directory, segment_bytes, space)
         self._segment_bytes = segment_bytes
         self._random = random
         self._state = log.state
         self._closed_cleanly = log.closed
         self.full = False
         """Whether there was no space for the next segment, or for zeros, at the latest check."""
-        self._looked_for_room = self._lacks_segment = False
+        self._tried_preallocating = self._lacks_segment = False
         self._torn = 0
-        """End of the area that may contain parts of a record that found no space; 0 if there is none."""
+        """End of the region that may hold fragments of a record that hit ENOSPC; 0 if there is none."""
         self._file: File | None = None
         self._offset: int
         """Where the next record goes."""
         self._zeroed: int
-        """End of the zeros that were written, not only reserved."""
+        """End of the zeros that were written, not just preallocated."""
         if tail is None:
             self._number = 0
             self._begin_segment(0)
@@ -94,7 +93,7 @@ class LogWriter:
     ) -> None:
         """Write and sync one batch. `entries` replace everything stored from their first index on.
 
-        With `base`, they replace the whole log, which then starts after `base`.
+        With `base`, the entries replace the whole log, which then starts after `base`.
         """
         if problem := self._state.problem(entries, base):
             raise InvariantViolated(f"entries leave a gap in the log: {problem}")
@@ -124,14 +123,14 @@ class LogWriter:
         oldest = state.segments[0].number
         if needed == oldest or not self._record_first_segment(needed):
             return False
-        # This needs no sync: if the file returns after a power cut, it is deleted at the start.
+        # No sync is needed: if the file reappears after a power cut, recovery deletes it.
         self._files.remove(self._directory / segment_name(oldest))
         del state.segments[0]
-        self._looked_for_room = False
+        self._tried_preallocating = False
         return needed > oldest + 1
 
     def _record_first_segment(self, number: int) -> bool:
-        """Store durably that the log starts with this segment. Return False if there is no space."""
+        """Record durably that the log starts with this segment. Return False if there is no space."""
         before = self._state.first_segment
         if before >= number:
             return True
@@ -149,10 +148,10 @@ class LogWriter:
         return True
 
     def prepare(self) -> None:
-        """Write zeros ahead, reserve the next segment when this one is half full, and update `full`.
+        """Write zeros ahead, preallocate the next segment when this one is half full, and update `full`.
 
         Raises:
-            OSError: zeros could not be written. This is final, as in `append`.
+            OSError: zeros could not be written. This is fatal, as in `append`.
         """
         lacks_zeros = False
         if self._zeroed - self._offset < ZEROS_AHEAD // 2:
@@ -162,25 +161,25 @@ class LogWriter:
                 if error.errno not in FULL:
                     raise
                 lacks_zeros = True  # some file systems do not guarantee reserved space; no data is lost
-        if not (self._looked_for_room or self._maker.prepared or self._offset < self._capacity // 2):
-            self._looked_for_room = True
+        if not (self._tried_preallocating or self._allocator.prepared or self._offset < self._capacity // 2):
+            self._tried_preallocating = True
             try:
                 self._check_size(self._segment_bytes)
-                self._maker.prepare()
+                self._allocator.prepare()
                 self._lacks_segment = False
             except OSError as error:
-                # This is no problem yet: it is tried again when the segment is needed.
+                # Not fatal: retried when the segment is needed.
                 if not self._lacks_segment:
                     _log.warning("cannot reserve the next log segment in advance: %s", error)
                 self._lacks_segment = True
         self.full = lacks_zeros or self._lacks_segment
 
-    def look_again(self) -> None:
-        """Let `prepare` try again if it found no space."""
-        self._looked_for_room = False
+    def retry_preallocation(self) -> None:
+        """Make the next `prepare` retry a preallocation that failed."""
+        self._tried_preallocating = False
 
     def close(self, clean: bool) -> None:
-        """Close the files. If `clean`, first write a record which says that the log is complete."""
+        """Close the files. If `clean`, first write a record that marks the log as complete."""
         try:
             if clean and not self._closed_cleanly:
                 self._write(b"", RecordKind.CLOSED)
@@ -192,13 +191,13 @@ class LogWriter:
             file, self._file = self._file, None
             if file is not None:
                 file.close()
-            self._maker.close()
+            self._allocator.close()
 
     def _write(
         self, payload: bytes, kind: RecordKind, first: Index = 0, last: Index = 0, term: int = 0
     ) -> None:
         size = record_bytes(len(payload))
-        left = 0 if kind in (RecordKind.SUMMARY, RecordKind.CLOSED) else _LEFT_BYTES
+        left = 0 if kind in (RecordKind.SUMMARY, RecordKind.CLOSED) else _HEADROOM_BYTES
         if self._offset + size + left > self._capacity:
             self._begin_segment(size + left, reset=kind == RecordKind.RESET)
         record = self._encode(payload, self._salt, self._offset, kind, first, last, term)
@@ -242,7 +241,7 @@ class LogWriter:
         With `reset`, the segment will replace all others, so the limit for the log's size does not apply.
         """
         if self._torn:
-            # Otherwise, a start would find both the remains and the record that is written again.
+            # Otherwise recovery would find both the fragments and the rewritten record.
             self._open_file().write_through(bytes(self._torn - self._offset), self._offset)
             self._torn = 0
         state, number, salt = self._state, self._number + 1, self._random.getrandbits(64)
@@ -253,13 +252,13 @@ class LogWriter:
         header = SegmentHeader(salt, number, state.next_sequence, state.last.index + 1, capacity)
         summary = encode_summary(state.summary())
         first_record = self._encode(summary, salt, SEGMENT_HEADER_BYTES, RecordKind.SUMMARY)
-        before, self._file = self._file, self._maker.make(header, first_record)
+        before, self._file = self._file, self._allocator.make(header, first_record)
         if before is not None:
             before.close()
         self._number, self._salt, self._capacity = number, salt, capacity
         state.next_sequence += 1
         state.add_segment(number, capacity)
-        self.full = self._looked_for_room = self._lacks_segment = False
+        self.full = self._tried_preallocating = self._lacks_segment = False
         self._offset, self._zeroed = begin, ZEROS_AHEAD
 
     def _check_size(self, more: int) -> None:

@@ -1,4 +1,4 @@
-"""Tests that custom storages and transports must pass, and a disk that hangs on demand.
+"""Contract tests for custom storages and transports, and a disk that hangs on demand.
 
 To test an implementation, inherit from one of the suites. Oarlock's own implementations and the simulator's
 pass them, too. The suites do not depend on pytest, but their `async` test methods need a runner, such as

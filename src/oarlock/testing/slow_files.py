@@ -19,7 +19,7 @@ POLL_SECONDS = 0.005
 
 
 class HangingFiles:
-    """A file system whose syncs hang while a certain file exists, to simulate a disk that hangs.
+    """A file system whose syncs hang while a certain file exists.
 
     Args:
         inner: the underlying file system.

@@ -58,7 +58,7 @@ def make_snapshot(index: Index, term: int = 3) -> Snapshot:
 
 
 def make_data(size: int) -> bytes:
-    """Return `size` bytes without repeating parts, so that misplaced data is noticed."""
+    """Return `size` non-repeating bytes, so that misplaced data is detected."""
     return b"".join(number.to_bytes(4, "big") for number in range(size // 4 + 1))[:size]
 
 
@@ -156,7 +156,7 @@ class SnapshotSuite:
         except RuntimeError:
             pass
         else:
-            raise AssertionError("an exception of the chunks is passed on")
+            raise AssertionError("an exception from the chunks must propagate")
         _same(snapshots.open(20), None)
         snapshots, found = self.reopen(snapshots)
         _same(found, stored)
@@ -183,7 +183,7 @@ class SnapshotSuite:
         stored = snapshots.write(make_snapshot(10), [b"ten"])
         transfer(snapshots, promised, data, upto=100_000).close()
         receiver = transfer(snapshots, promised, data, upto=200_000)
-        _check(receiver.received == 200_000, "the second try continues where the first ended")
+        _check(receiver.received == 200_000, "the second attempt must resume where the first stopped")
         receiver.close()
         snapshots, found = self.reopen(snapshots)
         _same(found, stored)
@@ -192,7 +192,7 @@ class SnapshotSuite:
         got = receiver.received
         _check(
             100_000 <= got <= 200_000,
-            f"the next process resumes after the stored bytes, not at {got}",
+            f"the next process must resume after the stored bytes, not at {got}",
         )
         receiver.add(data[got:])
         _same(receiver.finish(), promised)
@@ -250,9 +250,9 @@ class SnapshotSuite:
             receiver = snapshots.receive(promised.snapshot, promised.size, promised.checksum)
             _check(receiver.received >= expected if expected else receiver.received == 0, f"after {newest}")
             receiver.close()
-        transfer_under_way = transfer(snapshots, promised, data)
+        in_flight = transfer(snapshots, promised, data)
         snapshots.keep([])
-        _same(transfer_under_way.finish(), promised)
+        _same(in_flight.finish(), promised)
         _same(b"".join(snapshots.chunks(50)), data)
         snapshots.close()
 

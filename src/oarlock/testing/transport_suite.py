@@ -25,7 +25,7 @@ from oarlock.raft.messages import AppendEntries, Message, PreVote
 from oarlock.raft.types import Entry, EntryKind, Member
 
 GROUP = 1
-_PATIENCE_SECONDS = 60.0
+_TIMEOUT_SECONDS = 60.0
 
 
 class Inbox:
@@ -43,7 +43,7 @@ class Inbox:
 
     async def wait_for(self, count: int) -> list[Message]:
         """Wait until `count` messages have arrived."""
-        async with asyncio.timeout(_PATIENCE_SECONDS):
+        async with asyncio.timeout(_TIMEOUT_SECONDS):
             while len(self.messages) < count:
                 self._changed.clear()
                 await self._changed.wait()
@@ -51,13 +51,13 @@ class Inbox:
 
 
 class FakeSnapshotStore:
-    """The snapshots that a transport under test can send. Counts the bytes read, and detects wrong use."""
+    """The snapshots that a transport under test can send. Counts the bytes read, and detects misuse."""
 
     def __init__(self, snapshots: dict[int, bytes]) -> None:
         self.snapshots = snapshots
         self.readers: list[FakeSnapshotReader] = []
         self.read_seconds = 0.0
-        """Seconds that the disk takes for each read."""
+        """Simulated latency of each read, in seconds."""
 
     def __call__(self, index: int) -> FakeSnapshotReader | None:
         if index not in self.snapshots:
@@ -70,25 +70,25 @@ class FakeSnapshotStore:
         return sum(reader.read_bytes for reader in self.readers)
 
     async def all_closed(self) -> None:
-        """Wait until every reader is closed; fail if one was used wrongly."""
-        async with asyncio.timeout(_PATIENCE_SECONDS):
+        """Wait until every reader is closed; fail if one was misused."""
+        async with asyncio.timeout(_TIMEOUT_SECONDS):
             for reader in self.readers:
                 while not reader.closed:  # noqa: ASYNC110
                     await asyncio.sleep(0.005)
         problems = [problem for reader in self.readers for problem in reader.problems]
         if problems:
-            raise AssertionError(f"a reader was used wrongly: {problems}")
+            raise AssertionError(f"a reader was misused: {problems}")
 
 
 class FakeSnapshotReader:
-    """An open snapshot that a transport under test sends. Detects wrong use, such as a read after `close`."""
+    """An open snapshot that a transport under test sends. Detects misuse, such as a read after `close`."""
 
-    def __init__(self, shelf: FakeSnapshotStore, data: bytes) -> None:
+    def __init__(self, store: FakeSnapshotStore, data: bytes) -> None:
         self.size = len(data)
         self.read_bytes = 0
         self.closed = False
         self.problems: list[str] = []
-        self._shelf = shelf
+        self._store = store
         self._data = data
         self._loop_thread = threading.get_ident()
         self._reading = False
@@ -99,7 +99,7 @@ class FakeSnapshotReader:
         if self.closed:
             self.problems.append("read after close")
         self._reading = True
-        time.sleep(self._shelf.read_seconds)
+        time.sleep(self._store.read_seconds)
         self._reading = False
         self.read_bytes += len(self._data[offset : offset + size])
         return self._data[offset : offset + size]
@@ -111,12 +111,12 @@ class FakeSnapshotReader:
 
 
 def pattern(size: int) -> bytes:
-    """Return `size` bytes without repeating parts, so that misplaced data is noticed."""
+    """Return `size` non-repeating bytes, so that misplaced data is detected."""
     return Random(size).randbytes(size)
 
 
 def probe(sender: int, to: int, number: int) -> PreVote:
-    """Return a small message that can be told from others by its number."""
+    """Return a small message that is identified by its number."""
     return PreVote(number, sender, to, number, 0)
 
 
@@ -139,7 +139,7 @@ class TransportSuite:
         Returns what arrived, and empties the inbox.
         """
         before = len(inbox.messages)
-        async with asyncio.timeout(_PATIENCE_SECONDS):
+        async with asyncio.timeout(_TIMEOUT_SECONDS):
             while len(inbox.messages) == before:
                 sender.send(group, [probe(source, to, 0)])
                 await asyncio.sleep(0.01)
@@ -152,7 +152,7 @@ class TransportSuite:
         return seen
 
     async def pair(self, **callbacks: Callable[[int], None]) -> tuple[Any, Any, Inbox, Inbox]:
-        """Yield members 1 and 2, connected both ways, with their inboxes; callbacks are those of member 1."""
+        """Return members 1 and 2, connected both ways, and their inboxes. Member 1 gets the callbacks."""
         one, two = await self.make(77, 1), await self.make(77, 2)
         members = [self.member(one, 1), self.member(two, 2)]
         inboxes = Inbox(), Inbox()
@@ -361,27 +361,27 @@ class TransportSuite:
     async def test_snapshot_arrives_whole_and_from_any_offset(self) -> None:
         one, two, _, inbox = await self.pair()
         data = pattern(1_500_001)
-        shelf = FakeSnapshotStore({7: data, 8: b""})
-        one.serve_snapshots(GROUP, shelf)
+        store = FakeSnapshotStore({7: data, 8: b""})
+        one.serve_snapshots(GROUP, store)
         for offset in (0, 1, 262_144, 1_500_000, 1_500_001):
             _equal(await self.fetched(two, 1, 7, offset), data[offset:])
         _equal(await self.fetched(two, 1, 8, 0), b"")
         one.send(GROUP, [probe(1, 2, 1)])
         _equal(await inbox.wait_for(1), [probe(1, 2, 1)])
-        await shelf.all_closed()
+        await store.all_closed()
         await _close(one, two)
 
     async def test_snapshot_that_is_not_there_is_said_so(self) -> None:
         one, two, _, _ = await self.pair()
         await self.unavailable(two, 7, 0)
-        shelf = FakeSnapshotStore({7: b"abc"})
-        one.serve_snapshots(GROUP, shelf)
+        store = FakeSnapshotStore({7: b"abc"})
+        one.serve_snapshots(GROUP, store)
         await self.unavailable(two, 6, 0)
         await self.unavailable(two, 7, 4)
         _equal(await self.fetched(two, 1, 7, 1), b"bc")
         one.unregister(GROUP)
         await self.unavailable(two, 7, 0)
-        await shelf.all_closed()
+        await store.all_closed()
         await _close(one, two)
 
     async def test_snapshot_of_a_member_that_is_away_or_unknown_is_an_os_error(self) -> None:
@@ -398,61 +398,61 @@ class TransportSuite:
     async def test_snapshot_is_read_no_faster_than_it_is_taken(self) -> None:
         one, two, _, inbox = await self.pair()
         size = 64 << 20
-        shelf = FakeSnapshotStore({7: bytes(size)})
-        one.serve_snapshots(GROUP, shelf)
+        store = FakeSnapshotStore({7: bytes(size)})
+        one.serve_snapshots(GROUP, store)
         async with aclosing(two.fetch_snapshot(GROUP, 1, 7, 0)) as chunks:
             taken = len(await anext(chunks))
             await asyncio.sleep(0.3)
-            if shelf.read_bytes > size // 2:
-                raise AssertionError(f"{shelf.read_bytes} bytes were read, but only {taken} taken")
+            if store.read_bytes > size // 2:
+                raise AssertionError(f"{store.read_bytes} bytes were read, but only {taken} taken")
             one.send(GROUP, [probe(1, 2, 1)])
             _equal(await inbox.wait_for(1), [probe(1, 2, 1)])
             async for chunk in chunks:
                 taken += len(chunk)
         _equal(taken, size)
-        await shelf.all_closed()
+        await store.all_closed()
         await _close(one, two)
 
     async def test_snapshot_that_nobody_takes_any_more_is_closed(self) -> None:
         one, two, _, _ = await self.pair()
-        shelf = FakeSnapshotStore({7: bytes(32 << 20)})
-        shelf.read_seconds = 0.02
-        one.serve_snapshots(GROUP, shelf)
+        store = FakeSnapshotStore({7: bytes(32 << 20)})
+        store.read_seconds = 0.02
+        one.serve_snapshots(GROUP, store)
         async with aclosing(two.fetch_snapshot(GROUP, 1, 7, 0)) as chunks:
             await anext(chunks)
         task = asyncio.create_task(self.fetched(two, 1, 7, 0))
-        async with asyncio.timeout(_PATIENCE_SECONDS):
-            while len(shelf.readers) < 2 or not shelf.readers[1].read_bytes:  # noqa: ASYNC110
+        async with asyncio.timeout(_TIMEOUT_SECONDS):
+            while len(store.readers) < 2 or not store.readers[1].read_bytes:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
         task.cancel()
         await asyncio.wait([task])
-        await shelf.all_closed()
-        if shelf.read_bytes > 32 << 20:
+        await store.all_closed()
+        if store.read_bytes > 32 << 20:
             raise AssertionError("reading continued without a receiver")
         await _close(one, two)
 
     async def test_closing_either_end_ends_a_transfer_with_an_os_error(self) -> None:
         for end in (0, 1):
             one, two, _, _ = await self.pair()
-            shelf = FakeSnapshotStore({7: bytes(64 << 20)})
-            one.serve_snapshots(GROUP, shelf)
+            store = FakeSnapshotStore({7: bytes(64 << 20)})
+            one.serve_snapshots(GROUP, store)
             chunks = two.fetch_snapshot(GROUP, 1, 7, 0)
             await anext(chunks)
             await (one, two)[end].close()
             try:
-                async with asyncio.timeout(_PATIENCE_SECONDS):
+                async with asyncio.timeout(_TIMEOUT_SECONDS):
                     async for _ in chunks:
                         pass
             except OSError:
                 pass
             else:
                 raise AssertionError("the transfer continued")
-            await shelf.all_closed()
+            await store.all_closed()
             await _close(one, two)
 
     async def fetched(self, transport: Any, source: int, index: int, offset: int) -> bytes:
         chunks = transport.fetch_snapshot(GROUP, source, index, offset)
-        async with asyncio.timeout(_PATIENCE_SECONDS), aclosing(chunks):
+        async with asyncio.timeout(_TIMEOUT_SECONDS), aclosing(chunks):
             return b"".join([chunk async for chunk in chunks])
 
     async def unavailable(self, transport: Any, index: int, offset: int) -> None:
@@ -476,7 +476,7 @@ class Calls:
 
     async def wait_for(self, count: int) -> list[int]:
         """Wait until `count` calls were made."""
-        async with asyncio.timeout(_PATIENCE_SECONDS):
+        async with asyncio.timeout(_TIMEOUT_SECONDS):
             while len(self.values) < count:
                 self._changed.clear()
                 await self._changed.wait()

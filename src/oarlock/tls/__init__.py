@@ -1,7 +1,7 @@
 """Creates TLS contexts and certificates, and accepts TLS connections.
 
-`contexts` creates contexts that notice renewed certificate files: the next connection uses them, without a
-restart. `accepting` does the handshake for accepted connections, and `authority` creates certificates.
+`contexts` creates contexts that reload renewed certificate files without a restart. `accepting` performs the
+handshake for accepted connections, and `authority` creates certificates.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Accepts TLS connections: does the handshake, then passes decrypted data to an asyncio protocol.
+"""Accepts TLS connections: performs the handshake, then passes decrypted data to an asyncio protocol.
 
-For outgoing connections, Oarlock uses asyncio's own TLS. For accepted connections, asyncio is not good
-enough: it drops the alert that tells a refused client the reason, does not report which client was refused,
-and does not limit the number of handshakes. This module limits the number and the duration of handshakes.
-When one fails, the log gets a line with the client's address and the reason.
+Outgoing connections use asyncio's own TLS. For accepted connections, asyncio falls short: it drops the alert
+that tells a rejected client why, does not report which client was rejected, and does not limit concurrent
+handshakes. This module limits their number and duration, and logs each failure with the client's address and
+the reason.
 
 ::
 
@@ -28,14 +28,14 @@ from oarlock.tls.reasons import reason
 _log = logging.getLogger(__name__)
 
 HANDSHAKES_MAX = 1000
-"""Number of simultaneous handshakes on each port. Above it, the oldest is cut: an honest client takes only
-milliseconds. Each handshake needs about 15 KiB. The oldest is also cut if descriptors run short."""
-FAREWELL_SECONDS = 1.0
-"""How long a refused client may take to read the reason."""
+"""Maximum concurrent handshakes per port, at about 15 KiB each. Beyond this, or if descriptors run short, the
+oldest is aborted: a legitimate client needs only milliseconds."""
+LINGER_SECONDS = 1.0
+"""How long a rejected client has to read the reason before the connection is aborted."""
 REPEAT_SECONDS = 60.0
-"""A misconfigured client retries for ever. Its error is logged at most once in this period."""
-COMPLAINTS_MAX = 100
-"""Number of errors that are remembered for that."""
+"""Minimum interval between log messages for the same error. A misconfigured client retries forever."""
+LOGGED_ERRORS_MAX = 100
+"""Number of distinct errors tracked for log rate limiting."""
 _RECORD_BYTES = 1 << 14
 """Size of the largest TLS record."""
 FIRST_BYTES = b"\x16\x03"
@@ -48,10 +48,9 @@ class Acceptor:
     Args:
         context: the TLS context, made by `oarlock.tls.server_context`.
         factory: creates the asyncio protocol that handles a connection after its handshake.
-        seconds: time limit of a handshake.
-        refusal: encodes the reason for a refusal in the port's own protocol. Two kinds of clients get this
-            instead of a TLS alert: those that do not speak TLS, and those whose certificate is valid, but not
-            allowed here.
+        seconds: the handshake timeout.
+        refusal: encodes a rejection in the port's application protocol. It is sent instead of a TLS alert to
+            clients that do not speak TLS, and to those whose certificate is valid but not allowed.
     """
 
     def __init__(
@@ -65,10 +64,10 @@ class Acceptor:
         self.factory = factory
         self.seconds = seconds
         self.refusal = refusal
-        self._shaking: dict[TlsTransport, None] = {}
-        """Connections in their handshake, the oldest first."""
+        self._handshakes: dict[TlsTransport, None] = {}
+        """Connections with a handshake in progress, oldest first."""
         self._closed = False
-        self._complaints: dict[tuple[str, str], float] = {}
+        self._logged_errors: dict[tuple[str, str], float] = {}
 
     def __call__(self) -> asyncio.Protocol:
         return TlsTransport(self)
@@ -76,35 +75,35 @@ class Acceptor:
     def begins(self, connection: TlsTransport) -> None:
         if self._closed:  # the connection was accepted just before the port was closed
             connection.abort()
-        if len(self._shaking) >= HANDSHAKES_MAX or (self._shaking and is_in_reserve(connection)):
-            oldest = next(iter(self._shaking))
+        if len(self._handshakes) >= HANDSHAKES_MAX or (self._handshakes and is_in_reserve(connection)):
+            oldest = next(iter(self._handshakes))
             self.ends(oldest)
             oldest.abort()
-        self._shaking[connection] = None
+        self._handshakes[connection] = None
 
     def ends(self, connection: TlsTransport) -> None:
-        """Unregister a connection whose handshake is done or that is gone."""
-        self._shaking.pop(connection, None)
+        """Unregister a connection that has completed its handshake or closed."""
+        self._handshakes.pop(connection, None)
 
     def complain(self, host: str, port: int | None, why: str) -> None:
         """Log a failed connection, unless the same error was logged recently."""
         now = asyncio.get_running_loop().time()
-        before = self._complaints.pop((host, why), -REPEAT_SECONDS)
+        before = self._logged_errors.pop((host, why), -REPEAT_SECONDS)
         if now - before < REPEAT_SECONDS:
-            self._complaints[host, why] = before
+            self._logged_errors[host, why] = before
             return
-        if len(self._complaints) >= COMPLAINTS_MAX:
-            del self._complaints[next(iter(self._complaints))]
-        self._complaints[host, why] = now
+        if len(self._logged_errors) >= LOGGED_ERRORS_MAX:
+            del self._logged_errors[next(iter(self._logged_errors))]
+        self._logged_errors[host, why] = now
         place = host if port is None else f"{host}:{port}"
         _log.warning("a TLS connection from %s failed: %s", place, why)
 
     async def close(self) -> None:
-        """Cut connections in their handshake. Established connections belong to their protocol."""
+        """Abort all handshakes in progress. Established connections are closed by their protocol."""
         self._closed = True
-        for connection in list(self._shaking):
+        for connection in list(self._handshakes):
             connection.abort()
-        while self._shaking:  # noqa: ASYNC110 - the next iterations of the loop close the sockets
+        while self._handshakes:  # noqa: ASYNC110 - the next iterations of the loop close the sockets
             await asyncio.sleep(0)
 
 
@@ -138,7 +137,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         """Set when the handshake is done."""
         self._timer: asyncio.TimerHandle | None = None
         self._closing = False
-        self._heard = False
+        self._received_data = False
         self._error: Exception | None = None
 
     # ---- As the protocol of the socket
@@ -146,22 +145,22 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast(asyncio.Transport, transport)
         keep_connection_from_children(transport)
-        self._timer = asyncio.get_running_loop().call_later(self._acceptor.seconds, self._too_late)
+        self._timer = asyncio.get_running_loop().call_later(self._acceptor.seconds, self._handshake_timed_out)
         self._acceptor.begins(self)
 
     def data_received(self, data: bytes) -> None:
         if self._closing:
             return
-        if not self._heard:
-            self._heard = True
+        if not self._received_data:
+            self._received_data = True
             if not FIRST_BYTES.startswith(data[:2]):
                 why = "it does not speak TLS, which is required: use an https URL"
                 self._socket.write(self._acceptor.refusal(why))
-                self._refuse(why)
+                self._reject(why)
                 return
         self._incoming.write(data)
         if self._protocol is None:
-            self._shake_hands()
+            self._continue_handshake()
         if self._protocol is not None and self._incoming.pending:
             self._read(self._protocol)
 
@@ -181,11 +180,11 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         protocol, self._protocol = self._protocol, None  # breaks the reference cycle between the two
         if protocol is not None:
             protocol.connection_lost(self._error or exc)
-        elif self._heard and not self._closing:
-            self._complain("it left during the handshake, maybe because it does not trust our certificate")
+        elif self._received_data and not self._closing:
+            self._log_failure("it left during the handshake, maybe because it does not trust our certificate")
         self._closing = True
 
-    def _shake_hands(self) -> None:
+    def _continue_handshake(self) -> None:
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -193,15 +192,15 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             return
         except ssl.SSLError as error:
             self._flush()  # sends the alert with the reason
-            self._refuse(reason(error))
+            self._reject(reason(error))
             return
         self._flush()
         context = self._acceptor.context
         if isinstance(context, RenewedContext) and (why := context.objection(self._tls)):
             self.write(self._acceptor.refusal(why))
-            # OpenSSL then forgets the session. A client that resumed it would show fewer certificates.
+            # Makes OpenSSL drop the session: a client that resumed it would not resend its chain.
             del self._tls
-            self._refuse(why)
+            self._reject(why)
             return
         self._end_handshake()
         self._protocol = self._acceptor.factory()
@@ -213,34 +212,34 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             self._timer.cancel()
             self._timer = None
 
-    def _refuse(self, why: str) -> None:
-        """Log the reason, and close after the other side has read it: a reset could overtake it."""
-        self._complain(why)
+    def _reject(self, why: str) -> None:
+        """Log the reason and half-close. Closing outright could send a reset that overtakes the reason."""
+        self._log_failure(why)
         self._closing = True
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(FAREWELL_SECONDS, self._socket.abort)
+        self._timer = asyncio.get_running_loop().call_later(LINGER_SECONDS, self._socket.abort)
         self._socket.write_eof()
 
-    def _too_late(self) -> None:
-        if self._heard:
-            self._complain(f"its handshake took longer than {self._acceptor.seconds:g} s")
+    def _handshake_timed_out(self) -> None:
+        if self._received_data:
+            self._log_failure(f"its handshake took longer than {self._acceptor.seconds:g} s")
         self.abort()
 
-    def _complain(self, why: str) -> None:
+    def _log_failure(self, why: str) -> None:
         name = self._socket.get_extra_info("peername")
         host, port = name[:2] if isinstance(name, tuple) else ("a Unix socket", None)
         self._acceptor.complain(host, port, why)
 
     def _read(self, protocol: asyncio.Protocol) -> None:
-        """Pass on all received data in one piece, so that the protocol can answer it in one piece."""
+        """Deliver all decrypted data in one call, so that the protocol can batch its responses."""
         pieces = []
         ended = False
         try:
             while self._incoming.pending and not ended:
                 piece = self._tls.read(_RECORD_BYTES)
                 pieces.append(piece)
-                ended = not piece  # the other side closed the connection properly
+                ended = not piece  # the peer sent close_notify
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
@@ -275,14 +274,14 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         self._socket.write(self._outgoing.read())
 
     def close(self) -> None:
-        """Close after all data is sent. A TLS alert first tells the other side that this is intended."""
+        """Send close_notify, and close once all buffered data is sent."""
         if self._closing:
             return
         self._closing = True
         try:
             self._tls.unwrap()
         except ssl.SSLError:
-            pass  # `unwrap` raises because it would wait for the other side's answer
+            pass  # `unwrap` raises because it would wait for the peer's close_notify
         self._flush()
         self._socket.close()
 
@@ -294,7 +293,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
         return self._closing or self._socket.is_closing()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return the same information as event loops: ``peercert`` is the other side's certificate."""
+        """Return transport information as asyncio does: ``peercert`` is the peer's certificate."""
         if name == "peercert":
             return self._tls.getpeercert()
         if name == "ssl_object":

@@ -1,4 +1,4 @@
-"""Creates TLS certificates, for `--auto-tls`, trials, demos and tests.
+"""Creates TLS certificates, for `--auto-tls`, demos and tests.
 
 This is the only module that uses the package `cryptography`.
 """
@@ -22,7 +22,7 @@ from oarlock.tls.contexts import Certificates
 THIS_MACHINE = ("localhost", "127.0.0.1", "::1")
 _AUTHORITY_DAYS = 3650
 _CLOCK_SKEW = timedelta(minutes=5)
-"""How far another machine's clock may lag: certificates are valid from a little before their creation."""
+"""Certificates are backdated by this much, to tolerate clock skew."""
 
 
 class Authority:
@@ -51,7 +51,7 @@ class Authority:
         issuer = above or self
         certificate = _certificate(itself, issuer._name, issuer._key)
         self.file = directory / "ca.pem"
-        """This authority's certificate, for those who trust it."""
+        """This authority's certificate, for use as a trusted CA file."""
         self.file.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
     def issue(
@@ -101,7 +101,7 @@ def _name(name: str) -> x509.Name:
 
 
 class _Subject(NamedTuple):
-    """The owner of a certificate: name, key and host names."""
+    """The subject of a certificate: name, key and host names."""
 
     name: x509.Name
     key: ec.EllipticCurvePrivateKey

@@ -1,4 +1,4 @@
-"""The names of TLS ciphers: flags have those of the standard, as etcd does, and OpenSSL has its own."""
+"""Maps IANA cipher suite names, which etcd's flags use, to OpenSSL's names."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ CIPHERS = {
         ("AES_128_CBC_SHA", "AES128-SHA"),
     )
 }
-"""Ciphers of TLS 1.2 with forward secrecy, by their standard names, and what OpenSSL calls them."""
+"""TLS 1.2 cipher suites with forward secrecy: IANA name to OpenSSL name."""
 ALWAYS = ("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256")
-"""Ciphers of TLS 1.3, which cannot be chosen."""
+"""TLS 1.3 cipher suites, which are not configurable."""
 
 
 def for_openssl(names: Sequence[str]) -> str:

@@ -1,9 +1,9 @@
 """Creates TLS contexts that use renewed certificate files without a restart.
 
-Certificates are renewed while a member runs, often every few weeks. So a context checks its files' time
-stamps for every new connection, and reads the files again if they have changed. If the new files are
-unusable, for example because the key is still missing, the old certificates stay in use, and the log has the
-reason. Existing connections are not affected.
+Certificates are rotated while a member runs, often every few weeks. So a context checks its files' timestamps
+for every new connection, and reloads them if they have changed. If the new files are unusable, for example
+because the key is still missing, the old certificates stay in use and the error is logged. Existing
+connections are not affected.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.tls import pem
 from oarlock.tls.ciphers import for_openssl
-from oarlock.tls.names import common_name, stands_for
+from oarlock.tls.names import common_name, matches_host
 from oarlock.tls.reasons import reason
 from oarlock.tls.revocation import Revoked
 
@@ -32,7 +32,7 @@ VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 class Certificates(msgspec.Struct, frozen=True, kw_only=True):
     """The certificates that one end of a TLS connection presents and trusts. Their files may be renewed.
 
-    A member uses the same certificates for the connections that it accepts and for those that it makes.
+    A member uses the same certificates for inbound and outbound connections.
     """
 
     cert_file: str = ""
@@ -40,12 +40,12 @@ class Certificates(msgspec.Struct, frozen=True, kw_only=True):
     key_file: str = ""
     """The private key of our certificate, not encrypted."""
     trusted_ca_file: str = ""
-    """Certificates of the authorities that we trust; "" means those that the system trusts. If it is given, a
-    listener requires clients to have a certificate, as etcd does."""
+    """Trusted CA certificates; "" means the system's trust store. If set, a listener requires client
+    certificates, as etcd does."""
     client_cert_auth: bool = False
     """Makes a listener require client certificates even without `trusted_ca_file`."""
     crl_file: str = ""
-    """Lists of revoked certificates, in PEM or DER: a listener refuses clients that use one of these."""
+    """Certificate revocation lists, in PEM or DER. A listener rejects clients with a revoked certificate."""
     allowed_cn: str = ""
     """The only common name that is accepted, even if the authority issues certificates for others. Several
     names are separated by commas."""
@@ -108,7 +108,7 @@ class RenewedContext(ssl.SSLContext):
         return context
 
     def _load(self) -> None:
-        """Read all files. New lists of revoked certificates count even if the other files cannot be used."""
+        """Reload all files. A new revocation list takes effect even if the other files are unusable."""
         if self.certificates.crl_file:
             self._revoked = Revoked(self.certificates.crl_file)
         self._current = self._make()
@@ -125,7 +125,7 @@ class RenewedContext(ssl.SSLContext):
             return (
                 f"its certificate has the common name {common_name(shown)!r}, but only {names!r} is allowed"
             )
-        if hosts and not any(stands_for(shown or {}, host) for host in _listed(hosts)):
+        if hosts and not any(matches_host(shown or {}, host) for host in _listed(hosts)):
             return f"its certificate is not for {hosts}"
         return ""
 
@@ -147,7 +147,7 @@ class RenewedContext(ssl.SSLContext):
         return self._newest().wrap_socket(*args, **kwargs)
 
     def _newest(self) -> ssl.SSLContext:
-        # Without files nothing can fail, so the system's trust is read late: that takes a while.
+        # Loading the system trust store is slow and cannot fail, so it is deferred until first use.
         if self._current is None:
             self._current = self._make()
         seen = _stamps(self.certificates.files)
@@ -163,7 +163,7 @@ class RenewedContext(ssl.SSLContext):
 
 
 def server_context(certificates: Certificates, protocols: Sequence[str] = ()) -> RenewedContext:
-    """Create a context for connections that we accept.
+    """Create a context for inbound connections.
 
     Args:
         protocols: the protocols to negotiate by ALPN, in order of preference.
@@ -181,19 +181,19 @@ def server_context(certificates: Certificates, protocols: Sequence[str] = ()) ->
         if certificates.demanded:
             context.verify_mode = ssl.CERT_REQUIRED
         if certificates.crl_file:
-            # A client that is refused could otherwise resume its session, which lacks some certificates.
+            # Otherwise a rejected client could resume its session, which lacks the certificate chain.
             context.options |= ssl.OP_NO_TICKET
             context.num_tickets = 0
-        return _filled(context, certificates, protocols, ssl.Purpose.CLIENT_AUTH)
+        return _configure(context, certificates, protocols, ssl.Purpose.CLIENT_AUTH)
 
     return RenewedContext.of(certificates, make)
 
 
 def client_context(certificates: Certificates, protocols: Sequence[str] = ()) -> RenewedContext:
-    """Create a context for connections that we make. Arguments and errors are those of `server_context`."""
+    """Create a context for outbound connections. Arguments and errors are those of `server_context`."""
     if bool(certificates.cert_file) != bool(certificates.key_file):
         raise UsageError("a certificate and its key go together, but one of them is missing")
-    # As in etcd, a member only checks whether those that connect to it use a revoked certificate.
+    # As in etcd, revocation is checked only for inbound connections.
     certificates = msgspec.structs.replace(certificates, crl_file="").absolute()
 
     def make() -> ssl.SSLContext:
@@ -201,12 +201,12 @@ def client_context(certificates: Certificates, protocols: Sequence[str] = ()) ->
         if not certificates.verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
-        return _filled(context, certificates, protocols, ssl.Purpose.SERVER_AUTH)
+        return _configure(context, certificates, protocols, ssl.Purpose.SERVER_AUTH)
 
     return RenewedContext.of(certificates, make)
 
 
-def _filled(
+def _configure(
     context: ssl.SSLContext, certificates: Certificates, protocols: Sequence[str], purpose: ssl.Purpose
 ) -> ssl.SSLContext:
     # By default, Python chooses the ciphers: forward secret, authenticated, no SHA-1.
@@ -218,7 +218,7 @@ def _filled(
     if protocols:
         context.set_alpn_protocols(list(protocols))
     if certificates.cert_file:
-        _show(context, certificates.cert_file, certificates.key_file)
+        _load_cert_chain(context, certificates.cert_file, certificates.key_file)
     if context.verify_mode is ssl.CERT_NONE:
         return context
     # Trust intermediate certificates without their root, because Vault and cert-manager provide such files.
@@ -230,7 +230,7 @@ def _filled(
     return context
 
 
-def _show(context: ssl.SSLContext, certificate_file: str, key_file: str) -> None:
+def _load_cert_chain(context: ssl.SSLContext, certificate_file: str, key_file: str) -> None:
     with pem.clean(certificate_file, pem.CERTIFICATE) as certificate, pem.clean(key_file, pem.KEY) as key:
         try:
             # Without a password argument, OpenSSL would ask for one on the terminal.

@@ -16,10 +16,10 @@ def common_name(certificate: Mapping[str, Any] | None) -> str:
     return ""
 
 
-def stands_for(certificate: Mapping[str, Any], host: str) -> bool:
+def matches_host(certificate: Mapping[str, Any], host: str) -> bool:
     """Return whether a certificate is valid for a host name or an IP address (RFC 6125).
 
-    Only the subject alternative names count. ``*`` stands for exactly the first label of a name.
+    Only the subject alternative names count. ``*`` matches only the first label of a name.
     """
     names = certificate.get("subjectAltName", ())
     try:

@@ -1,4 +1,4 @@
-"""Reads PEM files even if they are in UTF-16, are indented, or have another system's line ends.
+"""Reads PEM files even if they are in UTF-16, are indented, or have foreign line endings.
 
 OpenSSL silently skips what it does not recognise, so an indented certificate in a bundle would be missing.
 For such a file, OpenSSL gets a clean copy, which stays in memory.
@@ -53,7 +53,7 @@ def clean(file: str, content: Content) -> Iterator[str]:
 
 
 def read(file: str, content: Content) -> bytes:
-    """Return the content of a file in the form that every library can read.
+    """Return the content of a PEM file, normalized so that any library can parse it.
 
     Raises:
         UsageError: the file cannot be read, or has other content. The message names the cause.
@@ -62,7 +62,9 @@ def read(file: str, content: Content) -> bytes:
     text = _cleaned(data, content)
     labels = [label.decode() for label in _BEGIN.findall(text)]
     if not any(label.endswith(content.labels) for label in labels):
-        raise UsageError(f"{file} does not hold {content.what} in PEM format: {_instead(data, labels)}")
+        raise UsageError(
+            f"{file} does not hold {content.what} in PEM format: {_describe_content(data, labels)}"
+        )
     if content is KEY and b"ENCRYPTED" in text:
         raise UsageError(
             f"{file} is encrypted: save it without a password with `openssl pkey -in {file} -out …`"
@@ -86,7 +88,7 @@ def _cleaned(data: bytes, content: Content) -> bytes:
     return b"".join(line.strip() + b"\n" for line in data.splitlines())
 
 
-def _instead(data: bytes, labels: list[str]) -> str:
+def _describe_content(data: bytes, labels: list[str]) -> str:
     if labels:
         return f"it holds {', '.join(dict.fromkeys(labels))}"
     if _BINARY.match(data):

@@ -1,6 +1,6 @@
 """Explains in plain words why a TLS handshake failed.
 
-In the texts, "it" is the client or server at the other end: "it does not speak TLS".
+In the messages, "it" is the remote client or server: "it does not speak TLS".
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Lists of revoked certificates, which are used as etcd uses them.
+"""Certificate revocation lists (CRLs), with etcd's semantics.
 
-Only the serial numbers count, so it does not matter who has signed a list or whether it has expired: a list
-that nobody has renewed must not lock everybody out.
+Only serial numbers are checked, not a list's signature or expiry: a list that nobody has renewed must not
+lock everybody out.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ _LIST = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOT
 
 
 class Revoked:
-    """The lists in one file, in PEM or DER.
+    """The revocation lists in one file, in PEM or DER.
 
     Raises:
         UsageError: the file cannot be used.
     """
 
     def __init__(self, file: str) -> None:
-        from cryptography import x509  # here, because it takes a while and few members need it
+        from cryptography import x509  # imported late: slow, and rarely needed
 
         try:
             self._lists = [
@@ -42,7 +42,7 @@ class Revoked:
             )
 
     def has(self, connection: ssl.SSLObject) -> bool:
-        """Return whether the other side's certificate, or that of an authority above it, was revoked."""
+        """Return whether any certificate in the peer's chain was revoked."""
         # Python 3.13 has public methods, which return the certificates undecoded.
         inner = connection._sslobj  # type: ignore[attr-defined]
         chain = [*(inner.get_verified_chain() or ()), *(inner.get_unverified_chain() or ())]
