@@ -195,11 +195,11 @@ async def test_disconnected_caller_is_not_dialed_any_more(victim: Victim) -> Non
     for sender in range(10, 15):
         reader, writer = await victim.dial(encode_handshake(Hello(1, 1, 1, sender, 2, urls)))
         assert await answer(reader) == HelloAccepted(1)
-        assert len(victim.transport._callers[sender]) == tcp.CALLER_URLS_MAX
+        assert len(victim.transport._inbound_peers[sender]) == tcp.PEER_URLS_MAX
         writer.write(b"x" * 100)
         await everything(reader, writer)
     await until(lambda: set(victim.transport.peer_status()) == before)
-    assert not set(victim.transport._callers) - {1}
+    assert not set(victim.transport._inbound_peers) - {1}
     inbound = victim.transport._inbound
     assert not {*inbound.received, *inbound.failures} - {0, 1}
     await victim.serves_the_honest_peer()

@@ -1,9 +1,9 @@
 """Detect a dead connection before TCP does.
 
-When a network loses packets, TCP repeats them after ever longer pauses. When the network works again, TCP
-still waits for the last pause to end, which takes seconds. A new connection works at once. So the sender
-regularly asks the kernel whether the peer's machine has acknowledged data, and replaces the connection if it
-has not. A connection to a suspended process is kept, because its machine still answers.
+TCP retransmits lost packets with exponential backoff, so after a network outage an existing connection can
+stay idle for seconds, whereas a new one works immediately. The sender therefore polls the kernel for
+acknowledgements, and replaces the connection if none arrive. A connection to a suspended process is kept,
+because its kernel still acknowledges data.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ _INFO = struct.Struct("@24xI28xI")
 """Two fields of Linux's `struct tcp_info`: the number of unacknowledged segments, and the milliseconds since
 the latest acknowledgement."""
 _CHECKS = 4
-"""Number of checks within the allowed time."""
+"""Number of polls per timeout period."""
 
 
 class AckTimeout:
-    """Checks whether a connection's other end still acknowledges data, until `stop` is called.
+    """Checks whether the peer's host still acknowledges data, until `stop` is called.
 
     Args:
-        seconds: how long sent data may stay without any acknowledgement.
-        on_silence: called once, when that time is exceeded.
+        seconds: how long sent data may remain without any acknowledgement.
+        on_timeout: called once, when the timeout expires.
     """
 
-    def __init__(self, raw: socket.socket | None, seconds: float, on_silence: Callable[[], None]) -> None:
+    def __init__(self, raw: socket.socket | None, seconds: float, on_timeout: Callable[[], None]) -> None:
         self._raw = raw
         self._seconds = seconds
-        self._on_silence = on_silence
+        self._on_timeout = on_timeout
         self._loop = asyncio.get_running_loop()
         self._since: float | None = None
         """When unacknowledged data was first seen, if nothing has been acknowledged since."""
@@ -54,12 +54,12 @@ class AckTimeout:
         elif self._since is None or acknowledged_at > self._since:
             self._since = now
         elif now - self._since >= self._seconds:
-            self._on_silence()
+            self._on_timeout()
             return
         self._check_later()
 
     def _state(self, now: float) -> tuple[bool, float]:
-        """Return whether data is unacknowledged, and when the latest acknowledgement came."""
+        """Return whether data is unacknowledged, and when the latest acknowledgement arrived."""
         if self._raw is None or self._raw.fileno() < 0:
             return False, now
         info = self._raw.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)

@@ -18,7 +18,7 @@ class Address(NamedTuple):
     tls: bool
 
     def tls_options(self, context: ssl.SSLContext | None) -> dict[str, Any]:
-        """Return the arguments with which asyncio connects to this address, with TLS if the URL says so."""
+        """Return asyncio's TLS arguments for connecting to this address; empty for plain TCP."""
         return {"ssl": context, "server_hostname": self.host} if self.tls else {}
 
     def __str__(self) -> str:
@@ -29,7 +29,7 @@ def parse_peer_url(url: str, what: str = "peer URL") -> Address:
     """Return the address in a peer URL. The scheme only says whether to use TLS; peers do not speak HTTP.
 
     Args:
-        what: what the URL is, for error messages.
+        what: a label for the URL in error messages.
 
     Raises:
         UsageError: the URL is invalid. The message is one line with the URL and the problem.
@@ -52,5 +52,5 @@ def parse_peer_url(url: str, what: str = "peer URL") -> Address:
 
 
 def format_host(host: str) -> str:
-    """Return a host in the form that a port can follow: IPv6 addresses get brackets."""
+    """Format a host for use in host:port, with brackets around an IPv6 address."""
     return f"[{host}]" if ":" in host else host

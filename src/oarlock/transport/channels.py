@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, closing
 
 from oarlock.errors import SnapshotUnavailable, StorageError
 from oarlock.raft.messages import AppendEntries, Message, Propose
 from oarlock.raft.types import Member, NodeId
-from oarlock.transport.groups import Groups
-from oarlock.transport.snapshot_transfer import SnapshotReader, read_chunks
+from oarlock.transport.base import BaseTransport
+from oarlock.transport.snapshot_transfer import read_chunks
 from oarlock.transport.status import PeerStatus
 
 QUEUE_BYTES_MAX = 64 << 20
 _MESSAGE_BYTES = 100
-"""Size that a message without data counts as: about its size on the wire."""
+"""Size charged for a message without data: roughly its size on the wire."""
 
 
 class ChannelNetwork:
@@ -47,11 +47,11 @@ class ChannelNetwork:
         return self._transports.get((cluster_id, node_id))
 
 
-class ChannelTransport:
+class ChannelTransport(BaseTransport):
     """One member's transport in a `ChannelNetwork` (implements `oarlock.runtime.ports.Transport`).
 
-    Messages are passed on without a copy, because they are immutable. The receiver gets them in a later
-    iteration of the event loop, as from a socket, never from within the sender's `send`.
+    Messages are immutable, so they are not copied. As with a socket, they are delivered in a later iteration
+    of the event loop, never from within `send`.
     """
 
     def __init__(
@@ -61,51 +61,31 @@ class ChannelTransport:
         self.node_id = node_id
         self._network = network
         self._queue_bytes_max = queue_bytes_max
-        self._groups = Groups()
-        self._members: dict[int, frozenset[NodeId]] = {}
-        self._callers: dict[NodeId, None] = {}
-        """Members that have sent us a message. We answer them even if we do not know them as members."""
+        super().__init__()
+        self._inbound_peers: dict[NodeId, None] = {}
+        """Peers that have sent us a message. We reply to them even if they are not in our configuration."""
         self._inbox: deque[tuple[int, Message]] = deque()
         self._inbox_bytes: dict[NodeId, int] = {}
         """Bytes queued by each sender: in effect, each sender has a queue of its own."""
         self._running = False
-        self.connection_observers: list[Callable[[NodeId, bool, str], None]] = []
-        """Never called, because channels have no connections."""
-
-    def register(
-        self,
-        group: int,
-        on_messages: Callable[[list[Message]], None],
-        *,
-        on_lost: Callable[[NodeId], None] | None = None,
-        on_removed: Callable[[NodeId], None] | None = None,
-    ) -> None:
-        self._groups.register(group, on_messages, on_lost, on_removed)
-
-    def unregister(self, group: int) -> None:
-        self._groups.unregister(group)
-        self._members.pop(group, None)
 
     def set_members(self, group: int, members: Iterable[Member]) -> None:
-        self._members[group] = frozenset(member.id for member in members if member.id != self.node_id)
+        self._members[group] = {member.id: () for member in members if member.id != self.node_id}
 
     def set_removed(self, group: int, removed: Iterable[NodeId]) -> None:
         removed = sorted(removed)
-        self._groups.set_removed(group, removed)
+        super().set_removed(group, removed)
         for node_id in removed:
-            self._callers.pop(node_id, None)
+            self._inbound_peers.pop(node_id, None)
             other = self._network.find(self.cluster_id, node_id)
             if other is not None and self._running:
                 other.refused(group, self.node_id)
-
-    def serve_snapshots(self, group: int, open_snapshot: Callable[[int], SnapshotReader | None]) -> None:
-        self._groups.serve_snapshots(group, open_snapshot)
 
     async def fetch_snapshot(
         self, group: int, source: NodeId, index: int, offset: int
     ) -> AsyncGenerator[bytes, None]:
         other = self._network.find(self.cluster_id, source)
-        known = source in self._members.get(group, ()) or source in self._callers
+        known = source in self._members.get(group, ()) or source in self._inbound_peers
         if other is None or not known or not self._running:
             raise ConnectionError(f"no connection to member {source:x}")
         try:
@@ -126,14 +106,14 @@ class ChannelTransport:
     def send(self, group: int, messages: Iterable[Message]) -> None:
         members = self._members.get(group)
         for message in messages:
-            known = members is not None and (message.to in members or message.to in self._callers)
+            known = members is not None and (message.to in members or message.to in self._inbound_peers)
             if self._running and known:
                 receiver = self._network.find(self.cluster_id, message.to)
                 if receiver is not None and not receiver.receive(group, message):
                     self.refused(group, message.to)
 
     def peer_status(self) -> dict[NodeId, PeerStatus]:
-        """Return nothing: channels have no connections that could fail."""
+        """Return an empty mapping: channels have no connections that could fail."""
         return {}
 
     async def start(self) -> None:
@@ -143,34 +123,26 @@ class ChannelTransport:
     async def close(self) -> None:
         self._running = False
         self._network.detach(self)
-        self._groups.clear()
+        self._unregister_all()
         self._inbox.clear()
         self._inbox_bytes.clear()
 
-    # The rest is called by the other members of the network.
+    # ---- Called by the other transports of the network
 
     @property
     def running(self) -> bool:
         return self._running
 
-    def peer_stopped(self, peer: NodeId) -> None:
-        for group, members in self._members.items():
-            if peer in members:
-                self._groups.lost(group, peer)
-
     def refused(self, group: int, peer: NodeId) -> None:
-        """Handle the news that a member refuses us because we were removed."""
+        """Handle a peer's rejection of this member, which was removed from the group."""
         if peer in self._members.get(group, ()):
-            self._groups.removed(group, peer)
-
-    def open_snapshot(self, group: int, index: int) -> SnapshotReader | None:
-        return self._groups.open_snapshot(group, index)
+            self._notify_removed(group, peer)
 
     def receive(self, group: int, message: Message) -> bool:
         """Queue a message for the next loop iteration, or drop it. Return False if its sender was removed."""
-        if self._groups.has_removed(group, message.sender):
+        if self._has_removed(group, message.sender):
             return False
-        self._callers[message.sender] = None
+        self._inbound_peers[message.sender] = None
         queued = self._inbox_bytes.get(message.sender, 0)
         size = _size(message)
         if queued and queued + size > self._queue_bytes_max:
@@ -188,7 +160,7 @@ class ChannelTransport:
             by_group.setdefault(group, []).append(message)
         self._inbox_bytes.clear()
         for group, messages in by_group.items():
-            self._groups.deliver(group, messages)
+            self._dispatch(group, messages)
 
 
 def _size(message: Message) -> int:

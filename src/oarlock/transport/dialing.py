@@ -1,4 +1,4 @@
-"""Make connections to peers, and find out why an attempt failed."""
+"""Dial peers, and explain why an attempt failed."""
 
 from __future__ import annotations
 
@@ -28,15 +28,15 @@ from oarlock.wire.handshake import (
 )
 
 HANDSHAKE_SECONDS_MAX = 5.0
-"""From dialing to the answer; on the other side, from accepting to the Hello."""
+"""Handshake timeout: from dial to reply for the dialer, from accept to `Hello` for the listener."""
 SOCKET_BUFFER_BYTES = 1 << 20
-"""Bytes that may wait in the event loop's buffer. Above that, we wait until it drains."""
+"""High-water mark of the write buffer. Above it, sending pauses until the buffer drains."""
 UNACKNOWLEDGED_SECONDS_MAX = 10
 """A connection is closed if sent data stays unacknowledged for this long: the peer lost power or network."""
 
 
-class Refused(Exception):
-    """A peer refused the connection that this member tried to make."""
+class HandshakeRejected(Exception):
+    """A peer rejected this member's handshake."""
 
     def __init__(self, refusal: HelloRejected) -> None:
         self.refusal = refusal
@@ -52,15 +52,14 @@ async def dial(
     on_writable: Callable[[], None],
     on_round_trip: Callable[[float], None],
 ) -> OutboundConnection:
-    """Connect to a peer, and return the connection when the peer has welcomed us.
+    """Connect to a peer, and return the connection once the peer has accepted the handshake.
 
     Args:
-        silence_max: seconds for which sent data may stay unacknowledged, and for which the peer's machine may
-            not answer at all.
-        on_writable: called when the socket accepts more data after it was full.
+        silence_max: timeout in seconds for the TCP connect, and for the acknowledgement of sent data.
+        on_writable: called when a full write buffer has drained.
 
     Raises:
-        Refused: the peer refused us.
+        HandshakeRejected: the peer rejected the handshake.
         OSError, WireError: the connection failed.
     """
     connection: OutboundConnection | None = None
@@ -71,7 +70,7 @@ async def dial(
                 sock=await connected(address, silence_max),
                 **address.tls_options(ssl_client),
             )
-            await connection.welcomed
+            await connection.accepted
             return connection
     except BaseException:
         if connection is not None:
@@ -80,10 +79,9 @@ async def dial(
 
 
 class OutboundConnection(asyncio.Protocol):
-    """A connection that this member made to a peer, to send messages to it.
+    """A connection on which this member sends messages to a peer.
 
-    The peer sends only two things back: its answer to the handshake, and the echoes that measure the
-    round-trip time.
+    The peer sends back only its handshake reply and the echoes that measure the round-trip time.
     """
 
     def __init__(
@@ -96,7 +94,7 @@ class OutboundConnection(asyncio.Protocol):
         loop = asyncio.get_running_loop()
         self.paused = False
         """Whether the socket's buffer is full."""
-        self.welcomed: asyncio.Future[HelloAccepted] = loop.create_future()
+        self.accepted: asyncio.Future[HelloAccepted] = loop.create_future()
         self.lost: asyncio.Future[str] = loop.create_future()
         """Resolves to the reason when the connection ends."""
         self.gone = asyncio.Event()
@@ -104,9 +102,9 @@ class OutboundConnection(asyncio.Protocol):
         self._hello = hello
         self._resume = resume
         self._on_round_trip = on_round_trip
-        self._echoes: RttProbe | None = None
-        """None until the peer has welcomed us."""
-        self._silence: AckTimeout | None = None
+        self._rtt_probe: RttProbe | None = None
+        """None until the handshake has been accepted."""
+        self._ack_timeout: AckTimeout | None = None
         self._silence_max = silence_max
         self._reader = FrameReader(HANDSHAKE_BYTES_MAX)
         self._transport: asyncio.Transport
@@ -117,11 +115,11 @@ class OutboundConnection(asyncio.Protocol):
 
     @property
     def closing(self) -> bool:
-        """Whether the connection is closed or closing. Tasks that await `lost` may not know it yet."""
+        """Whether the connection is closed or closing. Tasks that await `lost` may not have woken yet."""
         return self._transport.is_closing()
 
     def write(self, data: bytes) -> None:
-        """Send bytes. Not allowed while `closing`, which uvloop reports as a mistake."""
+        """Send bytes. Not allowed while `closing`, where uvloop would raise."""
         self._transport.write(data)
 
     def close(self) -> None:
@@ -140,39 +138,39 @@ class OutboundConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         try:
             for frame in self._reader.feed(data):
-                if self._echoes is not None and frame.kind == FrameKind.ECHO:
-                    self._echoes.answered()
+                if self._rtt_probe is not None and frame.kind == FrameKind.ECHO:
+                    self._rtt_probe.answered()
                     continue
-                if self.welcomed.done() or frame.kind != FrameKind.HANDSHAKE:
-                    raise WireError("the peer sent more than a handshake answer on our connection")
+                if self.accepted.done() or frame.kind != FrameKind.HANDSHAKE:
+                    raise WireError("the peer sent an unexpected frame on our outbound connection")
                 self._answer(decode_handshake(frame.payload))
         except WireError as error:
             self._fail(error)
 
     def _answer(self, answer: Handshake) -> None:
         if isinstance(answer, HelloRejected):
-            self._fail(Refused(answer))
+            self._fail(HandshakeRejected(answer))
         elif not isinstance(answer, HelloAccepted):
             raise WireError(f"the peer answered with a {type(answer).__name__}")
         elif not PROTOCOL_VERSION_OLDEST <= answer.version <= PROTOCOL_VERSION:
             raise WireError(f"the peer chose protocol version {answer.version}, which we did not offer")
         else:
-            self.welcomed.set_result(answer)
-            self._echoes = RttProbe(self._ask, self._on_round_trip)
+            self.accepted.set_result(answer)
+            self._rtt_probe = RttProbe(self._send_echo, self._on_round_trip)
             raw = self._transport.get_extra_info("socket")
-            self._silence = AckTimeout(raw, self._silence_max, self._silent)
+            self._ack_timeout = AckTimeout(raw, self._silence_max, self._ack_timed_out)
 
-    def _silent(self) -> None:
+    def _ack_timed_out(self) -> None:
         self._fail(TimeoutError(f"the peer's machine has acknowledged nothing for {self._silence_max:g} s"))
 
-    def _ask(self, echo: bytes) -> None:
+    def _send_echo(self, echo: bytes) -> None:
         if not self.closing:
             self.write(echo)
 
     def _fail(self, error: Exception) -> None:
-        if not self.welcomed.done():
-            self.welcomed.set_exception(error)
-            self.welcomed.exception()  # mark it as retrieved: the dialing task may have given up already
+        if not self.accepted.done():
+            self.accepted.set_exception(error)
+            self.accepted.exception()  # mark it as retrieved: the dialing task may have timed out
         elif not self.lost.done():
             self.lost.set_result(str(error))
         self._transport.abort()
@@ -185,10 +183,10 @@ class OutboundConnection(asyncio.Protocol):
         self._resume()
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self._echoes is not None:
-            self._echoes.stop()
-        if self._silence is not None:
-            self._silence.stop()
+        if self._rtt_probe is not None:
+            self._rtt_probe.stop()
+        if self._ack_timeout is not None:
+            self._ack_timeout.stop()
         why = reason(error) if error is not None else "the peer closed the connection"
         self._fail(WireError(why))
         if not self.lost.done():
@@ -197,13 +195,13 @@ class OutboundConnection(asyncio.Protocol):
 
 
 async def connected(address: Address, seconds: float) -> socket.socket:
-    """Connect to one of the host's addresses, with a time limit for each.
+    """Connect to the first reachable address of a host, with a timeout for each.
 
-    The limit is short, because the system repeats a lost request only after ever longer pauses, during which
-    the network may have recovered.
+    The timeout is short, because the kernel retransmits a lost SYN with exponential backoff, and the network
+    may recover in between.
 
     Raises:
-        ConnectionRefusedError: the other machine answered that no process listens at any of the addresses.
+        ConnectionRefusedError: every address refused the connection.
         OSError: no address could be reached. The message has the reason for each.
     """
     loop = asyncio.get_running_loop()
@@ -218,7 +216,7 @@ async def connected(address: Address, seconds: float) -> socket.socket:
             problems.append(error if str(error) else silence)
     if len(problems) == 1:
         raise problems[0]
-    refused = {problem.errno for problem in problems} - _OUR_OWN_FAULT == {errno.ECONNREFUSED}
+    refused = {problem.errno for problem in problems} - _LOCAL_ERRORS == {errno.ECONNREFUSED}
     text = f"Multiple exceptions: {', '.join(map(str, problems))}"
     raise ConnectionRefusedError(text) if refused else OSError(text)
 
@@ -235,8 +233,8 @@ async def _connected(raw: socket.socket, place: Any, seconds: float) -> socket.s
     return raw
 
 
-_OUR_OWN_FAULT = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENETUNREACH}
-"""Errors of this machine, such as a missing route to IPv6 addresses. They say nothing about the peer."""
+_LOCAL_ERRORS = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENETUNREACH}
+"""Local errors, such as a missing IPv6 route, which say nothing about the peer."""
 
 
 def explained(error: BaseException, address: Address) -> str:
@@ -250,7 +248,7 @@ def explained(error: BaseException, address: Address) -> str:
 
 
 def set_socket_options(transport: asyncio.BaseTransport) -> None:
-    """Disable Nagle's algorithm, and enable the detection of peers that vanished silently."""
+    """Disable Nagle's algorithm, and enable keepalives to detect dead peers."""
     raw: socket.socket | None = transport.get_extra_info("socket")
     if raw is None:
         return

@@ -1,7 +1,7 @@
-"""Decide how members introduce themselves to each other, and whom they refuse.
+"""The peer handshake: what a member announces, and which peers it rejects.
 
-These decisions need no socket, so `TcpTransport` and the simulator's transport share them. The messages are
-those of `oarlock.wire.handshake`.
+This logic needs no socket, so `TcpTransport` and the simulator's transport share it. The messages are defined
+in `oarlock.wire.handshake`.
 """
 
 from __future__ import annotations
@@ -15,38 +15,38 @@ from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, Re
 
 
 class HandshakePolicy:
-    """Has the last word in each handshake. This one changes nothing: see `oarlock.node.admission`."""
+    """Hooks that can override each handshake. The default does nothing: see `oarlock.node.admission`."""
 
     def introduce(self, hello: Hello) -> Hello:
-        """Complete our introduction."""
+        """Amend an outgoing `Hello`."""
         return hello
 
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
-        """Return the answer to a peer's introduction, given the one that its IDs and versions lead to."""
+        """Return the reply to a peer's `Hello`, given the default reply based on its IDs and versions."""
         return usual
 
     def review(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
-        """Return what a peer's answer to our introduction counts as."""
+        """Return the effective result of our handshake, given the peer's reply."""
         return answer
 
     def unreachable(self, peer: NodeId) -> None:
         """Handle a failed attempt to connect to a peer."""
 
     def observe(self, group: int, messages: list[Message]) -> None:
-        """Look at a peer's messages before they are delivered."""
+        """Inspect a peer's messages before they are delivered."""
 
 
 class Handshaker:
-    """Introduces one member to its peers, and answers when they introduce themselves.
+    """Builds one member's `Hello` messages, and replies to those of its peers.
 
     Args:
-        was_removed: returns whether a member was removed for good.
+        was_removed: returns whether a member was permanently removed.
         has_member_at: returns whether there is another member with one of these peer URLs.
 
     Attributes:
-        incarnation: the incarnation of this member while it has to ask the other founding members whether it
-            may take part; otherwise 0.
-        unlogged_renewals: whether this member renews leases without the log, which its peers have to know.
+        incarnation: this member's incarnation while it waits for the other initial members to admit it;
+            otherwise 0.
+        unlogged_renewals: whether this member renews leases outside the log, which its peers must know.
     """
 
     def __init__(
@@ -65,14 +65,14 @@ class Handshaker:
         self.unlogged_renewals = False
 
     def hello(self, to: NodeId, urls: tuple[str, ...] = ()) -> Hello:
-        """Return our introduction to a peer."""
+        """Return the `Hello` to send to a peer."""
         versions = PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION
         return self.guard.introduce(
             Hello(*versions, self.cluster_id, self._node_id, to, urls, self.incarnation)
         )
 
     def answer(self, hello: Hello) -> HelloAccepted | HelloRejected:
-        """Answer a peer's introduction, in the newest version that both sides speak."""
+        """Reply to a peer's `Hello`, choosing the newest protocol version that both sides support."""
         version = min(PROTOCOL_VERSION, hello.version_newest)
         usual = self._refusal(hello) or HelloAccepted(version, unlogged_renewals=self.unlogged_renewals)
         return self.guard.answer(hello, usual)
@@ -90,8 +90,7 @@ class Handshaker:
                 replaced=self._has_member_at(hello.urls),
             )
         if hello.to != self._node_id:
-            # A founding member without data that looks for a removed member has been here before, or comes
-            # late.
+            # An empty initial member that dials a removed member has either lost its data or started late.
             returns = hello.incarnation and self._was_removed(hello.to)
             return HelloRejected(
                 f"it is looking for member {hello.to:x}, but this is member {self._node_id:x}",
@@ -99,11 +98,11 @@ class Handshaker:
             )
         if hello.sender == self._node_id or hello.sender < 1:
             return HelloRejected(f"it claims to be member {hello.sender:x}, which is invalid")
-        return version_refusal(hello)
+        return version_rejection(hello)
 
 
-def version_refusal(caller: Hello | Join) -> HelloRejected | None:
-    """Return a refusal unless there is a version of the protocol that both sides speak."""
+def version_rejection(caller: Hello | Join) -> HelloRejected | None:
+    """Return a rejection unless both sides support a common protocol version."""
     if caller.version_oldest <= PROTOCOL_VERSION and caller.version_newest >= PROTOCOL_VERSION_OLDEST:
         return None
     return HelloRejected(

@@ -1,9 +1,8 @@
 """Accept connections from peers, to receive their messages or to send them snapshots.
 
-Anybody can connect. So each handshake is limited to 4 KiB and five seconds, and the number of handshakes at
-the same time is limited, too. Each peer has at most one connection for messages: if the peer makes a new one,
-the old one is closed. For each Raft group, the peer may also have one connection that transfers a snapshot
-(`bulk`).
+Anybody can connect, so each handshake is limited to 4 KiB and five seconds, and the number of concurrent
+handshakes is limited too. Each peer has at most one connection for messages; a new one replaces the old one.
+A peer may also have one snapshot connection per Raft group (`snapshot_transfer`).
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from oarlock.errors import StorageError, WireError
 from oarlock.raft.messages import Message
 from oarlock.tls.accepting import FIRST_BYTES
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX, set_socket_options
-from oarlock.transport.handshake import Handshaker, version_refusal
+from oarlock.transport.handshake import Handshaker, version_rejection
 from oarlock.transport.rtt_probe import ECHO
 from oarlock.transport.snapshot_transfer import TRANSFERS_MAX, SnapshotReader, SnapshotSender
 from oarlock.wire.framing import (
@@ -43,15 +42,15 @@ from oarlock.wire.messages import decode_messages
 _log = logging.getLogger(__name__)
 
 HANDSHAKES_MAX = 64
-"""Connections that may be in their handshake at once. A peer needs one round trip for it, so more than this
-indicates an attack or a mistake."""
-ENDING_SECONDS_MAX = 2.0
-"""How long closing waits for a read from a disk, which may hang."""
+"""Maximum concurrent handshakes. Each takes one round trip, so more indicate an attack or a
+misconfiguration."""
+CLOSE_SECONDS_MAX = 2.0
+"""How long `wait_closed` waits for disk reads, which may hang."""
 PEERS_MAX = 256
-"""Connections from identified peers. Far more than a Raft group has members."""
+"""Maximum connections from identified peers: far more than a Raft group has members."""
 
 
-class Owner(Protocol):
+class InboundHandler(Protocol):
     """The part of a transport that its accepted connections use."""
 
     introductions: Handshaker
@@ -60,10 +59,10 @@ class Owner(Protocol):
     def node_id(self) -> int: ...
 
     def heard_from(self, sender: int, urls: tuple[str, ...]) -> None:
-        """Handle a new connection from a peer, which can be called back at these URLs."""
+        """Handle a new connection from a peer, which can be dialed back at these URLs."""
 
     def lost(self, sender: int, by_us: bool) -> None:
-        """Handle the end of a peer's connection. `by_us` says whether we closed it."""
+        """Handle a closed connection from a peer. `by_us` says whether this member closed it."""
 
     def open_snapshot(self, group: int, index: int) -> SnapshotReader | None:
         """Open a snapshot, or return None if it does not exist. Raises `StorageError`."""
@@ -74,13 +73,13 @@ class Owner(Protocol):
 
 
 class Inbound:
-    """All connections that peers made to this member."""
+    """All inbound peer connections of this member."""
 
-    def __init__(self, owner: Owner) -> None:
+    def __init__(self, owner: InboundHandler) -> None:
         self.owner = owner
-        self._unidentified: dict[_Accepted, None] = {}
-        self._peers: dict[int, _Accepted] = {}
-        self._transfers: dict[tuple[int, int], _Accepted] = {}
+        self._unidentified: dict[InboundConnection, None] = {}
+        self._peers: dict[int, InboundConnection] = {}
+        self._transfers: dict[tuple[int, int], InboundConnection] = {}
         """Connections for snapshots, by peer and group."""
         self._ending: dict[asyncio.Task[None], None] = {}
         """Transfers whose connection is gone but whose disk is still being read."""
@@ -91,14 +90,14 @@ class Inbound:
         self.failures: Counter[int] = Counter()
         """How often each peer sent invalid data."""
         self._refusals: dict[str, None] = {}
-        """Reasons that were logged already. Bounded, because they contain text from unidentified callers."""
+        """Reasons that were already logged. Bounded, because they contain text from unidentified peers."""
 
     def accept(self) -> asyncio.Protocol:
         """Create the protocol for a new connection."""
-        return _Accepted(self)
+        return InboundConnection(self)
 
     @property
-    def _connections(self) -> list[_Accepted]:
+    def _connections(self) -> list[InboundConnection]:
         return [*self._unidentified, *self._peers.values(), *self._transfers.values()]
 
     def sending_to(self, peer: int) -> SnapshotSender | None:
@@ -119,10 +118,10 @@ class Inbound:
             self._drained.clear()
             await self._drained.wait()
         if self._ending:
-            await asyncio.wait(list(self._ending), timeout=ENDING_SECONDS_MAX)
+            await asyncio.wait(list(self._ending), timeout=CLOSE_SECONDS_MAX)
 
     def drop(self, sender: int) -> None:
-        """Close all connections from a peer. If its next one is refused, it learns the reason."""
+        """Close all connections from a peer. If its next handshake is rejected, it learns the reason."""
         for peer, connection in list(self._peers.items()):
             if peer == sender:
                 connection.abort()
@@ -130,15 +129,15 @@ class Inbound:
             if peer == sender:
                 connection.abort()
 
-    def opened(self, connection: _Accepted) -> bool:
+    def opened(self, connection: InboundConnection) -> bool:
         """Register a new connection. Return False if there are too many, or if we are closing."""
         if self._closed or len(self._unidentified) >= HANDSHAKES_MAX:
             return False
         self._unidentified[connection] = None
         return True
 
-    def introduced(self, connection: _Accepted, sender: int) -> bool:
-        """Register a connection whose peer said Hello. Return False if there are too many peers."""
+    def identified(self, connection: InboundConnection, sender: int) -> bool:
+        """Register a connection after its `Hello`. Return False if there are too many peers."""
         previous = self._peers.get(sender)
         if previous is None and len(self._peers) >= PEERS_MAX:
             return False
@@ -148,11 +147,11 @@ class Inbound:
             previous.abort()
         return True
 
-    def asked(self, connection: _Accepted, fetch: Fetch) -> SnapshotReader | HelloRejected:
-        """Open a snapshot for a peer. An older transfer to the peer must be dead, and is closed."""
+    def open_transfer(self, connection: InboundConnection, fetch: Fetch) -> SnapshotReader | HelloRejected:
+        """Open a snapshot for a peer. Any earlier transfer to the peer is presumed dead, and aborted."""
         key = fetch.hello.sender, fetch.group
         previous = self._transfers.get(key)
-        # Transfers that are ending count, because each of them holds a thread while its disk hangs.
+        # Closing transfers count too, because each holds a thread while the disk hangs.
         others = len(self._transfers) + len(self._ending) - (previous is not None)
         if others >= TRANSFERS_MAX:
             return HelloRejected(f"{TRANSFERS_MAX} snapshots are being sent already", RejectionCode.BUSY)
@@ -174,7 +173,7 @@ class Inbound:
             previous.abort()
         return reader
 
-    def closed(self, connection: _Accepted) -> None:
+    def closed(self, connection: InboundConnection) -> None:
         """Unregister a connection that is gone."""
         self._unidentified.pop(connection, None)
         sender, sending = connection.sender, connection.sending
@@ -192,24 +191,24 @@ class Inbound:
             self._drained.set()
 
     def forget(self, sender: int) -> None:
-        """Drop the counts of a caller that is no member: anybody can connect, with a new ID each time."""
+        """Drop the counters of a non-member. Anybody can connect, with a new ID each time."""
         del self.received[sender], self.failures[sender]
 
     def warn_once(self, address: str, reason: str) -> None:
-        """Log a refusal, but only once for each reason: a misconfigured peer keeps dialing."""
+        """Log a rejection once per reason, because a misconfigured peer keeps dialing."""
         if reason not in self._refusals and len(self._refusals) < HANDSHAKES_MAX:
             self._refusals[reason] = None
             _log.warning("refused a connection from %s: %s", address, reason)
 
 
-class _Accepted(asyncio.Protocol):
-    """One connection that a peer made to this member."""
+class InboundConnection(asyncio.Protocol):
+    """One inbound peer connection."""
 
     def __init__(self, inbound: Inbound) -> None:
         self.sender = 0
         """The peer whose messages arrive on this connection; 0 before the handshake."""
         self.sending: SnapshotSender | None = None
-        """The snapshot that we send on this connection, if it does not carry messages."""
+        """The snapshot transfer, if this connection carries a snapshot instead of messages."""
         self.aborted = False
         """Whether we closed the connection."""
         self._inbound = inbound
@@ -243,7 +242,7 @@ class _Accepted(asyncio.Protocol):
             for frame in self._reader.feed(data):
                 if self.sender:
                     self._receive(frame, by_group)
-                elif not self._greet(frame):
+                elif not self._handle_first_frame(frame):
                     return
         except WireError as error:
             tls = not self.sender and data.startswith(FIRST_BYTES)
@@ -271,29 +270,29 @@ class _Accepted(asyncio.Protocol):
             self._deadline.cancel()
         self._inbound.closed(self)
 
-    def _greet(self, frame: Frame) -> bool:
-        """Answer the first frame. Return whether messages follow."""
+    def _handle_first_frame(self, frame: Frame) -> bool:
+        """Handle the first frame of a connection. Return whether messages follow."""
         if self.sending is not None:
-            raise WireError("it sent more than a Fetch")
+            raise WireError("it sent data after a Fetch")
         first = decode_handshake(frame.payload) if frame.kind == FrameKind.HANDSHAKE else None
         if isinstance(first, Hello):
             return self._begin_messages(first)
         if isinstance(first, Fetch):
             self._begin_snapshot(first)
         elif isinstance(first, Join):
-            self._answer(version_refusal(first) or self._inbound.owner.answer_join(first))
+            self._answer(version_rejection(first) or self._inbound.owner.answer_join(first))
         else:
             raise WireError("it did not begin with a Hello")
         return False
 
     def _begin_messages(self, hello: Hello) -> bool:
         answer = self._inbound.owner.introductions.answer(hello)
-        if isinstance(answer, HelloAccepted) and not self._inbound.introduced(self, hello.sender):
+        if isinstance(answer, HelloAccepted) and not self._inbound.identified(self, hello.sender):
             answer = HelloRejected("too many members are connected")
         if isinstance(answer, HelloRejected):
             self._answer(answer)
             return False
-        self._welcome(answer)
+        self._accept(answer)
         self.sender = hello.sender
         self._reader.payload_bytes_max = FRAME_BYTES_MAX
         self._inbound.owner.heard_from(hello.sender, hello.urls)
@@ -304,20 +303,20 @@ class _Accepted(asyncio.Protocol):
         if isinstance(answer, HelloRejected):
             self._answer(answer)
             return
-        reader = self._inbound.asked(self, fetch)
+        reader = self._inbound.open_transfer(self, fetch)
         if isinstance(reader, HelloRejected):
             self._answer(reader)
             return
-        self._welcome(answer)
+        self._accept(answer)
         self.sending = SnapshotSender(self._transport, fetch, reader)
 
-    def _welcome(self, welcome: HelloAccepted) -> None:
+    def _accept(self, welcome: HelloAccepted) -> None:
         if self._deadline is not None:
             self._deadline.cancel()
         self._transport.write(encode_handshake(welcome))
 
     def _answer(self, answer: HelloRejected | JoinResponse) -> None:
-        """Send an answer and close. The deadline stays, because the caller may never read the answer."""
+        """Send a final reply and close. The deadline stays armed, because the peer may never read it."""
         if isinstance(answer, HelloRejected) and answer.code not in (
             RejectionCode.UNAVAILABLE,
             RejectionCode.BUSY,
@@ -329,7 +328,7 @@ class _Accepted(asyncio.Protocol):
 
     def _receive(self, frame: Frame, by_group: dict[int, list[Message]]) -> None:
         if frame.kind == FrameKind.ECHO:
-            if not self._transport.get_write_buffer_size():  # else the peer does not read our answers
+            if not self._transport.get_write_buffer_size():  # otherwise the peer is not reading our replies
                 self._transport.write(ECHO)
             return
         if frame.kind != FrameKind.MESSAGES:

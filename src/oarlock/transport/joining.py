@@ -1,12 +1,11 @@
-"""Let a new server find out its identity, given only the address of one member.
+"""The join protocol: a new server obtains its identity, given only the address of one member.
 
-The operator first adds the server to the membership, with the URLs at which the members will reach it
-(`oarlock member add`). The server then asks any member for the cluster's ID, its own ID and the list of
-members.
+The operator first adds the server to the membership, along with its peer URLs (`oarlock member add`). The
+server then requests the cluster ID, its own ID and the member list from any member.
 
-Only learners get their identity, and every new member starts as a learner. A voter that asks has lost its
-data. It must not return with its old ID, because it could vote twice in one term. So each server also chooses
-a new ID, with which it then returns: see `oarlock.node.replacement`.
+Only learners are given their identity, and every new member starts as a learner. A voter that asks to join
+has lost its data, and must not rejoin with its old ID, because it could vote twice in one term. So each
+request also proposes a new ID, under which such a server rejoins: see `oarlock.node.replacement`.
 """
 
 from __future__ import annotations
@@ -41,15 +40,15 @@ _PIECE_BYTES = 1 << 16
 
 
 Ask = Callable[[Address, Join], Awaitable[JoinResponse | HelloRejected]]
-"""Asks the member at an address, and returns its answer. Raises `OSError` or `WireError`."""
+"""Sends a join request to an address, and returns the reply. Raises `OSError` or `WireError`."""
 
 
 class RetryLater(ConnectionError):
-    """A member cannot answer this server yet, for example because it is replacing the lost predecessor."""
+    """A member cannot admit this server yet, for example because a replacement is in progress."""
 
 
 class AddressTaken(UsageError):
-    """The member with this server's peer URL is running, unless it has ended a moment ago."""
+    """The member with this server's peer URL is running, or exited only a moment ago."""
 
 
 async def ask_to_join(
@@ -63,28 +62,27 @@ async def ask_to_join(
     ask: Ask | None = None,
     history: History | None = None,
 ) -> JoinResponse:
-    """Ask members for an invitation, one after the other, until one gives it.
+    """Send a join request to each address in turn, until a member accepts it.
 
     Args:
         addresses: peer URLs of members.
-        peer_urls: where the members will reach this server, as the operator told them.
+        peer_urls: this server's peer URLs, as registered by the operator.
         name: the name of this server. It is used only if there are no `peer_urls`.
         ssl_client: for https addresses.
         timeout: seconds for each address.
-        successor: the ID under which this server returns if the member with its URLs has lost its data.
+        successor: the new ID to use if the member with these URLs has lost its data.
         lost: whether this server knows that it has lost its data.
-        ask: asks one member. By default, this function connects to it.
-        history: the only history that this server may return to; None for any.
+        ask: sends the request to one member. The default connects over TCP.
+        history: the only history that this server may rejoin; None for any.
 
     Raises:
-        AskLater: a member cannot answer yet, or is replacing this server's lost predecessor.
+        RetryLater: a member is not ready, or is still replacing this server's previous ID.
         AddressTaken: the member with these peer URLs is running.
-        UsageError: a member refused, or an argument is invalid. If the server is lost, all members refused.
-            The message has the answer of each address.
-        ConnectionError: no member could be asked; try again later. The message has the reason for each
-            address.
+        UsageError: an argument is invalid, or a member rejected the request (with `lost`: all members did).
+            The message includes each reply.
+        ConnectionError: no member was reachable; retry later. The message has the reason for each address.
     """
-    urls = tuple(_normal(url) for url in peer_urls)
+    urls = tuple(_canonical_url(url) for url in peer_urls)
     join = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, urls, name, successor, lost, history)
     if len(encode_handshake(join)) - FRAME_HEADER_BYTES > HANDSHAKE_BYTES_MAX:
         raise UsageError("the name and the peer URLs together are too long")
@@ -106,7 +104,7 @@ async def ask_to_join(
             if isinstance(answer, JoinResponse):
                 if answer.member_id == successor or not lost:
                     return answer
-                # An older release would let a learner return with its old ID.
+                # compat: 0.1, which may let a learner rejoin with its old ID
                 answer = HelloRejected(
                     f"it cannot replace member {answer.member_id:x}: upgrade it, or ask another"
                 )
@@ -118,13 +116,13 @@ async def ask_to_join(
         raise RetryLater(line)
     if RejectionCode.RUNNING in codes:
         raise AddressTaken(line)
-    # Members of older releases refuse every member that is lost: another one may be able to replace it.
+    # compat: 0.1 may reject every lost member, although another member could replace it
     final = refusals == len(addresses) if lost else refusals > 0
     raise UsageError(line) if final else ConnectionError(line)
 
 
 def invitation_for(configuration: Configuration, cluster_id: int, join: Join) -> JoinResponse | HelloRejected:
-    """Answer a server that wants to join, from this member's committed configuration."""
+    """Reply to a join request, based on this member's committed configuration."""
     member = member_for(configuration, join)
     if isinstance(member, HelloRejected):
         return member
@@ -137,17 +135,17 @@ def invitation_for(configuration: Configuration, cluster_id: int, join: Join) ->
 
 
 def member_for(configuration: Configuration, join: Join) -> Member | HelloRejected:
-    """Return the member that a server wants to be, or a refusal if there is none.
+    """Return the member that a join request refers to, or a rejection if there is none.
 
     The server is identified by any of its peer URLs. Its name is used only if it gives no URL, because names
     need not be unique.
     """
     try:
-        urls = {_normal(url) for url in join.peer_urls}
+        urls = {_canonical_url(url) for url in join.peer_urls}
     except UsageError as error:
         return HelloRejected(str(error)[:REASON_CHARACTERS_MAX])
     if not urls and not join.name:
-        return HelloRejected("it gives neither a peer URL nor a name")
+        return HelloRejected("the request has neither a peer URL nor a name")
     if urls:
         identity = f"the peer URL {min(urls)}"
         found = [member for member in configuration.members if not urls.isdisjoint(_urls_of(member))]
@@ -167,7 +165,7 @@ def member_for(configuration: Configuration, join: Join) -> Member | HelloReject
 async def ask_member(
     address: Address, join: Join, ssl_client: ssl.SSLContext | None
 ) -> JoinResponse | HelloRejected:
-    """Ask the member at an address, and return its answer. Raises `OSError` or `WireError`."""
+    """Send a join request to an address, and return the reply. Raises `OSError` or `WireError`."""
     stream, writer = await asyncio.open_connection(
         address.host, address.port, **address.tls_options(ssl_client)
     )
@@ -186,9 +184,9 @@ async def ask_member(
 
 
 def _urls_of(member: Member) -> set[str]:
-    return {_normal(url) for url in member.peer_urls}
+    return {_canonical_url(url) for url in member.peer_urls}
 
 
-def _normal(url: str) -> str:
-    """Return the same spelling for all equivalent URLs."""
+def _canonical_url(url: str) -> str:
+    """Return the canonical form of a peer URL."""
     return str(parse_peer_url(url))

@@ -1,21 +1,19 @@
-"""Send messages to one peer, over a connection that is made again whenever it ends.
+"""Send messages to one peer, reconnecting whenever the connection is lost.
 
 States of a link::
 
-    away ──dial──▶ trying ──Welcome──▶ connected
-     ▲                │                    │
-     └────────the connection fails─────────┘
+    disconnected ──dial──▶ connecting ──HelloAccepted──▶ connected
+         ▲                     │                             │
+         └────────────────the connection fails───────────────┘
 
-Messages are queued in the states *trying* and *connected*. The size of the queue is limited. In the state
-*away*, the link waits before it dials again (a back-off), and messages are dropped. They would be outdated
-when the peer returns, and Raft then sends new ones. This connection only carries messages to the peer.
-Messages from the peer arrive on another connection, which the peer makes.
+Messages go into a bounded queue while the link is *connecting* or *connected*. While it is *disconnected*,
+the link backs off and drops messages: they would be stale when the peer returns, and Raft sends new ones. A
+link carries messages in one direction only; the peer dials its own connection for replies.
 
-**Detecting that a peer's process is gone.** The end of a connection proves little, because the network may
-have cut it. But if the process has ended, its machine refuses new connections at once, because the port is
-closed. So when a connection ends, we first dial the peer again without the usual back-off. If all its
-addresses refuse, the process is gone, and an election need not wait for a timeout. Any other result proves
-nothing.
+**Detecting that a peer's process has exited.** A closed connection proves little, because the network may
+have dropped it. But once the process has exited, its host refuses new connections immediately. So after
+losing a connection, the link redials without backoff. If all of the peer's addresses refuse, the process is
+gone, and an election need not wait for a timeout. Any other result is inconclusive.
 """
 
 from __future__ import annotations
@@ -29,7 +27,13 @@ from random import Random
 
 from oarlock.errors import WireError
 from oarlock.transport.addresses import Address
-from oarlock.transport.dialing import SOCKET_BUFFER_BYTES, OutboundConnection, Refused, dial, explained
+from oarlock.transport.dialing import (
+    SOCKET_BUFFER_BYTES,
+    HandshakeRejected,
+    OutboundConnection,
+    dial,
+    explained,
+)
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.status import PeerStatus
 from oarlock.wire.handshake import HelloRejected, RejectionCode
@@ -38,32 +42,31 @@ _log = logging.getLogger(__name__)
 
 BACKOFF_SECONDS_MIN = 0.05
 BACKOFF_SECONDS_MAX = 1.0
-"""A returning peer is found within this time at the latest, or at once if it dials us first."""
+"""Upper bound on the time to find a restarted peer. A peer that dials us is found immediately."""
 PROBES_MAX = 5
-"""How often we dial again at once after a connection ended. One probe is not enough: an ending process closes
-its sockets one by one, so its machine may still accept the first probe and then cut it."""
+"""Number of immediate redials after a lost connection. One is not enough: an exiting process closes its
+sockets one by one, so its host may accept the first probe and then reset it."""
 PROBE_SECONDS_MIN = 0.002
 CLOSING_SECONDS_MAX = 0.5
-"""How long the last messages may take to be sent when we close."""
+"""Timeout for flushing the last messages on close."""
 
 
 class Link:
-    """The connection to one peer: made again whenever it ends, with a queue of messages to send.
+    """The outbound connection to one peer, with automatic reconnection and a send queue.
 
     Args:
         peer: the peer's ID.
-        introductions: makes the handshake of each connection, and reviews the peer's answers.
+        introductions: builds the `Hello` of each connection, and reviews the peer's reply.
         own_urls: returns the URLs at which the peer can reach this member.
         queue_bytes_max: limit of the queue in bytes. An empty queue accepts a single frame of any size.
-        silence_max: seconds after which a connection is replaced if the peer's machine does not answer.
-        on_lost: called when the peer's process turns out to have ended.
-        on_removed: called when the peer refuses this member because it was removed from the cluster.
-        on_connection: called with True and "" when a connection was made, and with False and the reason when
-            it was lost.
+        silence_max: seconds after which a connection is replaced if the peer's host does not respond.
+        on_lost: called when the peer's process is found to have exited.
+        on_removed: called when the peer rejects this member as removed from the cluster.
+        on_connection: called with True and "" on connect, and with False and the reason on disconnect.
         on_round_trip: called every few seconds with the round-trip time in seconds.
 
     Attributes:
-        name: the peer's name for the log, or its ID as long as no name is known.
+        name: the peer's name in log messages, or its ID until the name is known.
     """
 
     def __init__(
@@ -82,7 +85,7 @@ class Link:
         on_round_trip: Callable[[float], None],
     ) -> None:
         self._peer = peer
-        self._introductions = introductions
+        self._handshaker = introductions
         self._own_urls = own_urls
         self.name = f"{peer:x}"
         self._ssl_client = ssl_client
@@ -102,14 +105,14 @@ class Link:
         self._on_connection = on_connection
         self._on_round_trip = on_round_trip
         self._present = False
-        """We were connected, in either direction, and do not know yet whether the peer's process is gone."""
+        """Whether the peer has been connected, in either direction, and is not yet known to have exited."""
         self._probes = 0
-        """How many more times to dial at once, to find out whether the peer's process is gone."""
+        """Remaining immediate redials that probe whether the peer's process has exited."""
         self._short_lived = 0
         """Number of consecutive connections that ended right after they were made."""
         self._connection: OutboundConnection | None = None
         self._connected_at = 0.0
-        self._trying = False
+        self._connecting = False
         self._task: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
         self._loop = asyncio.get_running_loop()
@@ -117,7 +120,7 @@ class Link:
     @property
     def accepts(self) -> bool:
         """Whether messages can be queued. If not, the caller drops them without encoding them."""
-        return self._connection is not None or self._trying
+        return self._connection is not None or self._connecting
 
     @property
     def status(self) -> PeerStatus:
@@ -130,11 +133,11 @@ class Link:
             self._loop.time() - self._connected_at if self._connection is not None else 0.0,
             sent_bytes=self._sent_bytes,
             unlogged_renewals=self._connection is not None
-            and self._connection.welcomed.result().unlogged_renewals,
+            and self._connection.accepted.result().unlogged_renewals,
         )
 
     def set_addresses(self, addresses: tuple[Address, ...]) -> None:
-        """Set where the peer is now. A connection to another address is closed and replaced."""
+        """Update the peer's addresses. A connection to any other address is closed and replaced."""
         if addresses == self._addresses:
             return
         self._addresses = addresses
@@ -145,15 +148,15 @@ class Link:
             self._probes = 0
             self._disconnected("its address changed")
         if self._task is None and addresses:
-            # Queue at once, because the messages of a new member's first election matter.
-            self._trying = True
+            # Queue immediately, because the messages of a new member's first election matter.
+            self._connecting = True
             self._task = self._loop.create_task(self._run(), name=f"oarlock-peer-{self._peer:x}")
 
     def dropped(self, messages: int) -> None:
         self._dropped += messages
 
     def send(self, frame: bytes, messages: int) -> None:
-        """Send a frame, or queue it if the socket takes no more; drop it if the queue is full."""
+        """Send a frame, or queue it if the write buffer is full; drop it if the queue is full."""
         if self._queued_bytes + len(frame) > self._queue_bytes_max and self._queue:
             self._dropped += messages
             return
@@ -162,12 +165,12 @@ class Link:
         self._flush()
 
     def heard_from(self) -> None:
-        """Handle a connection from the peer to us: if the link is away, dial again at once."""
+        """Handle an inbound connection from the peer: if the link is backing off, redial immediately."""
         self._present = True
         self._wake.set()
 
     def inbound_lost(self) -> None:
-        """Handle the end of the peer's connection to us. If its process is gone, ours will end too."""
+        """Handle the loss of the peer's inbound connection. An open outbound one will fail by itself."""
         if self._connection is None:
             self._probe()
 
@@ -177,7 +180,7 @@ class Link:
             self._wake.set()
 
     async def close(self) -> None:
-        """Send what is queued, as far as the socket accepts it, and close."""
+        """Flush as much of the queue as the socket accepts, and close."""
         task, self._task = self._task, None
         connection = self._connection
         self._flush()
@@ -208,9 +211,9 @@ class Link:
             connection.write(frames[0] if len(frames) == 1 else b"".join(frames))
 
     def _disconnected(self, why: str) -> None:
-        """Change the state from connected or trying to away."""
+        """Enter the disconnected state, and drop the queue."""
         self._connection = None
-        self._trying = False
+        self._connecting = False
         self._last_error = why
         self._dropped += sum(messages for _, messages in self._queue)
         self._queue.clear()
@@ -221,13 +224,13 @@ class Link:
         backoff = BACKOFF_SECONDS_MIN
         attempt = 0
         refusals = 0
-        """Number of consecutive addresses whose machine refused a connection."""
+        """Number of consecutive addresses that refused a connection."""
         while True:
             self._address = self._addresses[attempt % len(self._addresses)]
             connection: OutboundConnection | None = None
             self._wake.clear()
             try:
-                self._trying = True
+                self._connecting = True
                 connection = await self._dial(self._address)
                 self._connected(connection)
                 backoff, refusals = BACKOFF_SECONDS_MIN, 0
@@ -237,14 +240,14 @@ class Link:
                 short = self._loop.time() - self._connected_at < BACKOFF_SECONDS_MIN
                 self._short_lived = self._short_lived + 1 if short else 0
                 if self._short_lived <= PROBES_MAX:
-                    self._probe()  # not if the peer keeps welcoming us only to cut the connection
-            except (Refused, OSError, WireError) as error:
+                    self._probe()  # unless the peer keeps accepting and then dropping us
+            except (HandshakeRejected, OSError, WireError) as error:
                 why = explained(error, self._address)
                 attempt += 1
                 refusals = refusals + 1 if isinstance(error, ConnectionRefusedError) else 0
                 self._failed(error, why, refusals)
                 if isinstance(error, TimeoutError):
-                    backoff = BACKOFF_SECONDS_MIN  # the attempt itself was a long pause
+                    backoff = BACKOFF_SECONDS_MIN  # the timeout has already served as a backoff
             finally:
                 if connection is not None:
                     connection.close()
@@ -256,31 +259,33 @@ class Link:
                 backoff = min(backoff * 2, BACKOFF_SECONDS_MAX)
 
     async def _dial(self, address: Address) -> OutboundConnection:
-        """Connect to the peer. Raises `Refused` if it refuses us, or if the guard refuses its answer."""
-        guard = self._introductions.guard
+        """Connect to the peer. Raises `HandshakeRejected` if either side rejects the other."""
+        guard = self._handshaker.guard
         try:
             connection = await dial(
                 address,
                 self._ssl_client,
-                self._introductions.hello(self._peer, self._own_urls()),
+                self._handshaker.hello(self._peer, self._own_urls()),
                 self._silence_max,
                 on_writable=self._flush,
                 on_round_trip=self._on_round_trip,
             )
-        except Refused as refused:
+        except HandshakeRejected as refused:
             answer = guard.review(self._peer, refused.refusal)
-            raise Refused(answer if isinstance(answer, HelloRejected) else refused.refusal) from None
-        answer = guard.review(self._peer, connection.welcomed.result())
+            raise HandshakeRejected(
+                answer if isinstance(answer, HelloRejected) else refused.refusal
+            ) from None
+        answer = guard.review(self._peer, connection.accepted.result())
         if isinstance(answer, HelloRejected):
             connection.abort()
-            raise Refused(answer)
+            raise HandshakeRejected(answer)
         return connection
 
     def _failed(self, error: Exception, why: str, refusals: int) -> None:
-        """Handle a failed attempt to connect. `refusals` counts the addresses in a row that were refused."""
-        if not isinstance(error, Refused) and self._address == self._addresses[-1]:
-            self._introductions.guard.unreachable(self._peer)  # not before all addresses were tried
-        if why != self._last_error and isinstance(error, Refused):
+        """Handle a failed dial. `refusals` counts consecutive addresses that refused the connection."""
+        if not isinstance(error, HandshakeRejected) and self._address == self._addresses[-1]:
+            self._handshaker.guard.unreachable(self._peer)  # only after all addresses were tried
+        if why != self._last_error and isinstance(error, HandshakeRejected):
             _log.warning("peer %s at %s refuses us: %s", self.name, self._address, why)
             if error.refusal.code == RejectionCode.REMOVED:
                 self._on_removed()
@@ -294,14 +299,14 @@ class Link:
             _log.info("peer %s: its process is gone", self.name)
             self._on_lost()
         elif refusals:
-            pass  # dial the next address at once
-        elif isinstance(error, (Refused, TimeoutError)):
-            self._probes = 0  # either a process answered, or nothing answers at all
+            pass  # dial the next address immediately
+        elif isinstance(error, (HandshakeRejected, TimeoutError)):
+            self._probes = 0  # either the process is alive, or its host is unreachable
         else:
-            self._probes -= 1  # the connection was accepted and then cut: probe again
+            self._probes -= 1  # the connection was accepted and then reset: probe again
 
     async def _back_off(self, seconds: float) -> None:
-        """Wait for 50 to 100 % of the time, so that members do not dial in step; less if woken."""
+        """Sleep for 50 to 100 % of `seconds`, so that members do not dial in lockstep, or until woken."""
         try:
             async with asyncio.timeout(seconds * (0.5 + self._random.random() / 2)):
                 await self._wake.wait()
@@ -313,7 +318,7 @@ class Link:
         self._connected_at = self._loop.time()
         self._present = True
         self._probes = 0
-        self._trying = False
+        self._connecting = False
         self._last_error = ""
         _log.info("peer %s at %s: connected", self.name, self._address)
         self._on_connection(True, "")

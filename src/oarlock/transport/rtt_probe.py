@@ -1,7 +1,7 @@
 """Measure the round-trip time to a peer, for metrics.
 
-Every few seconds, a member sends a small frame, an *echo*, which the peer sends back. The echo waits for
-earlier messages and for the peer's event loop, but never for a disk.
+Every few seconds, a member sends a small *echo* frame, which the peer sends back. The measurement includes
+queueing behind earlier messages and the peer's event loop delay, but never disk latency.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from oarlock.host.clock import monotonic
 from oarlock.wire.framing import FrameKind, encode_frame
 
 ECHO_SECONDS = 5.0
-"""From an answer to the next echo: sixty echoes in the five minutes that alerts usually cover."""
+"""Interval between a reply and the next echo: sixty samples in a typical five-minute alert window."""
 ECHO = encode_frame(FrameKind.ECHO, 0, b"")
 
 
@@ -31,19 +31,19 @@ class RttProbe:
         self._on_round_trip = on_round_trip
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._ask()
+        self._send_echo()
 
-    def _ask(self) -> None:
+    def _send_echo(self) -> None:
         self._timer = None
-        self._asked_at = monotonic()  # the loop's time may date from the start of this iteration
+        self._sent_at = monotonic()  # the loop's time may date from the start of this iteration
         self._write(ECHO)
 
     def answered(self) -> None:
         """Handle an echo that the peer sent back. Raises `WireError` if none was sent."""
         if self._timer is not None:
             raise WireError("the peer returned an echo that was not sent")
-        self._on_round_trip(monotonic() - self._asked_at)
-        self._timer = self._loop.call_later(ECHO_SECONDS, self._ask)
+        self._on_round_trip(monotonic() - self._sent_at)
+        self._timer = self._loop.call_later(ECHO_SECONDS, self._send_echo)
 
     def stop(self) -> None:
         """Stop, because the connection is gone or about to be closed."""

@@ -1,10 +1,10 @@
 """Transfer snapshots between members. The receiver opens a separate connection for each snapshot.
 
-Heartbeats use another connection, so they never wait for a snapshot. The slower end sets the speed: if the
-receiver cannot store the data as fast as it arrives, it stops reading from the connection, and the sender
-then stops reading its disk. So neither end ever holds more than a few chunks in memory.
+Heartbeats use another connection, so they never queue behind a snapshot. TCP backpressure paces the transfer:
+if the receiver cannot store the data fast enough, it stops reading the socket, and the sender stops reading
+its disk. Neither end holds more than a few chunks in memory.
 
-An interrupted transfer can be resumed: the receiver's next request (`Fetch`) names the byte at which to
+An interrupted transfer can be resumed: the receiver's next request (`Fetch`) gives the offset at which to
 continue. Every chunk is a frame with a checksum, and the last frame holds the total size.
 """
 
@@ -34,17 +34,17 @@ from oarlock.wire.handshake import (
 _log = logging.getLogger("oarlock.transport.bulk")
 
 CHUNK_BYTES = 256 << 10
-"""Bytes that are read from the disk and sent at once."""
+"""Bytes that are read from the disk and sent at a time."""
 CHUNK_BYTES_MAX = 1 << 20
-"""Largest chunk that is accepted: later versions may send larger chunks than this one."""
+"""Largest chunk that is accepted: later versions may send larger chunks ."""
 BUFFER_BYTES = 2 * CHUNK_BYTES
-"""Bytes that may wait in the event loop's buffer for the network."""
+"""High-water mark of the write buffer."""
 TRANSFERS_MAX = 4
-"""Snapshots that a member sends at once. More would only slow each other down, and each may block a thread
-while its disk hangs."""
+"""Maximum concurrent outbound transfers. More would only slow each other down, and each may block a thread
+while the disk hangs."""
 CONNECT_SECONDS_MAX = 5.0
 IDLE_SECONDS_MAX = 30.0
-"""A transfer is aborted after this many seconds without a byte. Even a slow disk is faster than that."""
+"""A transfer is aborted after this many seconds without progress. Even a slow disk is faster than that."""
 
 
 class SnapshotReader(Protocol):
@@ -58,7 +58,7 @@ class SnapshotReader(Protocol):
 
 
 async def read_chunks(reader: SnapshotReader, offset: int) -> AsyncGenerator[bytes, None]:
-    """Yield the bytes from `offset` on, read in a worker thread. No read is still running when this ends.
+    """Yield the bytes from `offset` on, read in a worker thread. No read outlives the generator.
 
     Raises:
         StorageError: the disk failed, or the file is shorter than its size says.
@@ -144,7 +144,7 @@ async def fetch(
 ) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of a snapshot from `request.offset` on, for `TcpTransport.fetch_snapshot`.
 
-    `opened` gets the connection, so that the caller can abort it: the generator then raises.
+    `opened` receives the connection, so that the caller can abort it, which makes the generator raise.
     """
     try:
         async with asyncio.timeout(CONNECT_SECONDS_MAX):
@@ -173,14 +173,14 @@ async def fetch(
 
 
 class _SnapshotParser:
-    """Parses the answer to a request for a snapshot: a handshake, chunks of the snapshot, and its end."""
+    """Parses the response to a `Fetch`: a handshake reply, the snapshot's chunks, and an end frame."""
 
     def __init__(self, request: Fetch) -> None:
         self.complete = False
         self._group = request.group
         self._received = request.offset
         self._frames = FrameReader(CHUNK_BYTES_MAX)
-        self._welcomed = False
+        self._accepted = False
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the chunks that `data` completes."""
@@ -188,7 +188,7 @@ class _SnapshotParser:
         for frame in self._frames.feed(data):
             if self.complete:
                 raise WireError("the peer sent more than the snapshot")
-            if not self._welcomed:
+            if not self._accepted:
                 self._answer(frame)
             elif chunk := self._chunk(frame):
                 chunks.append(chunk)
@@ -200,10 +200,10 @@ class _SnapshotParser:
             reason = answer.reason[:REASON_CHARACTERS_MAX]
             if answer.code == RejectionCode.UNAVAILABLE:
                 raise SnapshotUnavailable(reason)
-            raise ConnectionError(f"the peer sends no snapshot: {reason}")
+            raise ConnectionError(f"the peer rejected the snapshot request: {reason}")
         if not isinstance(answer, HelloAccepted) or answer.version > PROTOCOL_VERSION:
-            raise WireError("the peer did not answer like a member that was asked for a snapshot")
-        self._welcomed = True
+            raise WireError("unexpected reply to a snapshot request")
+        self._accepted = True
 
     def _chunk(self, frame: Frame) -> bytes:
         if frame.group != self._group:

@@ -1,8 +1,8 @@
 """Implement `Transport` over TCP, with or without TLS.
 
-Every member listens, and dials every other member: A's messages to B travel on the connection that A made.
-`outbound` sends messages to one peer on a connection that `dialing` makes, `inbound` handles all accepted
-connections, and `bulk` transfers snapshots.
+Every member listens, and dials every other member: A's messages to B travel on the connection that A dialed.
+`outbound` sends messages to one peer on a connection from `dialing`, `inbound` handles all accepted
+connections, and `snapshot_transfer` transfers snapshots.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from oarlock.raft.messages import Message
 from oarlock.raft.types import Member, NodeId
 from oarlock.tls import Acceptor, stop_listening
 from oarlock.transport.addresses import Address, format_host, parse_peer_url
+from oarlock.transport.base import BaseTransport
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX
-from oarlock.transport.groups import Groups
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.inbound import Inbound
 from oarlock.transport.joining import STARTING
 from oarlock.transport.outbound import Link
-from oarlock.transport.snapshot_transfer import SnapshotReader, fetch
+from oarlock.transport.snapshot_transfer import fetch
 from oarlock.transport.status import PeerStatus
 from oarlock.wire.framing import (
     FRAME_BYTES_MAX,
@@ -46,12 +46,12 @@ from oarlock.wire.handshake import (
 from oarlock.wire.messages import encode_messages
 
 QUEUE_BYTES_MAX = 64 << 20
-"""Limit of each peer's queue: the memory that a slow peer can cost us. One frame of maximum size must fit."""
-CALLER_URLS_MAX = 8
-"""How many of its URLs are used for a caller that is not a known member: it may be anybody."""
+"""Limit of each peer's queue, and so of the memory that a slow peer can cost. The largest frame must fit."""
+PEER_URLS_MAX = 8
+"""Maximum number of URLs accepted from a peer that is not a known member, and so is untrusted."""
 
 
-class TcpTransport:
+class TcpTransport(BaseTransport):
     """Exchanges messages and snapshots with other members over TCP.
 
     Implements `oarlock.runtime.ports.Transport`.
@@ -65,9 +65,9 @@ class TcpTransport:
         listen_plain: hosts and ports that accept plain TCP even with `ssl_server`, while a cluster migrates
             to TLS.
         ssl_client: TLS context for connections to peers with https URLs.
-        random: source of the random pauses between attempts to connect.
-        queue_bytes_max: limit in bytes for the messages that wait to be sent to one peer.
-        silence_max: seconds after which a connection is replaced if the peer's machine acknowledges nothing.
+        random: source of jitter for the reconnection backoff.
+        queue_bytes_max: limit in bytes for each peer's send queue.
+        silence_max: seconds after which a connection is replaced if the peer's host acknowledges nothing.
         on_round_trip: called for each peer every few seconds, with its ID and its round-trip time in seconds.
     """
 
@@ -85,6 +85,7 @@ class TcpTransport:
         silence_max: float = 1.0,
         on_round_trip: Callable[[NodeId, float], None] = lambda _peer, _seconds: None,
     ) -> None:
+        super().__init__()
         self._cluster_id = cluster_id
         self._node_id = node_id
         self._listen = [(*place, ssl_server) for place in listen] + [(*place, None) for place in listen_plain]
@@ -93,16 +94,11 @@ class TcpTransport:
         self._queue_bytes_max = queue_bytes_max
         self._silence_max = silence_max
         self._on_round_trip = on_round_trip
-        self.connection_observers: list[Callable[[NodeId, bool, str], None]] = []
-        """Called when a connection to a peer was made or lost, in the latter case with the reason."""
-        self._groups = Groups()
-        self._members: dict[int, dict[NodeId, tuple[Address, ...]]] = {}
-        """Addresses of the members of each group."""
         self._own_urls: tuple[str, ...] = ()
-        """The URLs of this member, which it tells the peers that it dials."""
-        self._callers: dict[NodeId, tuple[Address, ...]] = {}
-        """Peers that are connected to us, with the addresses that they give. We answer them even if we do not
-        know them as members or they have moved, so that a member that was away for long can catch up."""
+        """This member's peer URLs, announced in each `Hello`."""
+        self._inbound_peers: dict[NodeId, tuple[Address, ...]] = {}
+        """Inbound peers and the addresses that they announced. We reply to them even if they are unknown or
+        have moved, so that a member that was down for a long time can catch up."""
         self._links: dict[NodeId, Link] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
         """Tasks that close links that are no longer needed."""
@@ -146,42 +142,28 @@ class TcpTransport:
             return status
         return status._replace(snapshot_sent=sending.sent, snapshot_size=sending.size)
 
-    def register(
-        self,
-        group: int,
-        on_messages: Callable[[list[Message]], None],
-        *,
-        on_lost: Callable[[NodeId], None] | None = None,
-        on_removed: Callable[[NodeId], None] | None = None,
-    ) -> None:
-        """Register a group: see `oarlock.runtime.ports.Transport`.
-
-        The event loop makes each callback, never one of our own methods. `oarlock.transport.outbound`
-        explains how the end of a peer's process is detected.
-        """
-        self._groups.register(group, on_messages, on_lost, on_removed)
-
     def unregister(self, group: int) -> None:
-        self._groups.unregister(group)
-        if self._members.pop(group, None) is not None:
+        known = group in self._members
+        super().unregister(group)
+        if known:
             self._update_links()
 
     def answer_joins(self, answer: Callable[[Join], JoinResponse | HelloRejected]) -> None:
-        """Answer servers that want to join with `answer`: see `oarlock.transport.joining`."""
+        """Set the handler for join requests: see `oarlock.transport.joining`."""
         self._answer_joins = answer
 
     def ask_founders(self, incarnation: int) -> None:
-        """Send our incarnation on each connection that we make from now on; 0 ends that."""
+        """Announce this incarnation in every `Hello` from now on; 0 stops announcing it."""
         self.introductions.incarnation = incarnation
 
     def disconnect(self, peer: NodeId) -> None:
-        """Close a peer's connections to us, so that it has to introduce itself again."""
+        """Close a peer's inbound connections, which forces a new handshake."""
         self._inbound.drop(peer)
 
     def set_members(self, group: int, members: Iterable[Member]) -> None:
         """Set the members of a group. Connections to other peers are closed, unless they are connected to us.
 
-        If our own entry is among the members and has URLs, they are what we tell the peers we dial.
+        If this member is listed with URLs, they are announced to the peers that it dials.
 
         Raises:
             UsageError: a peer URL is invalid, or is https without certificates. Nothing was changed.
@@ -202,13 +184,9 @@ class TcpTransport:
         self._drop_removed()
 
     def set_removed(self, group: int, removed: Iterable[NodeId]) -> None:
-        """Refuse these members from now on, unless another group still has them."""
-        self._groups.set_removed(group, removed)
+        """Reject these members from now on, unless another group still has them."""
+        super().set_removed(group, removed)
         self._drop_removed()
-
-    def serve_snapshots(self, group: int, open_snapshot: Callable[[int], SnapshotReader | None]) -> None:
-        """Serve snapshots to other members, at most `bulk.TRANSFERS_MAX` at once; the others retry."""
-        self._groups.serve_snapshots(group, open_snapshot)
 
     async def fetch_snapshot(
         self, group: int, source: NodeId, index: int, offset: int
@@ -240,7 +218,7 @@ class TcpTransport:
             writer.transport.abort()
 
     def send(self, group: int, messages: Iterable[Message]) -> None:
-        """Send each message to its receiver; drop it if the receiver is unknown, away or too slow."""
+        """Send each message to its receiver; drop it if the receiver is unknown, disconnected or too slow."""
         by_peer: dict[NodeId, list[Message]] = {}
         for message in messages:
             by_peer.setdefault(message.to, []).append(message)
@@ -248,7 +226,7 @@ class TcpTransport:
             return
         for node_id, batch in by_peer.items():
             link = self._links.get(node_id)
-            if link is None or (node_id not in known and node_id not in self._callers):
+            if link is None or (node_id not in known and node_id not in self._inbound_peers):
                 continue
             if link.accepts:
                 self._send(link, group, batch)
@@ -269,8 +247,7 @@ class TcpTransport:
         """Listen, and start to dial the peers.
 
         Raises:
-            UsageError: it is not possible to listen on an address: in use, not of this machine, or not
-                allowed.
+            UsageError: a listen address is in use, not local, or not permitted.
         """
         loop = asyncio.get_running_loop()
         for host, port, context in self._listen:
@@ -297,7 +274,7 @@ class TcpTransport:
             return
         self._closed = True
         self._running = False
-        self._groups.clear()
+        self._unregister_all()
         self._update_links()
         for writer in self._fetches:
             writer.transport.abort()
@@ -306,39 +283,36 @@ class TcpTransport:
         await asyncio.gather(*(writer.wait_closed() for writer in self._fetches), return_exceptions=True)
         await self._stop_listening()
 
-    # The following methods are called by our connections: see `oarlock.transport.inbound.Owner`.
+    # ---- Called by inbound connections: see `oarlock.transport.inbound.InboundHandler`
 
     def was_removed(self, sender: NodeId) -> bool:
         """Return whether a group has removed the sender and no group has it as a member."""
-        return sender in self._groups.removed_anywhere and not any(
+        return any(sender in removed for removed in self._removed.values()) and not any(
             sender in members for members in self._members.values()
         )
 
     def heard_from(self, sender: NodeId, urls: tuple[str, ...]) -> None:
         """Handle a connection from a peer: the peer is up, so it can be dialed."""
         try:
-            addresses = tuple(map(self._parse, urls[:CALLER_URLS_MAX]))
+            addresses = tuple(map(self._parse, urls[:PEER_URLS_MAX]))
         except UsageError:
-            addresses = ()  # unusable for us, so treated like none
+            addresses = ()  # treat unusable URLs as none
         if addresses:
-            self._callers[sender] = addresses
+            self._inbound_peers[sender] = addresses
             self._update_links()
         link = self._links.get(sender)
         if link is not None:
             link.heard_from()
 
     def lost(self, sender: NodeId, by_us: bool) -> None:
-        """Handle the end of a peer's connection to us."""
-        if self._callers.pop(sender, None) is not None:
+        """Handle the loss of a peer's inbound connection."""
+        if self._inbound_peers.pop(sender, None) is not None:
             self._update_links()
         link = self._links.get(sender)
         if link is None:
             self._inbound.forget(sender)
         elif not by_us:
             link.inbound_lost()
-
-    def open_snapshot(self, group: int, index: int) -> SnapshotReader | None:
-        return self._groups.open_snapshot(group, index)
 
     def answer_join(self, join: Join) -> JoinResponse | HelloRejected:
         return self._answer_joins(join)
@@ -353,22 +327,21 @@ class TcpTransport:
         return any(not addresses.isdisjoint(member) for member in known)
 
     def deliver(self, group: int, messages: list[Message]) -> None:
-        """Pass on messages from one peer, which have been validated."""
-        if messages and not self._groups.has_removed(group, messages[0].sender):
+        """Deliver validated messages from one peer."""
+        if messages and not self._has_removed(group, messages[0].sender):
             self.introductions.guard.observe(group, messages)
-            self._groups.deliver(group, messages)
+            self._dispatch(group, messages)
 
     def _drop_removed(self) -> None:
-        for node_id in self._groups.removed_anywhere:
+        for node_id in sorted(frozenset[NodeId]().union(*self._removed.values())):
             if self.was_removed(node_id):
                 self._inbound.drop(node_id)
-                if self._callers.pop(node_id, None) is not None:
+                if self._inbound_peers.pop(node_id, None) is not None:
                     self._update_links()
 
-    def _for_groups_of(self, peer: NodeId, tell: Callable[[int, NodeId], None]) -> None:
-        for group, members in self._members.items():
-            if peer in members:
-                tell(group, peer)
+    def _rejected_as_removed(self, peer: NodeId) -> None:
+        for group in self._groups_of(peer):
+            self._notify_removed(group, peer)
 
     def _connection_changed(self, peer: NodeId, connected: bool, problem: str) -> None:
         for observer in self.connection_observers:
@@ -383,15 +356,18 @@ class TcpTransport:
     def _addresses(
         self, node_id: NodeId, members: Mapping[NodeId, tuple[Address, ...]]
     ) -> tuple[Address, ...]:
-        """Return a peer's addresses in `members`, then those that it gave us, because it may have moved."""
+        """Return a peer's configured addresses, then those that it announced, in case it has moved."""
         known = members.get(node_id, ())
-        return (*known, *(address for address in self._callers.get(node_id, ()) if address not in known))
+        return (
+            *known,
+            *(address for address in self._inbound_peers.get(node_id, ()) if address not in known),
+        )
 
     def _update_links(self) -> None:
         """Open and close links so that they match what the groups need."""
         wanted: dict[NodeId, tuple[Address, ...]] = {}
         if self._running:
-            wanted.update(self._callers)
+            wanted.update(self._inbound_peers)
             for members in self._members.values():
                 wanted.update({node_id: self._addresses(node_id, members) for node_id in members})
         for node_id in [node_id for node_id in self._links if node_id not in wanted]:
@@ -409,8 +385,8 @@ class TcpTransport:
                     self._random,
                     self._queue_bytes_max,
                     self._silence_max,
-                    on_lost=partial(self._for_groups_of, node_id, self._groups.lost),
-                    on_removed=partial(self._for_groups_of, node_id, self._groups.removed),
+                    on_lost=partial(self.peer_stopped, node_id),
+                    on_removed=partial(self._rejected_as_removed, node_id),
                     on_connection=partial(self._connection_changed, node_id),
                     on_round_trip=partial(self._on_round_trip, node_id),
                 )
@@ -432,7 +408,7 @@ def _refusal(why: str) -> bytes:
 
 
 def listen_problem(error: OSError) -> str:
-    """Return only the reason of an error, because asyncio's own text repeats the address."""
+    """Describe a bind error without asyncio's text, which repeats the address."""
     if error.errno == errno.EADDRINUSE:
         return "the port is in use by another process"
     return os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)

@@ -279,7 +279,7 @@ async def test_peer_that_does_not_read_is_disconnected_and_costs_only_a_few_chun
 
 
 async def test_hanging_disk_does_not_delay_the_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inbound, "ENDING_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(inbound, "CLOSE_SECONDS_MAX", 0.05)
     hanging, released = threading.Event(), threading.Event()
 
     class Hanging(FakeSnapshotReader):

@@ -1,0 +1,85 @@
+"""The part of a transport that is independent of the network: Raft groups and their callbacks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from oarlock.raft.messages import Message
+from oarlock.raft.types import NodeId
+from oarlock.transport.addresses import Address
+from oarlock.transport.snapshot_transfer import SnapshotReader
+
+OpenSnapshot = Callable[[int], SnapshotReader | None]
+
+
+class _Callbacks(NamedTuple):
+    on_messages: Callable[[list[Message]], None]
+    on_lost: Callable[[NodeId], None] | None
+    on_removed: Callable[[NodeId], None] | None
+
+
+class BaseTransport:
+    """Tracks the Raft groups that share a transport, and dispatches its events to them."""
+
+    def __init__(self) -> None:
+        self.connection_observers: list[Callable[[NodeId, bool, str], None]] = []
+        """Called with the peer, whether it is connected, and the reason for a disconnect."""
+        self._members: dict[int, dict[NodeId, tuple[Address, ...]]] = {}
+        """The other members of each group, with their addresses if the transport uses any."""
+        self._callbacks: dict[int, _Callbacks] = {}
+        self._removed: dict[int, frozenset[NodeId]] = {}
+        self._snapshots: dict[int, OpenSnapshot] = {}
+
+    def register(
+        self,
+        group: int,
+        on_messages: Callable[[list[Message]], None],
+        *,
+        on_lost: Callable[[NodeId], None] | None = None,
+        on_removed: Callable[[NodeId], None] | None = None,
+    ) -> None:
+        """Register a group. Its callbacks run from the event loop, never from within a transport method."""
+        self._callbacks[group] = _Callbacks(on_messages, on_lost, on_removed)
+
+    def unregister(self, group: int) -> None:
+        for table in (self._members, self._callbacks, self._removed, self._snapshots):
+            table.pop(group, None)
+
+    def set_removed(self, group: int, removed: Iterable[NodeId]) -> None:
+        self._removed[group] = frozenset(removed)
+
+    def serve_snapshots(self, group: int, open_snapshot: OpenSnapshot) -> None:
+        self._snapshots[group] = open_snapshot
+
+    def open_snapshot(self, group: int, index: int) -> SnapshotReader | None:
+        open_snapshot = self._snapshots.get(group)
+        return None if open_snapshot is None else open_snapshot(index)
+
+    def peer_stopped(self, peer: NodeId) -> None:
+        """Notify a peer's groups, in the next loop iteration, that its process has exited."""
+        for group in self._groups_of(peer):
+            asyncio.get_running_loop().call_soon(self._run_callback, group, "on_lost", peer)
+
+    def _notify_removed(self, group: int, peer: NodeId) -> None:
+        """Notify a group, in the next loop iteration, that a peer rejects this member as removed."""
+        asyncio.get_running_loop().call_soon(self._run_callback, group, "on_removed", peer)
+
+    def _run_callback(self, group: int, name: str, peer: NodeId) -> None:
+        if (callbacks := self._callbacks.get(group)) and (callback := getattr(callbacks, name)):
+            callback(peer)
+
+    def _dispatch(self, group: int, messages: list[Message]) -> None:
+        if callbacks := self._callbacks.get(group):
+            callbacks.on_messages(messages)
+
+    def _groups_of(self, peer: NodeId) -> list[int]:
+        return [group for group, members in self._members.items() if peer in members]
+
+    def _has_removed(self, group: int, node_id: NodeId) -> bool:
+        return node_id in self._removed.get(group, ())
+
+    def _unregister_all(self) -> None:
+        for table in (self._callbacks, self._removed, self._snapshots):
+            table.clear()
