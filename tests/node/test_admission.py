@@ -67,7 +67,7 @@ async def test_a_member_that_joined_later_cannot_refuse_a_founder() -> None:
     ],
 )
 async def test_a_founder_that_has_outlived_the_others_counts_as_lost(monkeypatch, seconds, message, gives_up):
-    monkeypatch.setattr("oarlock.node.admission.OUTLIVED_SECONDS", seconds)
+    monkeypatch.setattr("oarlock.node.admission.GRACE_SECONDS", seconds)
     (one, admission), (joined, _) = await member(1, (1, 2, 3)), await member(9)
     async with closing(one, joined):
         events = await begin_without_data(admission, (1, 2, 3))
@@ -92,7 +92,7 @@ async def test_a_founder_that_has_outlived_the_others_counts_as_lost(monkeypatch
 async def test_a_founder_counts_as_lost_if_its_cluster_looks_for_a_later_member_at_its_address(
     monkeypatch, cluster_id, senders, looked_for, gives_up
 ):
-    monkeypatch.setattr("oarlock.node.admission.OUTLIVED_SECONDS", 0.0)
+    monkeypatch.setattr("oarlock.node.admission.GRACE_SECONDS", 0.0)
     one, admission = await member(1, (1, 2, 3))
     async with closing(one):
         events = await begin_without_data(admission, (1, 2, 3))

@@ -58,7 +58,7 @@ async def test_while_other_members_answer_the_member_starts_as_usual(
     assert "--force-new-cluster has no effect: m2 at http" in caplog.text
     caplog.clear()
     assert await start(tmp_path) == 7, "a restart must not do what the operator no longer expects"
-    assert "the previous start had it, too" in caplog.text
+    assert "also set at the previous start" in caplog.text
     assert "use `oarlock member recover`" in caplog.text
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from oarlock.errors import UsageError
 from oarlock.node import replacement
-from oarlock.node.replacement import JoinHandler, keep_asking
+from oarlock.node.replacement import JoinHandler, retry_join
 from oarlock.raft.membership import after_joint, planned
 from oarlock.raft.types import Change, Configuration, Member
 from oarlock.runtime.replacement import add_replacement, complete_replacement
@@ -41,7 +41,7 @@ class Answering:
 
 async def join_cluster(ask, urls=URLS, lost=False) -> JoinResponse:
     once = partial(ask_to_join, urls, THREE.peer_urls, "n3", successor=99, lost=lost, ask=ask)
-    return await keep_asking(once, print, for_ever=False)
+    return await retry_join(once, print, forever=False)
 
 
 def asking(
@@ -82,7 +82,7 @@ async def test_a_new_learner_gets_the_id_with_which_it_was_added() -> None:
 async def test_a_server_with_the_address_of_a_running_member_does_not_wait_until_that_is_restarted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(replacement, "ASK_SECONDS", 0.1)
+    monkeypatch.setattr(replacement, "RETRY_SECONDS", 0.1)
     voters = Configuration(voters=(1, 2, 3), members=ALL)
     successions = JoinHandler(7, Answering(voters, voters, running=3))
     with pytest.raises(UsageError, match="does another server have the same peer URL"):
@@ -93,7 +93,7 @@ async def test_a_server_with_the_address_of_a_running_member_does_not_wait_until
 async def test_a_lost_learner_does_not_take_its_old_id_from_an_older_release(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(replacement, "REFUSED_SECONDS", 0.05)
+    monkeypatch.setattr(replacement, "REJECTED_SECONDS", 0.05)
 
     async def ask(address: Address, join: Join) -> JoinResponse | HelloRejected:
         return JoinResponse(7, 3, ALL)
@@ -103,7 +103,7 @@ async def test_a_lost_learner_does_not_take_its_old_id_from_an_older_release(
 
 
 async def test_a_single_refusal_after_a_long_wait_is_not_final(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replacement, "REFUSED_SECONDS", 0.05)
+    monkeypatch.setattr(replacement, "REJECTED_SECONDS", 0.05)
     monkeypatch.setattr(replacement, "_PAUSE_SECONDS", 0.01)
     answers = [HelloRejected("wait", RejectionCode.LATER)] * 20 + [
         HelloRejected("it does not know this server yet")

@@ -115,7 +115,7 @@ async def test_a_member_with_a_wrong_state_stays_out_of_service(tmp_path, monkey
     recovering = asyncio.create_task(node.recover(Suspected(Suspicion("it differs", cause=Cause.DIVERGED))))
 
     async def has_asked() -> None:
-        assert "keeps asking" in node.status().waiting or recovering.done()
+        assert "keeps retrying" in node.status().waiting or recovering.done()
 
     await comes_true(has_asked)
     node.stop()

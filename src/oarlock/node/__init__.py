@@ -4,13 +4,13 @@ The server, the library and the simulator all start their members with `Node`. R
 
 - `rules` has the states and all decisions, as pure functions. `bootstrap` and `high_water_marks` are pure,
   too.
-- `node` takes a member from state to state, `instance` puts its parts together, and `ports` says what
+- `node` drives the state transitions, `instance` assembles a member's components, and `ports` defines what
   they need.
-- `admission` takes part in each handshake, and `history` keeps what it compares there.
-- `suspicion` stores why data must not be used, `replacement` gets the member a new ID, and `quarantine`
-  keeps the earlier data.
+- `admission` hooks into each handshake, and `history` tracks the history that handshakes compare.
+- `suspicion` records why data must not be used, `replacement` obtains a new member ID, and `quarantine`
+  preserves the old data.
 - `force_new_cluster` and `force_flag` let one member continue after a majority was lost. `replace_request`
-  lets an operator have a member replaced.
+  lets an operator request a member's replacement.
 
 `docs/internals/life-cycle.md` has the state diagram, the guarantee and its limits.
 """

@@ -1,14 +1,14 @@
-"""Finds out whether a member may participate in its cluster, and which peers it accepts.
+"""Decides whether a member may participate in its cluster, and which peers it accepts.
 
-Its peers know whether it has lost data. Questions and answers are part of the handshake, so they need no
-connection of their own. Until this member may participate, its Raft core receives and sends nothing.
+Only its peers can tell whether a member has lost data. The check is part of the handshake, so it needs no
+separate connection. Until the member is admitted, its Raft core neither sends nor receives messages.
 
-- **An initial member without data** may never have had any, or may have lost it. It participates when enough
-  of the others have confirmed that it is new: `oarlock.node.bootstrap` explains the rule. If later members
-  have taken their places, nobody can confirm that, and it counts as lost.
-- **A member with data** may have a stale copy: see `oarlock.node.high_water_marks`. It waits for its peers'
-  answers only while they can be reached, and not longer than an election timeout.
-- **A peer of another history** is refused, and nothing that it says about this member counts: see
+- **An initial member without data** may be new, or may have lost its data. It participates once enough of the
+  others confirm that it is new: `oarlock.node.bootstrap` explains the rule. If they have since been replaced,
+  nobody can confirm that, and the member is treated as having lost its data.
+- **A member with data** may have a stale data directory: see `oarlock.node.high_water_marks`. It waits for
+  replies from its reachable peers, for at most one election timeout.
+- **A peer of another history** is rejected, and its claims about this member are ignored: see
   `oarlock.node.history`.
 
 A member that must not use its data fails with `DataLost`. It can then be replaced.
@@ -40,26 +40,22 @@ from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History,
 
 _log = logging.getLogger("oarlock.node")
 
-PATIENCE_SECONDS = 2.0
-"""When to first log the missing members. The interval then doubles, up to `PATIENCE_SECONDS_MAX`."""
-PATIENCE_SECONDS_MAX = 60.0
-OUTLIVED_SECONDS = 5.0
-"""How long a founder without data still waits for the other founders once a later member has turned up."""
-_SEEKERS_MAX = 16
+WARN_SECONDS = 2.0
+"""Delay before the first warning about missing members. It doubles up to `WARN_SECONDS_MAX`."""
+WARN_SECONDS_MAX = 60.0
+GRACE_SECONDS = 5.0
+"""Grace period in which an empty initial member awaits confirmation after seeing a member added later."""
+_DIALERS_MAX = 16
 _SKIP = (
     "start it with `--unsafe-skip-founding-check` (a server) or `unsafe_skip_founding_check=True` (a Replica)"
 )
 
-_REMEMBERS = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)
-"""Refusals which show that a founding member without data was in the cluster before."""
+_SEEN_BEFORE = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)
+"""Rejection codes that show that an empty initial member was in the cluster before."""
 
 
 class IncarnationRecord(Protocol):
-    """A member's record of the founding members' *incarnations*.
-
-    An incarnation is a random number in a founder's data directory. A founder that has lost its data comes
-    back with another one. `oarlock.storage.Incarnations` implements this interface.
-    """
+    """A member's record of the initial members' *incarnations*: see `oarlock.storage.Incarnations`."""
 
     @property
     def unconfirmed(self) -> int: ...
@@ -91,8 +87,8 @@ def _mark(answer: HelloAccepted | HelloRejected) -> HighWaterMark:
     return HighWaterMark(answer.seen_term, answer.seen_index, answer.seen_entry_term, answer.seen_vote)
 
 
-def _memory(answer: HelloAccepted | HelloRejected) -> tuple[bool, HighWaterMark]:
-    """Return how much an answer says about this member's past, for comparison."""
+def _evidence(answer: HelloAccepted | HelloRejected) -> tuple[bool, HighWaterMark]:
+    """Sort key: how much a reply reveals about this member's past."""
     return isinstance(answer, HelloRejected) and answer.replaced, _mark(answer)
 
 
@@ -109,17 +105,17 @@ def _no_entries(index: int) -> None:
 
 
 class Admission(HandshakePolicy):
-    """Asks a member's peers whether it may participate, and answers them when they ask.
+    """Checks with a member's peers whether it may participate, and answers their checks in turn.
 
     Args:
-        patience: seconds that a member waits for answers before it participates with its data.
+        patience: seconds to wait for replies before participating with the existing data.
         skip: whether to participate without waiting. This is unsafe if this member has lost its data.
         history: this member's history. None: histories are not compared.
 
     Attributes:
-        on_admitted: called when this member begins to participate.
-        admitted: whether it has.
-        fork: why this member has left its cluster, whose leader lacks committed entries; otherwise "".
+        on_admitted: called when this member starts to participate.
+        admitted: whether this member participates.
+        fork: set to the reason if this member has left because its leader lacks committed entries.
     """
 
     def __init__(
@@ -136,29 +132,29 @@ class Admission(HandshakePolicy):
         self.fork = ""
         self._record = record
         self._transport = transport
-        self._patience = patience
+        self._timeout = patience
         self._skip = skip
         self._history = history
         self._marks = HighWaterMarks()
-        self._answers: dict[NodeId, HelloAccepted | HelloRejected | None] = {}
-        """The latest answer of each member that was asked; None if it could not be reached."""
+        self._replies: dict[NodeId, HelloAccepted | HelloRejected | None] = {}
+        """The latest handshake reply of each peer; None if the peer was unreachable."""
         self._early: dict[NodeId, HelloAccepted | HelloRejected] = {}
-        """Each member's answer before `begin` that remembers most. The member may be gone since."""
-        self._early_call: Hello | None = None
-        """The latest introduction before `begin`."""
+        """Each peer's most informative reply from before `begin`. The peer may have exited since."""
+        self._early_hello: Hello | None = None
+        """The latest inbound `Hello` from before `begin`."""
         self._raft: Raft | None = None
         self._configuration: Callable[[], Configuration] = Configuration
         self._position: Callable[[], tuple[int, int]] | None = None
         self._has_leader: Callable[[], bool] = lambda: False
         self._fail: Callable[[BaseException], None] | None = None
-        """Handles the loss of data. None while `begin` waits, which raises the error itself."""
+        """Called on data loss. None until `begin` has finished waiting, which raises the error instead."""
         self._lost: DataLost | None = None
-        self._roll: BootstrapQuorum | None = None
-        self._outlived_at = math.inf
-        """When this member stops expecting that the other initial members will confirm it."""
-        self._seekers: dict[NodeId, tuple[str, ...]] = {}
-        """The peer URLs of the members that look for a member at this one's address."""
-        self._news = asyncio.Event()
+        self._quorum: BootstrapQuorum | None = None
+        self._grace_deadline = math.inf
+        """Deadline for confirmation by the other initial members."""
+        self._dialers: dict[NodeId, tuple[str, ...]] = {}
+        """Peer URLs of the members that have dialed this member's address."""
+        self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         transport.introductions.guard = self
         if history is not None:
@@ -166,7 +162,7 @@ class Admission(HandshakePolicy):
         if record.unconfirmed and not skip:
             transport.ask_founders(record.unconfirmed)
 
-    # ── for the runtime ────────────────────────────────────────────────────────────────────────────
+    # ---- Called by the runtime
 
     async def begin(
         self,
@@ -178,17 +174,17 @@ class Admission(HandshakePolicy):
         has_leader: Callable[[], bool] = lambda: False,
         raft: Raft | None = None,
     ) -> None:
-        """Call `take_part` as soon as this member may participate, perhaps long after this method returns.
+        """Call `take_part` as soon as this member may participate, possibly long after this method returns.
 
         Args:
-            configuration: returns the one in effect.
+            configuration: returns the current configuration.
             position: returns this member's term, and the last index of its log.
-            fail: gets the error if this member turns out later to have lost its data.
-            has_leader: returns whether this member follows a leader, or leads.
+            fail: called with the error if data loss is detected later.
+            has_leader: returns whether this member knows a leader, possibly itself.
             raft: this member's core. Without it, only the position is compared with what the peers have seen.
 
         Raises:
-            DataLost: this member has lost its data, or has a stale copy.
+            DataLost: this member has lost its data, or its data is stale.
         """
         self._raft = raft
         self._configuration = configuration
@@ -197,32 +193,32 @@ class Admission(HandshakePolicy):
         if self._history is not None and raft is not None:
             self._history.attach(raft)
         if not (self._has_data() or self._skip) and self._record.unconfirmed:
-            self._roll = BootstrapQuorum(self._transport.node_id, configuration().voters)
-        roll = self._roll
-        if self._early_call is not None:
-            self._called_by(self._early_call, self._vet_call(self._early_call) is None)
-        for member, answer in (*self._early.items(), *self._answers.items()):
+            self._quorum = BootstrapQuorum(self._transport.node_id, configuration().voters)
+        quorum = self._quorum
+        if self._early_hello is not None:
+            self._on_hello(self._early_hello, self._check_hello(self._early_hello) is None)
+        for member, answer in (*self._early.items(), *self._replies.items()):
             if answer is not None:
                 self.review(member, answer)
-        await self._ask(lambda: roll is not None and roll.complete)
+        await self._await_replies(lambda: quorum is not None and quorum.complete)
         if self._lost is not None:
             raise self._lost
         self._fail = fail
-        if roll is None or roll.complete:
+        if quorum is None or quorum.complete:
             self._confirmed(take_part)
         else:
-            self._task = asyncio.get_running_loop().create_task(self._wait(roll, take_part, fail))
+            self._task = asyncio.get_running_loop().create_task(self._wait(quorum, take_part, fail))
 
     def heard(self, messages: list[Message]) -> None:
-        """Handle messages for this member's group while it waits."""
-        if self._roll is None:
+        """Handle Raft messages that arrive before this member is admitted."""
+        if self._quorum is None:
             return
         for message in messages:
-            self._roll.heard(message)
-        self._news.set()
-        # A leader shows that the others had a majority a moment ago. They need one to give it a new ID.
+            self._quorum.heard(message)
+        self._changed.set()
+        # A leader proves that the others have a quorum, which they need to replace this member.
         if any(isinstance(message, AppendEntries | InstallSnapshot) for message in messages):
-            self._lose_if_outlived()
+            self._fail_if_grace_expired()
 
     def committed(self) -> None:
         """Handle the commit of a new term's first entry, of a configuration, or of a snapshot."""
@@ -230,7 +226,7 @@ class Admission(HandshakePolicy):
             self._history.update()
 
     def forked(self, leader: NodeId, error: LogForked) -> None:
-        """Refuse all peers from now on, because those that follow this leader have lost committed entries."""
+        """Reject all peers from now on, because this leader and its followers have lost committed entries."""
         if self.fork:
             return
         self.fork = f"the leader {leader:x} has lost acknowledged writes: {error}"
@@ -244,21 +240,21 @@ class Admission(HandshakePolicy):
             self._task.cancel()
             await asyncio.wait([self._task])
 
-    # ── for the transport ──────────────────────────────────────────────────────────────────────────
+    # ---- Called by the transport
 
     def introduce(self, hello: Hello) -> Hello:
         return replace(hello, history=self._own_history(), has_leader=self._has_leader())
 
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
-        refusal = self._vet_call(hello)
+        refusal = self._check_hello(hello)
         if self._position is None:
-            self._early_call = hello
+            self._early_hello = hello
         else:
-            self._called_by(hello, refusal is None)
+            self._on_hello(hello, refusal is None)
         if refusal is not None:
             is_stranger = hello.cluster_id != self._transport.introductions.cluster_id
             if is_stranger and isinstance(usual, HelloRejected) and refusal.code == RejectionCode.HISTORY:
-                refusal = replace(refusal, reason=usual.reason)  # which names the flags to compare
+                refusal = replace(refusal, reason=usual.reason)  # that reason names the flags to check
             return refusal
         if isinstance(usual, HelloAccepted):
             usual = self._bind(hello, usual)
@@ -273,20 +269,20 @@ class Admission(HandshakePolicy):
         )
 
     def review(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
-        self._answers[peer] = answer
-        self._news.set()
-        refusal = self._vet_answer(peer, answer)
+        self._replies[peer] = answer
+        self._changed.set()
+        refusal = self._check_reply(peer, answer)
         if self._position is None:
-            self._early[peer] = max(self._early.get(peer, answer), answer, key=_memory)
+            self._early[peer] = max(self._early.get(peer, answer), answer, key=_evidence)
         elif refusal is None:
-            self._answered(peer, answer)
+            self._on_reply(peer, answer)
         elif answer.history is not None:
-            self._give_way(Side(peer, answer.history))
+            self._yield_to(Side(peer, answer.history))
         return refusal or answer
 
     def unreachable(self, peer: NodeId) -> None:
-        self._answers[peer] = None
-        self._news.set()
+        self._replies[peer] = None
+        self._changed.set()
 
     def observe(self, group: int, messages: list[Message]) -> None:
         if group == GROUP:
@@ -296,22 +292,22 @@ class Admission(HandshakePolicy):
             else:
                 self._marks.heard(messages, raft.term, raft.log.term_at)
 
-    # ── histories ──────────────────────────────────────────────────────────────────────────────────
+    # ---- Comparing histories
 
     def _own_history(self) -> History | None:
         return None if self._history is None else self._history.current()
 
-    def _vet_call(self, hello: Hello) -> HelloRejected | None:
-        """Return a refusal if a caller belongs to another history, or to a fork."""
-        keeper = self._history
-        if keeper is None:
+    def _check_hello(self, hello: Hello) -> HelloRejected | None:
+        """Return a rejection if an inbound peer belongs to another history or a fork."""
+        tracker = self._history
+        if tracker is None:
             return None
-        own, theirs = keeper.current(), hello.history or History(hello.cluster_id)
+        own, theirs = tracker.current(), hello.history or History(hello.cluster_id)
         if hello.history is None and hello.cluster_id == own.cluster_id:
-            keeper.forget(hello.sender)  # compat: 0.1
+            tracker.forget(hello.sender)  # compat: 0.1
             relation = Relation.SAME
         else:
-            relation = keeper.meet(hello.sender, theirs, learn=hello.to == self._transport.node_id)
+            relation = tracker.meet(hello.sender, theirs, learn=hello.to == self._transport.node_id)
         if rules.supersedes(own, theirs):
             return HelloRejected(
                 f"member {hello.sender:x} belongs to cluster {hello.cluster_id:x}, which cluster "
@@ -319,50 +315,50 @@ class Admission(HandshakePolicy):
                 RejectionCode.SUPERSEDED,
                 history=own,
             )
-        return self._refusal(keeper, hello.sender, theirs, relation)
+        return self._rejection(tracker, hello.sender, theirs, relation)
 
-    def _vet_answer(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloRejected | None:
-        """Return a refusal if the member that has answered belongs to another history, or to a fork."""
-        keeper, theirs = self._history, answer.history
-        if keeper is None:
+    def _check_reply(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloRejected | None:
+        """Return a rejection if a peer's reply shows that it belongs to another history or a fork."""
+        tracker, theirs = self._history, answer.history
+        if tracker is None:
             return None
         if theirs is None:  # compat: 0.1
             if isinstance(answer, HelloAccepted):
-                keeper.forget(peer)
+                tracker.forget(peer)
             return HelloRejected(_CONFLICTS[Relation.FORKED], RejectionCode.HISTORY) if self.fork else None
-        relation = keeper.meet(peer, theirs, learn=isinstance(answer, HelloAccepted))
+        relation = tracker.meet(peer, theirs, learn=isinstance(answer, HelloAccepted))
         if isinstance(answer, HelloRejected) and answer.code in (
             RejectionCode.HISTORY,
             RejectionCode.SUPERSEDED,
         ):
             if relation is Relation.SAME:  # only the peer has the entries that show the difference
-                keeper.refuse(peer, theirs, Relation.FORKED if theirs.id == keeper.id else Relation.OTHER)
+                tracker.refuse(peer, theirs, Relation.FORKED if theirs.id == tracker.id else Relation.OTHER)
             return answer
-        return self._refusal(keeper, peer, theirs, relation)
+        return self._rejection(tracker, peer, theirs, relation)
 
-    def _refusal(
-        self, keeper: HistoryTracker, peer: NodeId, theirs: History, relation: Relation
+    def _rejection(
+        self, tracker: HistoryTracker, peer: NodeId, theirs: History, relation: Relation
     ) -> HelloRejected | None:
         if relation is Relation.SAME:
             if not self.fork:
                 return None
-            keeper.refuse(peer, theirs, relation := Relation.FORKED)
-        reason = _ONE_IS_EMPTY if keeper.one_is_empty(theirs) else _CONFLICTS[relation]
-        return HelloRejected(reason, RejectionCode.HISTORY, history=keeper.current())
+            tracker.refuse(peer, theirs, relation := Relation.FORKED)
+        reason = _ONE_IS_EMPTY if tracker.one_is_empty(theirs) else _CONFLICTS[relation]
+        return HelloRejected(reason, RejectionCode.HISTORY, history=tracker.current())
 
-    def _give_way(self, peer: Side) -> None:
-        """Suspect this member's data if a peer of another history shows that it must not be used."""
+    def _yield_to(self, peer: Side) -> None:
+        """Mark this member's data as suspect if it has to yield to a peer of another history."""
         if self._history is None or self._skip:
             return
         own = Side(self._transport.node_id, self._history.current(), self._has_leader())
         if rules.relation(own, peer, known=True) is Relation.OTHER:
             cause = rules.yields_to(own, peer, has_data=self._has_data(), alone=self._is_alone())
             if cause is not None:
-                self._lose(cause)
+                self._suspect(cause)
         elif self._is_alone():
-            self._lose(Cause.SPLIT)  # a member that has never had a peer is not the right side of a fork
+            self._suspect(Cause.SPLIT)  # in a fork, a member that never had a peer yields
 
-    # ── this member's own data ─────────────────────────────────────────────────────────────────────
+    # ---- Checking this member's data
 
     def _has_data(self) -> bool:
         return self._position is None or self._position() > (1, FOUNDING_INDEX)
@@ -371,46 +367,46 @@ class Admission(HandshakePolicy):
         configuration = self._configuration()
         return configuration.ids == (self._transport.node_id,) and not configuration.removed
 
-    def _called_by(self, hello: Hello, same_history: bool) -> None:
-        """Handle a peer that looks for a member at this one's address."""
+    def _on_hello(self, hello: Hello, same_history: bool) -> None:
+        """Handle an inbound `Hello`, which shows that the peer expects a member at this address."""
         if hello.incarnation:
-            return  # it has no data itself
-        if hello.sender in self._seekers or len(self._seekers) < _SEEKERS_MAX:
-            self._seekers[hello.sender] = tuple(filter(_is_peer_url, hello.urls))
+            return  # the peer has no data either
+        if hello.sender in self._dialers or len(self._dialers) < _DIALERS_MAX:
+            self._dialers[hello.sender] = tuple(filter(_is_peer_url, hello.urls))
         if not same_history:
             theirs = hello.history or History(hello.cluster_id)
-            self._give_way(Side(hello.sender, theirs, hello.has_leader))
+            self._yield_to(Side(hello.sender, theirs, hello.has_leader))
         elif hello.cluster_id != self._transport.introductions.cluster_id:
             pass
         elif self._is_alone():
-            # No member can be added without this one, so as long as it has its data, it knows them all.
-            self._lose(Cause.SPLIT)
-        elif self._roll is not None and hello.to not in self._configuration().voters:
-            # This member may have had the other ID before a loss.
+            # Adding a member needs this one's vote, so an unknown peer means that data was lost here.
+            self._suspect(Cause.SPLIT)
+        elif self._quorum is not None and hello.to not in self._configuration().voters:
+            # The peer may be dialing an ID that this member had before it lost its data.
             self._later_member_exists()
-            if len(self._seekers) > 1:  # a single one may be left over from an earlier cluster
-                self._lose_if_outlived()
+            if len(self._dialers) > 1:  # a single peer may be left over from an earlier cluster
+                self._fail_if_grace_expired()
 
-    def _answered(self, member: NodeId, answer: HelloAccepted | HelloRejected) -> None:
-        """Handle what a peer of the same history says about this member."""
+    def _on_reply(self, member: NodeId, answer: HelloAccepted | HelloRejected) -> None:
+        """Handle the handshake reply of a peer with the same history."""
         if not self._skip:
             self._compare(member, answer)
         if isinstance(answer, HelloAccepted):
             self._defer_to(answer)
-            if self._roll is not None and answer.bound:
-                self._roll.bound(member, answer.takes_part)
-            elif self._roll is not None:
-                self._roll.unaware(member)
+            if self._quorum is not None and answer.bound:
+                self._quorum.bound(member, answer.takes_part)
+            elif self._quorum is not None:
+                self._quorum.unaware(member)
         elif answer.code == RejectionCode.SUPERSEDED:
-            # compat: 0.1, which says this to every member with a removed ID, also to a restored one.
+            # compat: 0.1 sends this code to every member with a removed ID, even a restored one.
             origin = Origin.UPGRADE if self._history is None else self._history.current().origin
             if not (self._skip or self._has_leader()) and origin in (Origin.UPGRADE, Origin.BOOTSTRAP):
-                self._lose(Cause.SUPERSEDED)
-        elif self._roll is not None and answer.code in _REMEMBERS:
+                self._suspect(Cause.SUPERSEDED)
+        elif self._quorum is not None and answer.code in _SEEN_BEFORE:
             if member in self._configuration().voters:
-                self._lose(Cause.EMPTY)
+                self._suspect(Cause.EMPTY)
             else:
-                # A member that joined later refuses every founder, because it was not there at the founding.
+                # A member that joined later has recorded no incarnations, so it rejects all initial members.
                 self._later_member_exists()
 
     def _compare(self, member: NodeId, answer: HelloAccepted | HelloRejected) -> None:
@@ -420,10 +416,10 @@ class Admission(HandshakePolicy):
         if raft is not None:
             own = Position(term, raft.voted_for != NOBODY, last_index, raft.log.term_at)
         if isinstance(answer, HelloRejected) and answer.replaced:
-            self._lose(Cause.REPLACED)
+            self._suspect(Cause.REPLACED)
         elif rules.is_stale(own, mark):
             vote = "its vote and " if mark.voted else ""
-            self._lose(
+            self._suspect(
                 Cause.STALE,
                 f"this member's data is stale: it ends at index {last_index} in term {term}, but member "
                 f"{member:x} has seen {vote}its index {mark.index} in term {mark.term}",
@@ -438,84 +434,88 @@ class Admission(HandshakePolicy):
         if any(landmark.index > raft.log.last_index for landmark in theirs.landmarks):
             raft.defer_election()
 
-    def _lose(self, cause: Cause, reason: str = "", mark: HighWaterMark | None = None) -> None:
+    def _suspect(self, cause: Cause, reason: str = "", mark: HighWaterMark | None = None) -> None:
         if self._lost is not None:
             return
         urls = [status.address for status in self._transport.peer_status().values() if status.address]
-        urls += [url for each in self._seekers.values() for url in each]
+        urls += [url for each in self._dialers.values() for url in each]
         known = tuple(dict.fromkeys(urls))
         self._lost = Suspected(Suspicion(reason or _REASONS[cause], known, cause, mark or HighWaterMark()))
-        self._news.set()
+        self._changed.set()
         if self._fail is not None:
             self._fail(self._lost)
 
-    # ── waiting ────────────────────────────────────────────────────────────────────────────────────
+    # ---- Waiting for admission
 
-    async def _ask(self, enough: Callable[[], bool]) -> None:
-        """Wait for an answer of each member that can be reached, but only for a limited time."""
+    async def _await_replies(self, enough: Callable[[], bool]) -> None:
+        """Wait, with a timeout, for a handshake reply from each reachable peer."""
         if self._skip:
             return
         try:
-            async with asyncio.timeout(self._patience):
+            async with asyncio.timeout(self._timeout):
                 while self._lost is None and not enough():
-                    ways = self._transport.peer_status()
-                    # A member that was lost has no address until its replacement takes its place.
-                    if all(peer in self._answers for peer, way in ways.items() if way.address):
+                    statuses = self._transport.peer_status()
+                    # A lost voter has no address until its replacement is promoted.
+                    if all(peer in self._replies for peer, status in statuses.items() if status.address):
                         return
-                    self._news.clear()
-                    await self._news.wait()
+                    self._changed.clear()
+                    await self._changed.wait()
         except TimeoutError:
             pass
 
     def _confirmed(self, take_part: Callable[[], None]) -> None:
-        self._roll = None
+        self._quorum = None
         self._record.begin()
         self._transport.ask_founders(0)
         self.admitted = True
         take_part()
-        for peer, answer in self._answers.items():
+        for peer, answer in self._replies.items():
             if self._history is not None and self._history.of(peer) is not None:
                 self._defer_to(answer)
         self.on_admitted()
 
     async def _wait(
-        self, roll: BootstrapQuorum, take_part: Callable[[], None], fail: Callable[[BaseException], None]
+        self, quorum: BootstrapQuorum, take_part: Callable[[], None], fail: Callable[[BaseException], None]
     ) -> None:
-        patience = PATIENCE_SECONDS
+        patience = WARN_SECONDS
         clock = asyncio.get_running_loop().time
-        tell_at = clock() + patience
+        warn_at = clock() + patience
         try:
-            while self._lost is None and not roll.complete:
-                if roll.hopeless:
+            while self._lost is None and not quorum.complete:
+                if quorum.hopeless:
                     raise DataDirError(
-                        "this member has no data, and the others run a release that cannot tell whether it "
-                        "ever had any. If it had, upgrade another founding member, and start this one again: "
-                        f"it then returns to the cluster. If it never ran, {_SKIP}"
+                        "this member has no data, and its peers are too old to tell whether it "
+                        "ever had any. If it did, upgrade another initial member and restart this one, "
+                        f"which then rejoins the cluster. If it never ran, {_SKIP}"
                     )
                 try:
-                    async with asyncio.timeout_at(tell_at):
-                        await self._news.wait()
+                    async with asyncio.timeout_at(warn_at):
+                        await self._changed.wait()
                 except TimeoutError:
-                    if self._lost is None and not roll.complete:
+                    if self._lost is None and not quorum.complete:
                         _log.warning("%s", self.waiting_for())
-                    patience = min(2 * patience, PATIENCE_SECONDS_MAX)
-                    tell_at = clock() + patience
-                self._news.clear()
-            if self._lost is None:  # the last founder's answer may also have revealed a stale copy
+                    patience = min(2 * patience, WARN_SECONDS_MAX)
+                    warn_at = clock() + patience
+                self._changed.clear()
+            if self._lost is None:  # the last reply may also have revealed stale data
                 self._confirmed(take_part)
         except Exception as error:
             fail(error)
 
     def waiting_for(self) -> str:
-        """Say which initial members have yet to confirm this one; "" if none."""
-        ways = self._transport.peer_status()
+        """Describe the initial members that have yet to confirm this member; "" if there are none."""
+        statuses = self._transport.peer_status()
         missing = []
-        for founder in () if self._roll is None else self._roll.missing:
-            member = self._configuration().member(founder)
-            name = f"{founder:x}" if member is None else member.label
-            way = ways.get(founder)
-            why = "" if way is None else way.last_error or ("its release is older" if way.connected else "")
-            missing.append(f"{name} at {way.address if way else '?'}" + (f" ({why})" if why else ""))
+        for member_id in () if self._quorum is None else self._quorum.missing:
+            member = self._configuration().member(member_id)
+            name = f"{member_id:x}" if member is None else member.label
+            status = statuses.get(member_id)
+            why = (
+                ""
+                if status is None
+                else status.last_error or ("runs an older release" if status.connected else "")
+            )
+            missing.append(f"{name} at {status.address if status else '?'}" + (f" ({why})" if why else ""))
         if not missing:
             return ""
         return (
@@ -524,18 +524,18 @@ class Admission(HandshakePolicy):
         )
 
     def _later_member_exists(self) -> None:
-        self._outlived_at = min(self._outlived_at, asyncio.get_running_loop().time() + OUTLIVED_SECONDS)
+        self._grace_deadline = min(self._grace_deadline, asyncio.get_running_loop().time() + GRACE_SECONDS)
 
-    def _lose_if_outlived(self) -> None:
-        waits = self._roll is not None and not self._roll.complete
-        if waits and asyncio.get_running_loop().time() >= self._outlived_at:
-            self._lose(
+    def _fail_if_grace_expired(self) -> None:
+        waits = self._quorum is not None and not self._quorum.complete
+        if waits and asyncio.get_running_loop().time() >= self._grace_deadline:
+            self._suspect(
                 Cause.EMPTY,
-                "this member has no data, and too few founders are left to confirm that it is new",
+                "this member has no data, and too few initial members are left to confirm that it is new",
             )
 
     def _bind(self, hello: Hello, welcome: HelloAccepted) -> HelloAccepted | HelloRejected:
-        """Remember an initial member's incarnation, and refuse one that asks with another."""
+        """Record an initial member's incarnation, and reject the member if it has changed."""
         try:
             bound = self._record.bind(hello.sender, hello.incarnation)
             refusal = HelloRejected(

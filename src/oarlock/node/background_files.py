@@ -1,4 +1,4 @@
-"""Works on the files of a data directory without blocking the event loop."""
+"""Non-blocking writes to the small files of a data directory."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 async def to_completion(work: Awaitable[T]) -> T:
-    """Await work in a thread even if the caller is cancelled, because that holds the directory's lock."""
+    """Await a thread's work even if cancelled, because the work relies on the caller's directory lock."""
     running = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(running)
@@ -29,7 +29,7 @@ async def to_completion(work: Awaitable[T]) -> T:
 
 
 class BackgroundFiles:
-    """Writes files that a crash may leave outdated, one at a time, in a worker thread."""
+    """Writes files sequentially in a worker thread. Only for files that may be outdated after a crash."""
 
     def __init__(self, files: Files, directory: Path, in_thread: InThread) -> None:
         self._files = files
@@ -40,13 +40,13 @@ class BackgroundFiles:
         self._closed = False
 
     def write(self, name: str, content: msgspec.Struct) -> None:
-        """Replace a file soon. Of several contents that wait, only the last is written."""
+        """Schedule a file to be replaced. Pending writes to the same file are coalesced."""
         self._pending[name] = content
         if not self._closed and (self._task is None or self._task.done()):
             self._task = asyncio.get_running_loop().create_task(self._write_pending())
 
     async def close(self) -> None:
-        """Finish all writes, and begin no more."""
+        """Wait for pending writes, and start no new ones."""
         self._closed = True
         if self._task is not None:
             await asyncio.wait([self._task])

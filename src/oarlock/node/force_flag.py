@@ -11,7 +11,7 @@ from pathlib import Path
 from oarlock.errors import StorageError, UsageError, WireError
 from oarlock.node import rules
 from oarlock.node.background_files import to_completion
-from oarlock.node.force_new_cluster import FORCED, Survivor, begin_new_cluster, examine, locked
+from oarlock.node.force_new_cluster import FORCED, RecoveredMember, begin_new_cluster, examine, locked
 from oarlock.node.ports import Environment
 from oarlock.raft import Member
 from oarlock.storage import DataDir
@@ -24,20 +24,20 @@ from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, Join, Re
 _log = logging.getLogger("oarlock.node")
 
 PROBE_SECONDS = 3.0
-"""How long a member with the flag looks for its peers, which may be starting with it."""
+"""How long to probe for peers, which may be starting at the same time."""
 _PAUSE_SECONDS = 0.1
 
 
 async def apply_force_flag(path: Path, environment: Environment) -> None:
-    """Begin a new cluster if `rules.obeys_force_flag` says so. Otherwise, the member starts as usual."""
+    """Force a new cluster if `rules.obeys_force_flag` allows it. Otherwise, the member starts as usual."""
     files, in_thread = environment.files, environment.host().in_thread
     if not DataDir.in_use_before(path, files):
         return
     obeys = partial(rules.obeys_force_flag, disarmed=FORCED in files.list_dir(path))
     if not obeys(others_answer=False):
         _log.warning(
-            "--force-new-cluster has no effect, because the previous start had it, too, or the data was "
-            "restored. If this member still has to begin a new cluster, stop it and use `oarlock member "
+            "--force-new-cluster has no effect, because it was also set at the previous start, or the data "
+            "was restored. To force a new cluster anyway, stop this member and use `oarlock member "
             "recover`; otherwise, remove the flag"
         )
         return
@@ -57,7 +57,7 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
         _log.error("--force-new-cluster has no effect: %s", error)
         return
     if survivor.given_up:
-        _log.warning("this member suspected its data, which may be incomplete: %s", survivor.given_up)
+        _log.warning("this member's data was suspect, and may be incomplete: %s", survivor.given_up)
     _log.warning(
         "--force-new-cluster: this member is now the only one of the new cluster %x, with its data up to "
         "term %d, index %d. Add the others again with `oarlock member add`",
@@ -65,20 +65,20 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
     )
 
 
-async def _probe(survivor: Survivor, environment: Environment) -> str:
-    """Return a member that answers within `PROBE_SECONDS`, or "".
+async def _probe(survivor: RecoveredMember, environment: Environment) -> str:
+    """Describe a peer that responds within `PROBE_SECONDS`; "" if none does.
 
-    This member answers meanwhile, so that members which all have the flag notice each other.
+    This member also listens during the probe, so that members that all have the flag detect each other.
     """
     ask = environment.ask or partial(ask_member, ssl_client=environment.ssl_client)
-    question = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, (), "")
+    request = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, (), "")
     found = ""
 
-    async def look_for(member: Member, url: str) -> None:
+    async def probe_url(member: Member, url: str) -> None:
         nonlocal found
         while not found:
             with suppress(OSError, WireError):
-                await ask(parse_peer_url(url), question)
+                await ask(parse_peer_url(url), request)
                 found = f"{member.label} at {url}"
             await asyncio.sleep(_PAUSE_SECONDS)
 
@@ -87,17 +87,17 @@ async def _probe(survivor: Survivor, environment: Environment) -> str:
     try:
         await transport.start()
         with suppress(TimeoutError):
-            async with asyncio.timeout(PROBE_SECONDS), asyncio.TaskGroup() as looking:
+            async with asyncio.timeout(PROBE_SECONDS), asyncio.TaskGroup() as probes:
                 for member in survivor.others:
                     for url in member.peer_urls:
-                        looking.create_task(look_for(member, url))
+                        probes.create_task(probe_url(member, url))
     finally:
         await transport.close()
     return found
 
 
 class _Unavailable(HandshakePolicy):
-    """Refuses all peers, because this member has not opened its data."""
+    """Rejects all peers, because this member has not opened its data."""
 
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
         return HelloRejected("this member is starting", RejectionCode.BUSY)

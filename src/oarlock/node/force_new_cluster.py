@@ -1,21 +1,21 @@
-"""Lets one member begin a new cluster with its data, after a majority of the members was lost for good.
+"""Forced recovery: starts a new cluster from one member's data, after the permanent loss of a majority.
 
-The member keeps its whole log. It gets one more entry: a configuration in which this member is alone. This is
-as if the member had been elected without the others, and had then committed its log. The end of the log may
-not have been committed before. It is kept, because the lost members may have acknowledged it.
+The member keeps its whole log and appends one entry: a configuration with itself as the only member. The
+effect is as if it had been elected alone and had then committed its log. The tail of the log may not have
+been committed before, but it is kept, because the lost members may have acknowledged it.
 
-**The new cluster has a new ID**, because the lost members may come back. A majority of them can elect a
-leader and serve clients, as the old cluster. With the same ID, members of the two clusters would accept each
-other's messages, and acknowledged writes would be lost. The ID is random, because two members may both begin
-a new cluster. Its history names the one that it supersedes, so that old members which reach it stop
-participating, and wait until they are added again.
+**The new cluster has a new ID**, because the lost members may come back, and a majority of them could elect a
+leader and serve clients as the old cluster. With the same ID, the two clusters would accept each other's
+messages, and acknowledged writes would be lost. The ID is random, because two members may each be recovered.
+The new history names the one that it supersedes, so that old members that reach it stop participating until
+they are added again.
 
-**`--force-new-cluster`** may stay in a unit file, or be part of a template for all members. So it only has an
-effect on a member with data whose peers do not answer, and only once: the file FORCED disarms it, until a
-start without the flag removes that file. A restore creates the file, too.
+**`--force-new-cluster`** may be left in a unit file, or be part of a template for all members. So it affects
+only a member with data whose peers do not respond, and only once: the file FORCED disarms the flag until a
+start without the flag removes that file. A restore creates the file too.
 
-**A crash** leaves the data of the old cluster or of the new one. The step between the two is the new content
-of the file IDENTITY. It also says that the rest has yet to be done, which the next start does.
+**Crash safety.** Replacing the file IDENTITY is the commit point between the old cluster and the new one. The
+new content also marks the recovery as incomplete, so that the next start can finish it.
 """
 
 from __future__ import annotations
@@ -62,15 +62,14 @@ from oarlock.storage.writer import LogWriter
 from oarlock.wire.handshake import History, Landmark, Origin
 
 FORCED = "FORCED"
-_ANSWER_SECONDS = 2.0
+_CONNECT_SECONDS = 2.0
 """How long to wait for a connection to another member."""
 
 
-class Survivor(msgspec.Struct, frozen=True):
-    """A member whose data are left after a majority was lost, and how recent they are.
+class RecoveredMember(msgspec.Struct, frozen=True):
+    """The result of `recover`: a member that has survived the loss of a majority, and how recent its data is.
 
-    Of several survivors, the one with the highest `term` has the most recent data. If their terms are equal,
-    it is the one with the highest `index`.
+    Among several survivors, the one with the highest `term` has the most recent data; `index` breaks ties.
     """
 
     member: Member
@@ -83,28 +82,31 @@ class Survivor(msgspec.Struct, frozen=True):
     index: int
     """The index of the last entry in its log."""
     given_up: str = ""
-    """Why this member suspects its data, which may be incomplete; otherwise ""."""
+    """Why this member's data is suspect and may be incomplete; otherwise ""."""
     history: HistoryStatus | None = None
-    """How and when its cluster began; None if its data is from release 0.1."""
+    """How and when its cluster was created; None if its data is from release 0.1."""
 
 
-def recover(data_dir: Path | str, *, force: bool = False, dry_run: bool = False) -> Survivor:
-    """Make a stopped member the only one of a new cluster, after a majority of the old one was lost for good.
+Survivor = RecoveredMember  # compat: 0.1
+
+
+def recover(data_dir: Path | str, *, force: bool = False, dry_run: bool = False) -> RecoveredMember:
+    """Turn a stopped member into a new single-member cluster, after the permanent loss of a majority.
 
     The member keeps its data. Start it as before, and then add other members. If it is the only member
     already, nothing changes. This function blocks.
 
     Args:
         data_dir: the member's data directory.
-        force: continue even if other members of the old cluster answer.
-        dry_run: only find out how recent the data are, and change nothing.
+        force: continue even if other members of the old cluster are reachable.
+        dry_run: only report how recent the data is, and change nothing.
 
     Returns:
         The member, with the ID of its new cluster. `others` are the members of the old one.
 
     Raises:
-        UsageError: another member answers, or the data belong to another user.
-        StorageError: the directory is in use, is not that of a member, or is damaged.
+        UsageError: another member is reachable, or the data belongs to another user.
+        StorageError: the directory is in use, is not a data directory, or is damaged.
     """
     path, files = Path(data_dir), RealFiles()
     try:
@@ -116,7 +118,7 @@ def recover(data_dir: Path | str, *, force: bool = False, dry_run: bool = False)
         if dry_run or not (survivor.others or survivor.given_up):
             return survivor
         if not force:
-            _check_silence(survivor.others)
+            _check_unreachable(survivor.others)
         return replace(survivor, cluster_id=begin_new_cluster(files, directory, SystemRandom(), time.time()))
 
 
@@ -136,13 +138,13 @@ def locked(files: Files, path: Path, *, create: bool = False) -> Iterator[DataDi
 
 
 def begin_new_cluster(files: Files, directory: DataDir, random: Random, now: float) -> int:
-    """Make a member the only one of a new cluster, and return its ID. Raises `StorageError` or OSError."""
+    """Create a new single-member cluster, and return its ID. Raises `StorageError` or OSError."""
     identity = _identity(files, directory.path)
     old_cluster_id, member_id = identity.ids
     old = History(old_cluster_id)
     with suppress(StorageError):
         old = read_history(files, directory.path, member_id, old_cluster_id) or old
-    write_history(files, directory.path, member_id, old)  # for the parent, after a crash
+    write_history(files, directory.path, member_id, old)  # so that the parent history is known after a crash
     cluster_id = random.getrandbits(64) or 1
     identity = identity.changed(cluster_id=f"{cluster_id:x}", recovering=True, format_version=GUARDED_VERSION)
     directory.write("IDENTITY", identity)
@@ -151,7 +153,7 @@ def begin_new_cluster(files: Files, directory: DataDir, random: Random, now: flo
 
 
 def complete_recovery(files: Files, path: Path, random: Random, now: float) -> None:
-    """Do the rest of a recovery that was interrupted. Call this before a member starts.
+    """Finish an interrupted forced recovery. Call this before a member starts.
 
     Raises:
         StorageError: the log cannot be read or written.
@@ -159,14 +161,14 @@ def complete_recovery(files: Files, path: Path, random: Random, now: float) -> N
     try:
         identity = DataDir.identity(path, files)
     except StorageError:
-        return  # the start itself reports it
+        return  # opening the directory reports the error
     if identity is not None and identity.recovering:
         with locked(files, path) as directory:
             _complete(directory, files, identity, random, now)
 
 
 def _complete(directory: DataDir, files: Files, identity: Identity, random: Random, now: float) -> None:
-    """Begin the new history, and append its configuration. Everything here can be repeated after a crash."""
+    """Start the new history, and append its configuration. Idempotent, so it can be rerun after a crash."""
     path = directory.path
     for name in files.list_dir(path):
         if name in (LOST, PEERS, LANDMARKS, RECORD):
@@ -194,13 +196,13 @@ def _complete(directory: DataDir, files: Files, identity: Identity, random: Rand
 
 
 class Forced(msgspec.Struct, frozen=True):
-    """The content of the file FORCED, which only has to exist."""
+    """The content of the file FORCED. Only the file's existence matters."""
 
 
 def mark_as_restored(
     files: Files, path: Path, cluster_id: int, member_id: int, random: Random, now: float
 ) -> None:
-    """Begin the history of a restored data directory, and disarm `--force-new-cluster`. Raises OSError."""
+    """Start a new history in a restored data directory, and disarm `--force-new-cluster`. Raises OSError."""
     incarnations = ((member_id, random.getrandbits(64) or 1),)
     write_history(files, path, member_id, History(cluster_id, 0, Origin.RESTORE, int(now), incarnations))
     write_file(files, path, FORCED, Forced())
@@ -221,7 +223,7 @@ class _Stored(NamedTuple):
     log: Log
     tail: Tail | None
     reset: CompactedPrefix | None
-    """The last entry of the snapshot if the log has to start after it, because it does not contain it."""
+    """The snapshot's last entry, if the log does not contain it and so has to be reset to it."""
     last: CompactedPrefix
     time: Milliseconds
     """Time on the cluster's clock at the last entry."""
@@ -257,7 +259,7 @@ def _read(path: Path, files: Files, *, repair: bool) -> _Stored:
 
 
 def read_position(files: Files, path: Path) -> Position | None:
-    """Return how far the data in a directory reaches, without changing it; None if it cannot be read."""
+    """Return the term, vote and log position stored in a directory; None if unreadable. Read-only."""
     try:
         stored = _read_only(path, files)
     except (StorageError, OSError):
@@ -281,8 +283,8 @@ def _identity(files: Files, path: Path) -> Identity:
     return identity
 
 
-def examine(files: Files, path: Path) -> Survivor:
-    """Return whose data a directory has, and how recent it is. Raises as `recover` does, or OSError."""
+def examine(files: Files, path: Path) -> RecoveredMember:
+    """Describe a directory's member, and how recent its data is. Raises like `recover`, or OSError."""
     identity, stored = _identity(files, path), _read_only(path, files)
     configuration = stored.configuration
     if not configuration.voters:
@@ -297,7 +299,7 @@ def examine(files: Files, path: Path) -> Survivor:
             given_up = f"the log lacks entries up to index {history.landmarks[-1].index}"
     except DataLost as damaged:
         given_up = str(damaged)
-    return Survivor(
+    return RecoveredMember(
         member=configuration.member(member_id) or Member(member_id, ""),
         others=tuple(member for member in configuration.members if member.id != member_id),
         cluster_id=cluster_id,
@@ -309,12 +311,12 @@ def examine(files: Files, path: Path) -> Survivor:
 
 
 def check_owner(path: Path, dry_run: bool) -> None:
-    """Refuse to create files that the member cannot open later. Raises OSError if this user has no access."""
+    """Fail if this user would create files that the member cannot open. Raises OSError without access."""
     identity = path / "IDENTITY"
     try:
         uid = identity.stat().st_uid
     except FileNotFoundError:
-        return  # which is refused anyway
+        return  # rejected later anyway
     if uid != os.geteuid() and not dry_run:
         try:
             owner = identity.owner()
@@ -325,11 +327,11 @@ def check_owner(path: Path, dry_run: bool) -> None:
         )
 
 
-def _check_silence(others: Iterable[Member]) -> None:
-    """Refuse to continue while other members answer: the majority may still have its data."""
+def _check_unreachable(others: Iterable[Member]) -> None:
+    """Raise `UsageError` if another member is reachable: the majority may still have its data."""
     places = [(member, url) for member in others for url in member.peer_urls]
     with ThreadPoolExecutor(len(places) or 1) as pool:
-        answers = list(pool.map(lambda place: _answers(place[1]), places))
+        answers = list(pool.map(lambda place: _is_reachable(place[1]), places))
     found = [
         f"{member.label} at {url}" for (member, url), there in zip(places, answers, strict=True) if there
     ]
@@ -340,11 +342,11 @@ def _check_silence(others: Iterable[Member]) -> None:
         )
 
 
-def _answers(peer_url: str) -> bool:
+def _is_reachable(peer_url: str) -> bool:
     """Return whether a process accepts connections at this address."""
     try:
         parts = urlsplit(peer_url)
-        socket.create_connection((parts.hostname, parts.port), _ANSWER_SECONDS).close()
+        socket.create_connection((parts.hostname, parts.port), _CONNECT_SECONDS).close()
     except (OSError, ValueError):
         return False
     return True

@@ -1,9 +1,9 @@
-"""Remembers each peer's *high-water mark*: how far its data is known to reach.
+"""Tracks each peer's *high-water mark*: the latest term, vote and entry that it is known to have stored.
 
-A member that starts with a stale data directory has forgotten votes and acknowledgements, but cannot know
-that. Its peers do: each vote and each acknowledgement names a term, an acknowledgement also an index, and all
-of that was durable before it was sent. A leader says how much of its own log is durable. Each member tells a
-peer that connects its mark, and `oarlock.node.rules.is_stale` compares the mark with the peer's data.
+A member that starts with a stale data directory has lost votes and acknowledgements, but cannot detect that.
+Its peers can: every vote and acknowledgement carries a term, an acknowledgement also carries an index, and
+both were durable before they were sent. A leader reports how much of its own log is durable. Each handshake
+reply includes the dialer's mark, which `oarlock.node.rules.is_stale` compares with the dialer's data.
 
 Marks are not stored, so a stale directory goes undetected if every peer has restarted since.
 """
@@ -25,15 +25,15 @@ from oarlock.raft.messages import (
 from oarlock.raft.types import Index, NodeId, Term
 
 MEMBERS_MAX = 256
-"""Number of peers that are remembered: far more than a cluster has."""
+"""Maximum number of tracked peers: far more than a cluster has."""
 
 
 class HighWaterMark(NamedTuple):
-    """The latest term in which a member was heard, and what it has promised in that term."""
+    """The latest term seen from a member, and its vote and acknowledgements in that term."""
 
     term: Term = 0
     index: Index = 0  # type: ignore[assignment]  # hides `tuple.index`
-    """The last index that it has acknowledged."""
+    """The last index that the member has acknowledged."""
     entry_term: Term = 0
     """The term of the entry at that index; 0 if it is not known."""
     voted: bool = False
@@ -49,11 +49,10 @@ class HighWaterMarks:
         self._known: dict[NodeId, HighWaterMark] = {}
 
     def of(self, member: NodeId) -> HighWaterMark:
-        """Return what is known of a member."""
         return self._known.get(member, _NONE)
 
     def heard(self, messages: list[Message], term: Term, term_at: Callable[[Index], Term | None]) -> None:
-        """Remember what these messages promise.
+        """Advance the senders' marks from these messages.
 
         Args:
             term: this member's current term. Acknowledgements in it refer to this member's log.
@@ -83,9 +82,9 @@ class HighWaterMarks:
             if voted:
                 self._known[message.sender] = known._replace(voted=True)
             elif index > known.index:
-                # A leader's own log only grows during its term, so there the index is enough.
+                # A leader's own log only grows during its term, so the index is enough.
                 entry_term = term_at(index) if kind is not AppendEntries and message.term == term else 0
-                if entry_term or not known.entry_term:  # otherwise, the earlier mark says more
+                if entry_term or not known.entry_term:  # otherwise, the earlier mark is stronger
                     self._known[message.sender] = HighWaterMark(
                         known.term, index, entry_term or 0, known.voted
                     )

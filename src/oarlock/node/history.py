@@ -1,15 +1,15 @@
-"""Keeps track of which history a member's data belongs to, and of the peers that belong to another one.
+"""Tracks which history a member's data belongs to, and which peers belong to a different one.
 
-Cluster IDs and member IDs follow from flags, so unrelated logs share them. Each bootstrap, restore and forced
-recovery therefore begins a *history* with a random ID, which every handshake carries. A leader commits the ID
-as part of the configuration, once all members are connected and understand it. Until then, the incarnations
-of the initial members identify the history.
+Cluster IDs and member IDs are derived from flags, so unrelated logs can share them. Each bootstrap, restore
+and forced recovery therefore starts a *history* with a random ID, which every handshake carries. A leader
+commits the ID as part of the configuration, once all members are connected and support it. Until then, the
+incarnations of the initial members identify the history.
 
 One history can also *fork*, if a majority starts with stale data. *Landmarks* reveal that: a few committed
-entries of each recent term, which outlast the compaction of the log.
+entries of each recent term, which survive log compaction.
 
-The files HISTORY and LANDMARKS have both. Release 0.1 ignores them, so each names the IDs that it was written
-for, and is void once that release has changed those.
+These are stored in the files HISTORY and LANDMARKS. Release 0.1 ignores both, so each file records the
+cluster and member ID that it was written for, and is void if 0.1 has changed them.
 """
 
 from __future__ import annotations
@@ -49,12 +49,12 @@ _ORIGINS = {origin.value: origin.name.lower() for origin in Origin}
 
 
 class HistoryFile(msgspec.Struct, frozen=True):
-    """The content of the file HISTORY, which has no landmarks, or of LANDMARKS, which has nothing else."""
+    """The content of the file HISTORY (everything but the landmarks) or LANDMARKS (only those)."""
 
     member_id: int
     history: History
     checksum: int
-    """CRC-32C of the other fields, because a flipped bit would separate this member from its cluster."""
+    """CRC-32C of the other fields, because a flipped bit would isolate this member from its cluster."""
 
     @classmethod
     def of(cls, member_id: NodeId, history: History) -> HistoryFile:
@@ -108,7 +108,7 @@ def write_history(files: Files, directory: Path, member_id: NodeId, history: His
 
 
 def id_of_log(files: Files, directory: Path) -> int:
-    """Return the history ID in `wal/`, which may be another volume than before; 0 if there is none."""
+    """Return the history ID in `wal/`, which may be a swapped volume; 0 if there is none."""
     with suppress(DataLost):
         found = read_file(files, directory / "wal" / HISTORY, HistoryFile)
         if found is not None and found.checksum == _checksum(found.member_id, found.history):
@@ -117,14 +117,14 @@ def id_of_log(files: Files, directory: Path) -> int:
 
 
 def check_log_belongs(history: History, log_id: int) -> None:
-    """Raise `Suspected` if the log has another history ID than the other files."""
+    """Raise `Suspected` if the log's history ID differs from that of the other files."""
     if log_id and history.id and log_id != history.id:
         reason = f"the log belongs to history {log_id:x}, but the other files to {history.id:x}"
         raise Suspected(Suspicion(reason, cause=Cause.MIXED))
 
 
 def describe(history: History) -> HistoryStatus:
-    """Return a history as a status report shows it."""
+    """Convert a history for a status report."""
     last = history.landmarks[-1] if history.landmarks else Landmark(0, 0)
     return HistoryStatus(
         cluster_id=hexadecimal(history.cluster_id),
@@ -166,7 +166,7 @@ def _term_boundaries(log: RaftLog, last: Index) -> Iterator[Index]:
 
 
 class HistoryTracker:
-    """One member's history, and what it has heard of its peers' histories.
+    """Tracks one member's history, and those that its peers have announced.
 
     Args:
         history: the stored history, or a new one.
@@ -193,7 +193,7 @@ class HistoryTracker:
         self._peers: dict[NodeId, History] = {}
         """The history of each accepted peer, as of its latest handshake."""
         self._conflicts: dict[NodeId, tuple[History, Relation, float]] = {}
-        """The history of each refused peer, and until when it is reported."""
+        """The history of each rejected peer, and until when the conflict is reported."""
 
     @property
     def id(self) -> int:
@@ -217,22 +217,22 @@ class HistoryTracker:
         return [landmark for landmark in found if landmark is not None]
 
     def attach(self, raft: Raft) -> None:
-        """Follow the member's core, which has loaded its log.
+        """Attach the member's Raft core, once it has loaded its log.
 
         Raises:
-            DataLost: the log does not belong to the stored history, for example because `wal/` is another
-                volume than before.
+            DataLost: the log does not belong to the stored history, for example because a different volume is
+                mounted at `wal/`.
         """
         log, stored = raft.log, self._history
         check_log_belongs(stored, logged_id(raft))
         found = [landmark_at(log, each.index) for each in stored.landmarks]
         if rules.has_forked(stored.landmarks, filter(None, found)):
-            reason = "the log has other entries than this member has committed"
+            reason = "the log differs from the entries that this member has committed"
             raise Suspected(Suspicion(reason, cause=Cause.MIXED))
         if stored.landmarks and stored.landmarks[-1].index > log.last_index:
             raise DataLost(
                 f"the log lacks entries up to index {stored.landmarks[-1].index}, which this member has "
-                "committed: is another volume mounted than before?"
+                "committed: is the wrong volume mounted?"
             )
         self._raft = raft
         self.update()
@@ -241,7 +241,7 @@ class HistoryTracker:
         """Compare a peer's history with this member's, in a handshake.
 
         Args:
-            learn: whether to adopt what a peer of the same history knows.
+            learn: whether to adopt the history ID and incarnations of a peer with the same history.
         """
         own, raft = Side(self._member_id, self.current()), self._raft
         # Entries in memory allow an exact comparison, whichever landmarks the peer has chosen.
@@ -259,8 +259,8 @@ class HistoryTracker:
         return relation
 
     def refuse(self, peer: NodeId, theirs: History, relation: Relation) -> None:
-        """Record that a peer belongs to another history or to a fork, and end its connection."""
-        # A superseded member says so itself, and only has to be added again.
+        """Record that a peer belongs to another history or to a fork, and disconnect it."""
+        # A superseded member reports its own state, and only needs to be added again.
         if not (self.one_is_empty(theirs) or self._is_superseded_by(theirs)):
             now = asyncio.get_running_loop().time()
             is_news = peer not in self._conflicts or self._conflicts[peer][2] < now
@@ -275,9 +275,9 @@ class HistoryTracker:
         return rules.supersedes(theirs, self._history) and not has_leader
 
     def one_is_empty(self, theirs: History) -> bool:
-        """Return whether this member or a peer has merely lost its directory, so that nobody has to choose.
+        """Return whether one side has merely lost its directory, so that no operator has to choose a history.
 
-        A peer that has uncommitted data looks empty, too. It reports the conflict itself.
+        A peer with only uncommitted data looks empty too, but reports the conflict itself.
         """
         own, raft = self.current(), self._raft
         if own.cluster_id != theirs.cluster_id or _is_blank(own) == _is_blank(theirs):
@@ -289,7 +289,7 @@ class HistoryTracker:
         return self._peers.get(peer)
 
     def forget(self, peer: NodeId) -> None:
-        """Handle a handshake without a history: the peer has gone back to release 0.1."""
+        """Handle a handshake without a history: the peer was rolled back to release 0.1."""
         self._peers.pop(peer, None)
 
     def update(self) -> None:
@@ -319,13 +319,13 @@ class HistoryTracker:
         if history != stored:
             try:
                 self._store(history)
-            except OSError as error:  # the next handshake or term tries again
+            except OSError as error:  # the next handshake or term retries
                 _log.warning("cannot write %s: %s", HISTORY, error.strerror or error)
             else:
                 self._stored = history
 
     def conflicts(self) -> tuple[Conflict, ...]:
-        """Return the peers that were refused lately."""
+        """Return the peers that were recently rejected."""
         now = asyncio.get_running_loop().time()
         return tuple(self._conflict(peer) for peer, (*_, until) in self._conflicts.items() if until >= now)
 
@@ -344,7 +344,7 @@ def _is_blank(history: History) -> bool:
 
 
 def _remember(known: dict[NodeId, T], peer: NodeId, value: T) -> None:
-    """Add a peer to a bounded dictionary, because anybody can connect."""
+    """Add a peer to a dictionary, evicting the oldest entry if it is full: anybody can connect."""
     if peer not in known and len(known) >= MEMBERS_MAX:
         del known[next(iter(known))]
     known[peer] = value

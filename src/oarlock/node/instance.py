@@ -1,4 +1,4 @@
-"""Opens a member's parts from the bottom up, so that they are closed from the top down.
+"""Opens a member's components in dependency order, and closes them in reverse.
 
 ::
 
@@ -56,9 +56,9 @@ from oarlock.wire.handshake import History, JoinResponse, Origin
 _log = logging.getLogger("oarlock.node")
 
 SWEEP_SECONDS = 2.0
-"""How often a member with quarantines checks whether they are still there, and still needed."""
+"""Interval between checks for quarantines that were deleted or have become redundant."""
 MOUNT_SECONDS = 1.0
-"""How often a member checks that its data directory is still the one at its path."""
+"""Interval between checks that no other directory was mounted over the data directory."""
 
 
 class MemberIds(NamedTuple):
@@ -69,13 +69,13 @@ class MemberIds(NamedTuple):
 
 
 class MemberInstance:
-    """A member with one identity, from the time that it is opened until it is closed.
+    """The components of a member with one fixed ID, from open to close.
 
     Args:
-        quarantines: those in the data directory. The opening keeps this dictionary up to date.
+        quarantines: the quarantines in the data directory. The instance keeps this dictionary up to date.
 
     Attributes:
-        parts: closes whatever was opened, also if `open` has failed.
+        parts: closes whatever was opened, even if `open` has failed.
         machine: the state machine; None until it is open.
         history, transport, admission, storage, runtime: set by `open`.
     """
@@ -102,10 +102,10 @@ class MemberInstance:
         self._background: BackgroundFiles
 
     async def open(self, application: Application, invitation: JoinResponse | None) -> None:
-        """Open everything except the application's services. Raises as `Runtime.start` does.
+        """Open everything except the application's services. Raises like `Runtime.start`.
 
         Args:
-            invitation: what the cluster has told a member that has just got its ID.
+            invitation: the join response, if the member has just received its ID.
         """
         settings, environment, parts = self._settings, self._environment, self.parts
         cluster_id, member_id = self._identity
@@ -117,7 +117,9 @@ class MemberInstance:
         is_new = initial is not None and (directory is None or not directory.has_log())
         history = stored or self._new_history(invitation, incarnations, is_new)
         known = incarnations.known(member_id) | dict(history.incarnations)
-        self.history = self._keep(directory, rules.with_incarnations(history, member_id, known), stored)
+        self.history = self._track_history(
+            directory, rules.with_incarnations(history, member_id, known), stored
+        )
 
         self.transport = transport = await environment.make_transport(
             cluster_id, member_id, lambda peer, seconds: self.runtime.observations.round_trip(peer, seconds)
@@ -129,7 +131,7 @@ class MemberInstance:
             skip=settings.skip_bootstrap_check,
             history=self.history,
         )
-        # Peers that call are dialed before the log is loaded. They need this address if the log drops it.
+        # Inbound peers are dialed back before the log is loaded, and need our address if the log lacks it.
         itself = Member(member_id, "", settings.peer_urls)
         transport.set_members(GROUP, [itself])
         parts.push_async_callback(transport.close)
@@ -157,10 +159,10 @@ class MemberInstance:
         await runtime.start()
 
         parts.callback(self.history.update)
-        successions = JoinHandler(cluster_id, runtime, application.has_started, self.history.current)
-        parts.push_async_callback(successions.close)
-        transport.answer_joins(successions.answer)
-        parts.callback(runtime.run_beside(self._name_history()).cancel)
+        joins = JoinHandler(cluster_id, runtime, application.has_started, self.history.current)
+        parts.push_async_callback(joins.close)
+        transport.answer_joins(joins.answer)
+        parts.callback(runtime.run_beside(self._commit_history_id()).cancel)
         if directory is not None:
             parts.callback(runtime.run_beside(self._sweep(directory.path)).cancel)
             if isinstance(self._files, RealFiles):
@@ -204,7 +206,7 @@ class MemberInstance:
         return log, snapshots
 
     def _initial_configuration(self, history: History | None) -> Configuration | None:
-        """Return the configuration with which an empty log begins; None if a leader has to send one."""
+        """Return the configuration that bootstraps an empty log; None if a leader has to send one."""
         bootstrap, (cluster_id, member_id) = self._settings.bootstrap, self._identity
         if bootstrap is None:
             return None
@@ -215,10 +217,10 @@ class MemberInstance:
             return None
         if bootstrap.sole_cluster_id is None or bootstrap.sole_cluster_id(member_id) != cluster_id:
             return None
-        # It began alone, and its address has changed since, as a container's may.
+        # A single-member cluster whose address has changed since bootstrap, as a container's may.
         return Configuration(voters=(member_id,), members=(replace(initial.members[0], id=member_id),))
 
-    # ── the history ────────────────────────────────────────────────────────────────────────────────
+    # ---- History
 
     def _stored_history(self, directory: DataDir | None) -> History | None:
         if directory is None:
@@ -244,7 +246,9 @@ class MemberInstance:
         began = int(self._environment.date())
         return History(cluster_id, 0, Origin.BOOTSTRAP, began, ((member_id, incarnation),))
 
-    def _keep(self, directory: DataDir | None, history: History, stored: History | None) -> HistoryTracker:
+    def _track_history(
+        self, directory: DataDir | None, history: History, stored: History | None
+    ) -> HistoryTracker:
         member_id = self._identity.member_id
         if directory is None:
             return HistoryTracker(member_id, history)
@@ -256,8 +260,8 @@ class MemberInstance:
                 raise unusable(directory.path, error, f"cannot write {HISTORY}") from error
         return HistoryTracker(member_id, history, store, partial(self._background.write, LANDMARKS))
 
-    async def _name_history(self) -> None:
-        """As the leader, commit a history ID once all members are connected and understand it."""
+    async def _commit_history_id(self) -> None:
+        """As the leader, commit a history ID once all members are connected and support it."""
         runtime, history = self.runtime, self.history
         while not logged_id(runtime.raft):
             if runtime.role is Role.LEADER and all(
@@ -270,7 +274,7 @@ class MemberInstance:
                     await runtime.change_membership(Change(history=history_id))
             await asyncio.sleep(self._settings.config.heartbeat_interval)
 
-    # ── for the time after a loss ──────────────────────────────────────────────────────────────────
+    # ---- Preparing for data loss
 
     def _store_peers(self, path: Path) -> None:
         """Store the addresses of the other members, now and whenever they change."""
@@ -288,7 +292,7 @@ class MemberInstance:
         store(self.runtime.configuration)
 
     async def _watch_mount(self, files: RealFiles, path: Path) -> None:
-        """Stop if a late volume hides the data, instead of acknowledging writes that no start will find."""
+        """Stop if a late mount hides the data directory: further writes would be lost at the next start."""
         while True:
             await asyncio.sleep(MOUNT_SECONDS)
             try:
@@ -296,10 +300,10 @@ class MemberInstance:
             except DirectoryReplaced as error:
                 return self.runtime.leave(unusable(path, error))
             except OSError:
-                pass  # the next write reports a disk that has failed
+                pass  # the next write reports a failed disk
 
     async def _sweep(self, path: Path) -> None:
-        """Delete quarantines that are proven to be redundant, and notice those that an operator deletes."""
+        """Delete provably redundant quarantines, and forget those that an operator has deleted."""
         runtime, in_thread = self.runtime, self._environment.host().in_thread
         while self._quarantines:
             await asyncio.sleep(SWEEP_SECONDS)
@@ -308,7 +312,7 @@ class MemberInstance:
             for target, record in list(found.items()):
                 is_back = runtime.leader_id and runtime.applied_index >= runtime.commit_index
                 if is_back and rules.is_redundant(record.cause, record.extent, self.history.current()):
-                    with suppress(StorageError, OSError):  # it stays in the status, and is tried again
+                    with suppress(StorageError, OSError):  # it stays in the status, and is retried
                         await in_thread(quarantine.delete, self._files, target)
                         del found[target]
                         _log.info("deleted %s: the cluster has committed everything that was in it", target)

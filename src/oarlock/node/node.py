@@ -1,8 +1,8 @@
-"""`Node`: takes one member through its life cycle.
+"""`Node`: drives one member through its life cycle.
 
-A member that must not use its data is closed again, and asks its cluster for a new ID. It examines its data
-again between two rounds of asking, because the right volume may have been mounted. Only when the cluster has
-accepted the new ID is the data moved into quarantine.
+A member that must not use its data is closed, and requests a new ID from its cluster. Between rounds of
+requests it re-examines its data, because the right volume may have been mounted. The data is quarantined only
+once the cluster has accepted the new ID.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from oarlock.node.force_new_cluster import locked
 from oarlock.node.history import describe, read_history
 from oarlock.node.instance import MemberIds, MemberInstance
 from oarlock.node.ports import GROUP, Application, Environment, Halt, NodeSettings, Reopen
-from oarlock.node.replacement import keep_asking
+from oarlock.node.replacement import retry_join
 from oarlock.node.rules import Cause, State
 from oarlock.node.suspicion import (
     PEERS,
@@ -46,26 +46,26 @@ from oarlock.wire.handshake import History, JoinResponse
 _log = logging.getLogger("oarlock.node")
 
 ROUND_SECONDS = 3.0
-"""How long a member asks for a new ID before it examines its data again. This doubles with each round."""
+"""How long a member requests a new ID before it re-examines its data. Doubles with each round."""
 ROUND_SECONDS_MAX = 30.0
-TELL_SECONDS = 2.0
-"""After this time, the log says what a member waits for."""
+WARN_SECONDS = 2.0
+"""Delay before logging what a member is waiting for."""
 _OBSTACLE_SECONDS = 1.0
-_TOLD_MAX = 16
-_SURVIVABLE = (*LOST_DATA, Reopen, Halt)
-"""After these errors, the disk is in order, and the process continues."""
+_LOGGED_MAX = 16
+_RECOVERABLE = (*LOST_DATA, Reopen, Halt)
+"""Errors that leave the disk in a known state, so that the process can continue."""
 
 
 class Node:
-    """One member, from its first start to its end, with whichever IDs it has meanwhile.
+    """One member, from its first start to shutdown, across any changes of its ID.
 
     Call `start`, then `recover` whenever `runtime.failed` is done, and finally `close`.
 
     Attributes:
         state: where the member is in its life cycle.
-        on_state: called when that has changed.
+        on_state: called when `state` changes.
         runtime: runs the member. None until it has loaded its log, and while it is closed.
-        instance: the member's parts, as of the last time that it was opened.
+        instance: the member's components, as of the last time that it was opened.
     """
 
     def __init__(self, settings: NodeSettings, application: Application, environment: Environment) -> None:
@@ -80,14 +80,14 @@ class Node:
         self._files = environment.files
         self._quarantines: dict[Path, quarantine.Record] = {}
         self._new_id = 0
-        """The ID with which this member is to be replaced. It is the same in all rounds of asking."""
+        """The proposed ID of this member's replacement. It stays the same across retries."""
         self._waiting = ""
-        self._told: dict[str, None] = {}
+        self._logged: dict[str, None] = {}
         """The lines that were logged since this member last participated."""
         self._deadline: asyncio.Timeout | None = None
         self._stopping = False
 
-    # ── start, recovery and end ────────────────────────────────────────────────────────────────────
+    # ---- Start, recovery and shutdown
 
     async def start(self) -> Runtime:
         """Open the member. If it cannot use its data, wait until it can, or until it is replaced.
@@ -105,13 +105,13 @@ class Node:
         return await self._open_eventually(None)
 
     async def recover(self, error: BaseException) -> Runtime | None:
-        """Open the member again after it has failed. Raises as `start` does.
+        """Reopen the member after a failure. Raises like `start`.
 
         Returns:
-            None if the process has to end. The state of the disk is then unknown, so nothing is closed.
+            None if the process has to exit. The state of the disk is then unknown, so nothing is closed.
         """
         error = await self._application.diagnose(error)
-        if not isinstance(error, _SURVIVABLE):
+        if not isinstance(error, _RECOVERABLE):
             if not isinstance(error, DataDirError):
                 return None
             await self._close(error)
@@ -120,47 +120,47 @@ class Node:
         return await self._open_eventually(error)
 
     def stop(self) -> None:
-        """Let `start` and `recover` raise `Stopped` instead of waiting for other members or an operator."""
+        """Make `start` and `recover` raise `Stopped` instead of waiting for other members or an operator."""
         self._stopping = True
         if self._deadline is not None and not self._deadline.expired():
             self._deadline.reschedule(asyncio.get_running_loop().time())
 
     async def close(self) -> None:
-        """Hand leadership over, then close everything. Idempotent. Raises `StorageError`."""
+        """Transfer leadership, then close everything. Idempotent. Raises `StorageError`."""
         runtime = self.runtime
         is_running = runtime is not None and not (runtime.failed.done() or runtime.removed.done())
         if runtime is not None and is_running and (successor := await runtime.hand_over()):
-            _log.info("handed leadership over to %x", successor)
+            _log.info("transferred leadership to %x", successor)
         if self.instance is not None:
             await self.instance.parts.aclose()
 
     async def _close(self, error: BaseException) -> None:
-        """Close the member because of an error. Only one that leaves the disk in doubt is passed on."""
+        """Close the member after an error. The shutdown counts as clean unless the disk state is unknown."""
         self.runtime = None
         self._enter(State.STARTING, self._waiting)
-        if self.instance is not None and isinstance(error, _SURVIVABLE):
+        if self.instance is not None and isinstance(error, _RECOVERABLE):
             await self.instance.parts.aclose()
         elif self.instance is not None:
             await self.instance.parts.__aexit__(type(error), error, error.__traceback__)
 
     async def _open_eventually(self, error: BaseException | None) -> Runtime:
-        """Open the member, as often as it takes.
+        """Open the member, retrying until it succeeds.
 
         Args:
-            error: why it was closed, if it was open before.
+            error: why the member was closed, if it was open before.
         """
         seconds = ROUND_SECONDS
         while True:
             suspicion = None if error is None else await self._handle(error)
             invitation = error = None
             if self._stopping:
-                raise Stopped("the member was stopped while it started")
+                raise Stopped("the member was stopped during startup")
             if (path := self._settings.data_dir) is not None:
                 is_fresh = suspicion is not None
                 suspicion = suspicion or await self._examine(path)
                 if suspicion is not None:
-                    # Peers may be down for a moment, which must not bring back an ended cluster or a state
-                    # that is known to be wrong. Only the next start examines these again.
+                    # A brief outage of the peers must not revive a superseded cluster or a state that is
+                    # known to be wrong, so only the next start re-examines these causes.
                     is_known = is_fresh and suspicion.cause in (Cause.SUPERSEDED, Cause.DIVERGED)
                     limit = None if is_known else seconds
                     invitation = await self._seek_replacement(path, suspicion, limit)
@@ -174,11 +174,11 @@ class Node:
                     await self._application.diagnose(failure) if isinstance(failure, Exception) else failure
                 )
                 await self._close(error)
-                if not isinstance(error, _SURVIVABLE):
+                if not isinstance(error, _RECOVERABLE):
                     raise
 
     async def _handle(self, error: BaseException) -> Suspicion | None:
-        """Return what a closed member suspects after this error. If it cannot continue, wait or raise."""
+        """Return the suspicion that an error implies. If the member cannot continue, halt or raise."""
         if isinstance(error, Reopen):
             _log.error("%s", error)
             return None
@@ -196,7 +196,7 @@ class Node:
             store_suspicion(self._files, path, suspicion)
         if not self._application.can_reopen:
             raise DataLost(
-                f"{error}. Start this member again, with a new state machine: it then returns to its "
+                f"{error}. Start this member again, with a new state machine: it then rejoins its "
                 "cluster, and gets the data from the others"
             ) from error
         return suspicion
@@ -208,7 +208,7 @@ class Node:
     def _enter(self, state: State, waiting: str = "") -> None:
         self._waiting = waiting
         if state is State.SERVING:
-            self._told.clear()
+            self._logged.clear()
         if state is not self.state:
             invariant(state in rules.TRANSITIONS[self.state], f"no transition from {self.state} to {state}")
             self.state = state
@@ -216,7 +216,7 @@ class Node:
 
     @asynccontextmanager
     async def _waiting_for(self, seconds: float | None) -> AsyncIterator[None]:
-        """End the block after some seconds, if any are given. Raises `Stopped` when `stop` is called."""
+        """Run a block with an optional timeout, which is suppressed. Raises `Stopped` if `stop` is called."""
         with suppress(TimeoutError):
             try:
                 async with asyncio.timeout(0 if self._stopping else seconds) as self._deadline:
@@ -224,26 +224,26 @@ class Node:
             finally:
                 self._deadline = None
         if self._stopping:
-            raise Stopped("the member was stopped while it waited")
+            raise Stopped("the member was stopped while waiting")
 
-    def _tell(self, level: int, text: str) -> None:
-        """Log a line, unless an earlier round has."""
-        if text not in self._told:
+    def _log_once(self, level: int, text: str) -> None:
+        """Log a message, unless an earlier round has already logged it."""
+        if text not in self._logged:
             _log.log(level, "%s", text)
-            self._told[text] = None
-            if len(self._told) > _TOLD_MAX:
-                del self._told[next(iter(self._told))]
+            self._logged[text] = None
+            if len(self._logged) > _LOGGED_MAX:
+                del self._logged[next(iter(self._logged))]
 
-    # ── suspicion and replacement ──────────────────────────────────────────────────────────────────
+    # ---- Suspicion and replacement
 
     async def _examine(self, path: Path) -> Suspicion | None:
-        """Return why the data must not be opened, as far as earlier starts have found that out."""
+        """Return why the data must not be opened, based on what earlier starts have recorded."""
         files, environment = self._files, self._environment
         force_new_cluster.complete_recovery(files, path, environment.random, environment.date())
         suspicion = stored_suspicion(path, files)
         if suspicion is not None and suspicion.quarantine:
             with locked(files, path):
-                await self._set_aside(path, suspicion)
+                await self._quarantine(path, suspicion)
             suspicion = None
         if suspicion is None:
             names = self._names(path)
@@ -254,15 +254,15 @@ class Node:
             if suspicion.cause is Cause.MIXED or (
                 suspicion.cause is Cause.UNREADABLE and suspicion.applied_index == 0
             ):
-                clear_suspicion(files, path)  # opening the data shows whether it is still true
+                clear_suspicion(files, path)  # opening the data shows whether the problem persists
                 return None
-            return suspicion  # the process that found it had to end: ask for one round
+            return suspicion  # recorded by a process that had to exit: request one round
         position = None
         if suspicion.cause is Cause.STALE:
             position = await environment.host().in_thread(force_new_cluster.read_position, files, path)
         if rules.still_stands(suspicion.cause, suspicion.mark, position):
             return suspicion
-        _log.warning("%s has other data now, so this no longer holds: %s", path, suspicion.reason)
+        _log.warning("%s has different data now, so this no longer applies: %s", path, suspicion.reason)
         clear_suspicion(files, path)
         return None
 
@@ -270,10 +270,10 @@ class Node:
         try:
             return self._files.list_dir(path)
         except OSError:
-            return []  # opening the directory reports that
+            return []  # opening the directory reports the error
 
     def _others(self, path: Path, suspicion: Suspicion) -> tuple[str, ...]:
-        """Return the peer URLs of all other members that this one knows."""
+        """Return the peer URLs of all other known members."""
         settings = self._settings
         initial = () if settings.bootstrap is None else settings.bootstrap.configuration.members
         named = [url for member in initial for url in member.peer_urls]
@@ -283,13 +283,13 @@ class Node:
     async def _seek_replacement(
         self, path: Path, suspicion: Suspicion, seconds: float | None
     ) -> JoinResponse | None:
-        """Ask for a new ID, and then move the data into quarantine. Return None if the time is over."""
+        """Request a new ID, and then quarantine the data. Return None on timeout."""
         others = self._others(path, suspicion)
         if not others:
             raise DataLost(suspicion.reason)
         why = suspicion.reason + (" " if suspicion.reason.endswith("?") else ". ")
         kept = "" if suspicion.cause is Cause.EMPTY else "keeps its data without using it, and "
-        self._tell(logging.ERROR, f"{why}This member {kept}needs a new ID from its cluster")
+        self._log_once(logging.ERROR, f"{why}This member {kept}needs a new ID from its cluster")
         self._enter(State.SUSPECT, suspicion.reason)
         invitation = None
         # The lock keeps `oarlock member recover` from using the data while the cluster may accept a new ID.
@@ -298,11 +298,11 @@ class Node:
             async with self._waiting_for(seconds):
                 while obstacle := self._obstacle(path, suspicion):
                     self._waiting = why + obstacle
-                    self._tell(logging.WARNING, obstacle)
+                    self._log_once(logging.WARNING, obstacle)
                     await asyncio.sleep(_OBSTACLE_SECONDS)
-                invitation = await self._ask(others, why, lost=True, history=wanted)
+                invitation = await self._request_join(others, why, lost=True, history=wanted)
             if invitation is not None:
-                await self._set_aside(path, suspicion)
+                await self._quarantine(path, suspicion)
                 _log.warning(
                     "this member returns as %x, and gets its data from the others", invitation.member_id
                 )
@@ -319,7 +319,7 @@ class Node:
         return None
 
     def _obstacle(self, path: Path, suspicion: Suspicion) -> str:
-        """Return why this member does not ask for a new ID yet, or ""."""
+        """Return why this member cannot request a new ID yet, or ""."""
         order = f"stop it, run `oarlock member replace --data-dir {path}`, and start it again"
         if suspicion.cause is Cause.MIXED:
             return f"Mount the volumes that belong together. To replace this member instead, {order}"
@@ -327,7 +327,7 @@ class Node:
             return f"Automatic replacement is off. To replace this member, {order}"
         return quarantine.lack_of_space(self._files, path)
 
-    async def _ask(
+    async def _request_join(
         self,
         addresses: tuple[str, ...],
         why: str,
@@ -336,15 +336,15 @@ class Node:
         history: History | None = None,
         own: int = 0,
     ) -> JoinResponse:
-        """Ask members for an invitation: see `keep_asking`.
+        """Send join requests until one is accepted: see `retry_join`.
 
         Args:
-            why: begins the text that says what this member waits for.
+            why: the prefix of the status text that says what this member is waiting for.
             lost: whether this member knows that it needs a new ID.
-            own: the ID that this member has already, if it only has to find the others.
+            own: this member's existing ID, if it only needs its peers' addresses.
         """
         settings, environment = self._settings, self._environment
-        self._tell(logging.INFO, f"asking {', '.join(addresses)} to join their cluster")
+        self._log_once(logging.INFO, f"asking {', '.join(addresses)} to join their cluster")
         if not self._new_id:
             self._new_id = (
                 environment.new_id() if environment.new_id else environment.random.getrandbits(64) or 1
@@ -358,25 +358,25 @@ class Node:
             history=history,
         )
         clock = asyncio.get_running_loop().time
-        tell_at = clock() + TELL_SECONDS
+        warn_at = clock() + WARN_SECONDS
 
         def on_wait(reason: str) -> None:
-            self._waiting = f"{why}This member waits, and keeps asking: {reason}"
-            if clock() > tell_at:
-                self._tell(logging.WARNING, f"{reason}. This member waits, and keeps asking")
+            self._waiting = f"{why}This member keeps retrying: {reason}"
+            if clock() > warn_at:
+                self._log_once(logging.WARNING, f"{reason}. This member keeps retrying")
 
-        invitation = await keep_asking(ask, on_wait, for_ever=lost)
+        invitation = await retry_join(ask, on_wait, forever=lost)
         self._new_id = 0
         return invitation
 
-    async def _set_aside(self, path: Path, suspicion: Suspicion) -> None:
+    async def _quarantine(self, path: Path, suspicion: Suspicion) -> None:
         in_thread, now = self._environment.host().in_thread, int(self._environment.date())
         target = await to_completion(in_thread(quarantine.set_aside, self._files, path, suspicion, now))
         self._quarantines = quarantine.quarantines(self._files, path)
         if target is not None:
             _log.warning("this member's earlier data is in quarantine: %s", target)
 
-    # ── opening ────────────────────────────────────────────────────────────────────────────────────
+    # ---- Opening
 
     async def _open(self, invitation: JoinResponse | None) -> Runtime:
         """Determine the member's identity, and open it.
@@ -402,7 +402,7 @@ class Node:
         runtime.describe = self._describe
         runtime.failed.add_done_callback(self._remember_failure)
         if invitation is None and not runtime.configuration.voters:
-            # It crashed after it got its identity but before it had a log, so it does not know the others.
+            # It crashed after joining but before writing a log, so it does not know its peers.
             await self._find_others(instance)
         self.runtime = runtime
         await self._application.serve(runtime, instance.parts)
@@ -440,18 +440,18 @@ class Node:
     async def _join(self, own: NodeId = 0) -> JoinResponse:
         self._enter(State.JOINING, f"this member asks {', '.join(self._settings.join)} to join their cluster")
         async with self._waiting_for(None):
-            invitation = await self._ask(self._settings.join, "", lost=False, own=own)
+            invitation = await self._request_join(self._settings.join, "", lost=False, own=own)
         self._enter(State.STARTING)
         return invitation
 
     def _remember_failure(self, failed: asyncio.Future[BaseException]) -> None:
-        """Store a suspicion at once, because the process may end instead of calling `recover`."""
+        """Store a suspicion immediately, because the process may exit instead of calling `recover`."""
         path = self._settings.data_dir
         if path is not None and not failed.cancelled() and isinstance(failed.result(), DataLost):
-            with suppress(StorageError):  # the peers are asked again
+            with suppress(StorageError):  # the next start checks with the peers again
                 store_suspicion(self._files, path, self._suspicion_of(failed.result()))
 
-    # ── status ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Status
 
     def status(self) -> Status:
         """Return the member's status, in any state."""
@@ -462,7 +462,7 @@ class Node:
         return self._describe(bare)
 
     def turning_points(self, since: str = "") -> EventHistory:
-        """Return what has happened to the member since it was last opened."""
+        """Return the cluster events since the member was last opened."""
         if self.runtime is None:
             return EventHistory(id="", now=0.0, mark="", points=())
         return self.runtime.turning_points(since)

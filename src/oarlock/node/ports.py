@@ -1,4 +1,4 @@
-"""The parts that a program gives a `Node`: settings, an environment, and an application."""
+"""What a program passes to a `Node`: settings, an environment, and an application."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ GROUP = 1
 
 
 class Bootstrap(msgspec.Struct, frozen=True):
-    """The cluster that a member without data begins, as its settings name it."""
+    """The cluster that a member without data bootstraps, according to its settings."""
 
     cluster_id: int
     member_id: NodeId
     configuration: Configuration
     sole_cluster_id: Callable[[NodeId], int] | None = None
-    """If IDs follow from addresses: returns the ID of the cluster that a member begins alone."""
+    """If IDs are derived from addresses: returns the cluster ID of a single-member cluster."""
 
 
 class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,7 +41,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     peer_urls: tuple[str, ...]
-    """Where the other members reach this one."""
+    """The URLs at which peers reach this member."""
     data_dir: Path | None
     """None: keep everything in memory."""
     bootstrap: Bootstrap | None
@@ -51,7 +51,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     peers: tuple[Member, ...] = ()
     """Members with addresses to try in addition to those in the log."""
     token: str = ""
-    """The name that the initial members gave the cluster, to be stored."""
+    """The cluster token, which is stored in a new data directory."""
     config: Config
     """The core's settings. Its `id` is ignored."""
     own: MemberAttributes
@@ -61,7 +61,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """See `Runtime`."""
     skip_bootstrap_check: bool = False
     auto_replace: bool = True
-    """Whether a member that cannot use its data asks for a new ID without an operator's order."""
+    """Whether a member that cannot use its data requests a new ID without operator action."""
     force_new_cluster: bool = False
 
 
@@ -78,13 +78,13 @@ class NodeTransport(Transport, Protocol):
     def set_members(self, group: int, members: Iterable[Member]) -> None: ...
 
     def ask_founders(self, incarnation: int) -> None:
-        """Introduce this member with this incarnation from now on."""
+        """Announce this incarnation in every handshake from now on."""
 
     def answer_joins(self, answer: Callable[[Join], JoinResponse | HelloRejected]) -> None:
-        """Answer servers that want to join with this function."""
+        """Set the handler for join requests."""
 
     def disconnect(self, peer: NodeId) -> None:
-        """Accept nothing from a peer until it has introduced itself again."""
+        """Accept nothing from a peer until it has repeated the handshake."""
 
 
 OnRoundTrip = Callable[[NodeId, float], None]
@@ -94,18 +94,18 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     """A member's network, disk, clocks and randomness. The defaults are the real ones."""
 
     make_transport: Callable[[int, NodeId, OnRoundTrip], Awaitable[NodeTransport]]
-    """Creates a transport, given the cluster's ID, the member's ID, and a receiver of round-trip times."""
+    """Creates a transport, given the cluster's ID, the member's ID, and a callback for round-trip times."""
     ssl_client: SSLContext | None = None
-    """For requests to members with https addresses, before there is a transport."""
+    """For join requests to https addresses, which are sent before there is a transport."""
     ask: Ask | None = None
-    """Makes such a request. None: over TCP."""
+    """Sends a join request. None: over TCP."""
     files: Files = msgspec.field(default_factory=RealFiles)
     host: Callable[[], Host] = Host
     random: Random = msgspec.field(default_factory=SystemRandom)
     new_id: Callable[[], NodeId] | None = None
-    """Chooses the ID with which the member is replaced. None: at random."""
+    """Chooses the ID of the member's replacement. None: at random."""
     date: Callable[[], float] = time.time
-    """Returns the seconds since 1970, which are only shown to people."""
+    """Returns Unix time, which is used only for display."""
     boot_id: str | None = None
     """See `DataDir.open`."""
     segment_bytes: int | None = None
@@ -114,7 +114,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reopen(StorageError):
-    """The member can continue in this process, once it was closed and opened again."""
+    """The member can continue in this process after it is closed and reopened."""
 
 
 class Halt(StorageError):
@@ -124,7 +124,7 @@ class Halt(StorageError):
 class Application:
     """A member's state machine, and the services around it.
 
-    Its methods are called each time that the member is opened. `parts` receives whatever has to be closed.
+    Its methods are called each time that the member is opened. They register cleanups on `parts`.
     """
 
     @property
@@ -140,9 +140,9 @@ class Application:
         """Start the services of a member that has loaded its log."""
 
     def has_started(self, learner: Member) -> bool:
-        """Return whether a learner's entry shows that it ran before. Otherwise, its peers notice a loss."""
+        """Return whether a learner's record shows that it ran before. If not, its peers detect data loss."""
         return False
 
     async def diagnose(self, error: BaseException) -> BaseException:
-        """Return what an error means, before the member is closed: `Reopen`, `Halt`, `DataLost` or itself."""
+        """Classify an error before the member is closed, as `Reopen`, `Halt`, `DataLost` or unchanged."""
         return error

@@ -1,8 +1,8 @@
 """Moves a replaced member's data into quarantine, and deletes it once it is proven to be redundant.
 
-That a majority works without some data does not show that the majority has it. So the data is moved to
-`quarantine/NAME` in the data directory. That is a data directory itself, which `oarlock inspect` reads and
-`oarlock member recover` can use. Its file QUARANTINE says why it is there, and how far it reaches.
+A working majority does not prove that the majority has all of a member's data. So the data is moved to
+`quarantine/NAME` in the data directory. A quarantine is itself a data directory, which `oarlock inspect` can
+read and `oarlock member recover` can use. Its file QUARANTINE records the cause and the extent of the log.
 """
 
 from __future__ import annotations
@@ -51,10 +51,10 @@ class Record(msgspec.Struct, frozen=True):
     cause: Cause
     reason: str
     since: int
-    """Seconds since 1970."""
+    """Unix time."""
     bytes: int
     extent: Extent | None
-    """None if the data cannot be read far enough to tell."""
+    """None if the data is too damaged to determine its extent."""
 
 
 def lack_of_space(files: Files, directory: Path) -> str:
@@ -68,7 +68,7 @@ def lack_of_space(files: Files, directory: Path) -> str:
     if free >= size:
         return ""
     return (
-        f"{directory} has no space to keep {size >> 20} MiB of data in quarantine beside its replacement: "
+        f"{directory} has no space to keep {size >> 20} MiB of data in quarantine alongside its replacement: "
         "enlarge the disk, delete earlier quarantines, or move the data elsewhere"
     )
 
@@ -77,16 +77,16 @@ def set_aside(files: Files, directory: Path, suspicion: Suspicion, now: int) -> 
     """Move a member's data into quarantine, or finish an interrupted move. The caller holds the lock.
 
     Args:
-        now: seconds since 1970.
+        now: Unix time.
 
     Returns:
-        The quarantine; None if there was nothing but the first entry of a bootstrap.
+        The quarantine; None if the data consisted only of the bootstrap entry.
 
     Raises:
-        StorageError: the disk failed. The next start continues.
+        StorageError: the disk failed. The next start resumes the move.
     """
     try:
-        # What an interrupted move has left is never deleted: volumes may have been exchanged since.
+        # The remains of an interrupted move are never deleted: volumes may have been swapped since.
         extent = None if suspicion.quarantine else _extent(files, directory, suspicion.applied_index)
         name = suspicion.quarantine or _new_name(files, directory, now)
         target = directory / QUARANTINE / name
@@ -129,10 +129,10 @@ def quarantines(files: Files, directory: Path) -> dict[Path, Record]:
 
 
 def delete(files: Files, quarantine: Path) -> None:
-    """Delete a quarantine. Its record goes last, so that an interrupted deletion is repeated.
+    """Delete a quarantine. Its record goes last, so that an interrupted deletion is retried.
 
     Raises:
-        StorageError: somebody uses the quarantine, or it has files that no member has written.
+        StorageError: the quarantine is in use, or has files that no member has written.
         OSError: the disk failed.
     """
     if _has_foreign_files(files, quarantine):
@@ -153,16 +153,16 @@ def _is_blank(extent: Extent | None) -> bool:
 
 
 def _has_foreign_files(files: Files, quarantine: Path) -> bool:
-    """Return whether there is anything that an operator may have put there, such as a backup."""
+    """Return whether a quarantine has files that an operator may have added, such as a backup."""
     known = {*_FILES, *_PARTS, RECORD, "LOCK"}
     if any(name.removesuffix(".tmp") not in known for name in _names(files, quarantine)):
         return True
-    names = (name for part in _PARTS for name in _names(_owner(files, part), quarantine / part))
+    names = (name for part in _PARTS for name in _names(_file_system(files, part), quarantine / part))
     return not all(map(_OWN_NAME.fullmatch, names))
 
 
-def _owner(files: Files, part: str) -> Files:
-    """Return the file system of a part of the data: the store is always on the real one."""
+def _file_system(files: Files, part: str) -> Files:
+    """Return the file system that holds a subdirectory. The store is always on the real one."""
     return RealFiles() if part == "kv" else files
 
 
@@ -206,7 +206,7 @@ def _data(
 ) -> Iterator[tuple[Files, Path]]:
     """Yield each file of the data, with its file system."""
     for part in parts:
-        owner = _owner(files, part)
+        owner = _file_system(files, part)
         names = _names(owner, directory / part)
         for name in names if part else [name for name in _FILES if name in names]:
             if not (directory / part / name).is_dir():
@@ -224,7 +224,7 @@ def _size(files: Files, directory: Path, parts: tuple[str, ...] = _PARTS) -> int
 
 
 def _move(files: Files, source: Path, target: Path) -> None:
-    """Move a file durably, also to another volume, and without replacing one."""
+    """Move a file durably, even across volumes, and without overwriting an existing file."""
     files.make_dir(target.parent)
     while target.name in files.list_dir(target.parent):
         target = target.with_name(f"{target.name}.later")

@@ -1,4 +1,4 @@
-"""`oarlock member replace`: an operator's order that a stopped member is to be replaced."""
+"""`oarlock member replace`: records an operator's request to replace a stopped member."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from oarlock.storage.datadir import unusable
 
 
 def order_replacement(path: Path) -> None:
-    """Let a member ask for a new ID at its next start, in whichever cluster runs at its peers' addresses.
+    """Make a member request a new ID at its next start, from whichever cluster is at its peers' addresses.
 
     Raises:
-        UsageError: the member knows no other one, or the data belongs to another user.
-        StorageError: the directory is in use, or is not that of a member.
+        UsageError: the member knows no peers, or the data belongs to another user.
+        StorageError: the directory is in use, or is not a data directory.
     """
     files = RealFiles()
     _check(path)
@@ -44,7 +44,7 @@ def order_replacement(path: Path) -> None:
 
 
 def cancel_replacement(path: Path) -> bool:
-    """Withdraw the order, and return whether there was one. Raises as `order_replacement` does."""
+    """Cancel a replacement request, and return whether there was one. Raises like `order_replacement`."""
     files = RealFiles()
     _check(path)
     with locked(files, path, create=True):
@@ -59,7 +59,7 @@ def cancel_replacement(path: Path) -> bool:
 
 
 def _is_alone(files: Files, path: Path) -> bool:
-    """Return whether the data names no other member. If there is none, the member's settings may."""
+    """Return whether the data lists no other member. False without data: the settings may list some."""
     try:
         return not examine(files, path).others
     except (StorageError, UsageError, OSError):

@@ -1,7 +1,7 @@
 """Gives new members their IDs, and replaces members that cannot use their data.
 
-`oarlock.runtime.replacement` explains how a member returns with a new ID. It chooses this ID itself, and asks
-until the cluster has accepted it. So it does not matter which members answer, or how often it asks.
+`oarlock.runtime.replacement` explains how a member rejoins with a new ID. The member chooses that ID itself and
+retries until the cluster has accepted it, so the request is idempotent, whichever member handles it.
 """
 
 from __future__ import annotations
@@ -22,31 +22,31 @@ from oarlock.wire.handshake import HelloRejected, History, Join, JoinResponse, R
 
 _log = logging.getLogger("oarlock.node")
 
-ASK_SECONDS = 30.0
-"""How long a new member keeps asking while nobody answers: the network may not be up yet."""
-REFUSED_SECONDS = 2.0
-"""How long it keeps asking while it is refused: the member that answers may not have applied the membership
-change yet."""
+RETRY_SECONDS = 30.0
+"""How long a new member retries while no member is reachable: the network may not be up yet."""
+REJECTED_SECONDS = 2.0
+"""How long a new member retries after a rejection: the responder may not have applied the membership change
+yet."""
 _PAUSE_SECONDS = 0.2
 
 _CHECKS_MAX = 64
-"""Number of servers that can join for the first time at once."""
+"""Maximum number of concurrent first-time joins."""
 
 
-async def keep_asking(
-    ask: Callable[[], Awaitable[JoinResponse]], on_wait: Callable[[str], None], *, for_ever: bool
+async def retry_join(
+    ask: Callable[[], Awaitable[JoinResponse]], on_wait: Callable[[str], None], *, forever: bool
 ) -> JoinResponse:
-    """Ask for an invitation until a member gives one.
+    """Retry a join request until a member accepts it.
 
-    While the cluster replaces this member's predecessor, that needs a majority, however long it takes.
+    There is no timeout while a replacement is in progress, because it has to wait for a quorum.
 
     Args:
-        ask: asks each known member once: see `ask_to_join`.
-        on_wait: called with the reason after each attempt that is going to be repeated without a limit.
-        for_ever: whether to continue also while the members refuse, or cannot be reached.
+        ask: sends the request to each known member once: see `ask_to_join`.
+        on_wait: called with the reason after each failed attempt that is retried indefinitely.
+        forever: whether to retry indefinitely even if the members reject the request or are unreachable.
 
     Raises:
-        UsageError: the members do not know this one, refuse it, or cannot be reached.
+        UsageError: the members are unreachable, do not know this member, or reject it.
     """
     clock = asyncio.get_running_loop().time
     began = clock()
@@ -57,19 +57,19 @@ async def keep_asking(
         except (UsageError, ConnectionError) as error:
             refused = isinstance(error, UsageError)
             refused_since = (clock() if refused_since is None else refused_since) if refused else None
-            # The others may take a while to notice that a machine without power is gone.
-            limit = ASK_SECONDS if isinstance(error, AddressTaken) else REFUSED_SECONDS
-            if for_ever or isinstance(error, RetryLater):
+            # The peers may take a while to detect that a host has lost power.
+            limit = RETRY_SECONDS if isinstance(error, AddressTaken) else REJECTED_SECONDS
+            if forever or isinstance(error, RetryLater):
                 on_wait(str(error))
             elif refused_since is not None and clock() - refused_since > limit:
                 raise
-            elif not refused and clock() - began > ASK_SECONDS:
+            elif not refused and clock() - began > RETRY_SECONDS:
                 raise UsageError(f"{error}. Give the peer URL of a member that is running") from error
         await asyncio.sleep(_PAUSE_SECONDS)
 
 
 class MembershipPort(Protocol):
-    """The part of a running member through which servers join. `Runtime` implements this."""
+    """The part of a running member that handles membership changes. `Runtime` implements it."""
 
     @property
     def committed_configuration(self) -> Configuration: ...
@@ -84,13 +84,13 @@ class MembershipPort(Protocol):
 
 
 class JoinHandler:
-    """Answers servers that want to join a cluster, on behalf of one member.
+    """Handles the join requests that one member receives.
 
     Args:
         member: the running member.
-        has_started: returns whether a learner with this entry was started before. Then it has lost its data.
-            By default, learners are never replaced: if one returns without its data, its peers notice that.
-        history: returns the member's history, which each invitation passes on.
+        has_started: returns whether this learner has run before, in which case it has lost its data. By
+            default, learners are never replaced: the peers detect one that returns without its data.
+        history: returns the member's history, which is included in each join response.
     """
 
     def __init__(
@@ -110,16 +110,16 @@ class JoinHandler:
         self._problem = ""
         """Why the latest change failed."""
         self._checks: dict[Join, asyncio.Task[bool]] = {}
-        """For each server that joins for the first time: see `_is_up_to_date`."""
+        """The pending read barrier of each first-time join: see `_is_up_to_date`."""
 
     def answer(self, join: Join) -> JoinResponse | HelloRejected:
-        """Answer a server that asks to join: with its identity, or with the reason for a refusal."""
+        """Reply to a join request with the server's identity, or with a rejection."""
         configuration, history = self._member.committed_configuration, self._history()
         if self._closed or not configuration.voters:
             return STARTING
         if not rules.may_replace(history, join.history):
             return HelloRejected(
-                "this cluster has another history than the server's data. To replace that data anyway, stop "
+                "the server's data belongs to another history. To replace that data anyway, stop "
                 "the server and run `oarlock member replace`",
                 RejectionCode.HISTORY,
             )
@@ -131,10 +131,10 @@ class JoinHandler:
             return found
         if not (configuration.is_voter(found.id) or join.lost or self._has_started(found)):
             if not self._is_up_to_date(join):
-                return HelloRejected("this member asks the leader for the latest members", RejectionCode.BUSY)
+                return HelloRejected("this member is checking with the leader", RejectionCode.BUSY)
             return JoinResponse(self._cluster_id, found.id, configuration.members, history)
         if not join.successor:
-            return self._refuse_replacement(configuration, join, found)
+            return self._reject_lost_member(configuration, join, found)
         name = found.label or f"{found.id:x}"
         if self._member.is_connected(found.id):
             why = f"member {name} with this address is running: does another server have the same peer URL?"
@@ -145,15 +145,15 @@ class JoinHandler:
 
     async def close(self) -> None:
         """Stop replacing members. Idempotent."""
-        self._closed = True  # the transport is closed later, and may still ask
+        self._closed = True  # the transport is closed later, and may still deliver requests
         for task in (*self._replacing.values(), *self._checks.values()):
             task.cancel()
             await asyncio.wait([task])
 
     def _is_up_to_date(self, join: Join) -> bool:
-        """Return whether this member knows what was committed before the server asked for the first time.
+        """Return whether this member has applied everything committed before the server's first request.
 
-        Otherwise, the server may be a voter already, and have lost its data since.
+        Otherwise the server may already be a voter that has since lost its data.
         """
         check = self._checks.get(join)
         if check is not None and check.done():
@@ -164,20 +164,20 @@ class JoinHandler:
         if check is None:
             if len(self._checks) == _CHECKS_MAX:
                 self._checks.pop(next(iter(self._checks))).cancel()
-            self._checks[join] = asyncio.get_running_loop().create_task(self._ask_leader())
+            self._checks[join] = asyncio.get_running_loop().create_task(self._read_barrier())
         return False
 
-    async def _ask_leader(self) -> bool:
+    async def _read_barrier(self) -> bool:
         try:
             await self._member.barrier()
         except RequestError:
             return False
         return True
 
-    def _refuse_replacement(
+    def _reject_lost_member(
         self, configuration: Configuration, join: Join, found: Member
     ) -> JoinResponse | HelloRejected:
-        """Refuse a server that has lost its data, but does not ask for a new ID."""
+        """Reject a server that has lost its data but does not request a new ID."""
         answer = invitation_for(configuration, self._cluster_id, join)
         if isinstance(answer, HelloRejected):
             return answer
@@ -189,7 +189,7 @@ class JoinHandler:
 
     def _begin(self, configuration: Configuration, lost: Member, join: Join) -> None:
         if self._replacing:
-            return  # one after the other
+            return  # one at a time
         change = add_replacement(configuration, lost, join.successor, join.name)
         task = asyncio.get_running_loop().create_task(self._replace(lost, change))
         self._replacing[lost.id] = task
@@ -199,13 +199,11 @@ class JoinHandler:
         try:
             await self._member.change_membership(change)
         except ChangeRefused as refusal:
-            self._problem = str(refusal)  # perhaps only that another member was faster
+            self._problem = str(refusal)  # another member may simply have been faster
         except Stopped:
             return
         except RequestError as error:
-            self._problem = (
-                f"{error}. A majority of the voters has to run, not counting the one that was lost"
-            )
+            self._problem = f"{error}. A majority of the voters must be running, not counting the lost one"
         else:
             self._problem = ""
             _log.warning(

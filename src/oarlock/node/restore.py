@@ -1,12 +1,11 @@
-"""Creates the data directory of a member whose cluster begins with a backup.
+"""Creates a member's data directory from a backup.
 
-Each new member gets a directory, made from the same file and the same list of members. The members then start
-as if they had all installed the same snapshot: their logs begin after it. The cluster has a new ID, so that
-members of the old cluster that may still be running cannot talk to it.
+Each new member's directory is built from the same backup and the same member list. The members then start as
+if they had all installed the same snapshot. The cluster gets a new ID, so that any surviving members of the
+old cluster cannot talk to it.
 
-The files are first written to a subdirectory of the data directory, and moved to their places when they are
-complete. IDENTITY, the file with the member's ID, is moved last, so that no member starts with only some of
-the files.
+The files are built in a subdirectory of the data directory, and moved into place when they are complete.
+IDENTITY is moved last, so that a member never starts from a partial restore.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, RealFiles
 T = TypeVar("T")
 
 UNFINISHED = ".oarlock-restoring"
-"""The directory in which the data is built. If it exists without an identity, all `_PARTS` are unfinished."""
+"""The staging directory. If it exists and there is no IDENTITY, all `_PARTS` are incomplete."""
 _PARTS = ("wal", "snapshots", "kv", "LAST_USE", HISTORY, FORCED, "IDENTITY")
 """The parts of a data directory, in the order in which they are moved. The lock file is not moved."""
 TERM = 1
@@ -38,11 +37,11 @@ TERM = 1
 
 
 def create_directory(target: Path, build: Callable[[Path], T], label: str, beside: Collection[str] = ()) -> T:
-    """Let a function build a data directory, and move that into a new or empty one. Blocks.
+    """Build a data directory with `build`, and move it into `target`, which must be new or empty. Blocks.
 
     Args:
-        label: what messages call the directory.
-        beside: names that it may already contain.
+        label: the directory's name in error messages.
+        beside: names that `target` may already contain.
 
     Raises:
         UsageError: the directory is not empty.
@@ -98,7 +97,7 @@ def begin_with(
     snapshots = DiskSnapshots(directory.snapshots_dir)
     snapshots.load()
     snapshots.write(snapshot, chunks)
-    with ThreadPoolExecutor(1) as thread:  # the caller's may run an event loop
+    with ThreadPoolExecutor(1) as thread:  # the caller's thread may be running an event loop
         thread.submit(asyncio.run, _begin_log(directory.wal_dir, snapshot)).result()
     mark_as_restored(RealFiles(), directory.path, cluster_id, member_id, SystemRandom(), time.time())
 

@@ -27,17 +27,17 @@ class State(enum.StrEnum):
     """A state in a member's life cycle."""
 
     STARTING = "starting"
-    """The member reads its data, and asks its peers whether that is stale."""
+    """The member loads its data, and checks with its peers whether the data is stale."""
     JOINING = "joining"
-    """The member has no data, and asks a cluster for its ID."""
+    """The member has no data, and requests its ID from a cluster."""
     BOOTSTRAPPING = "bootstrapping"
     """The member has no data, and waits until the other initial members confirm that it is new."""
     SERVING = "serving"
     """The member votes and acknowledges entries."""
     SUSPECT = "suspect"
-    """The member does not use its data, and asks its cluster for a new ID."""
+    """The member does not use its data, and requests a new ID from its cluster."""
     HALTED = "halted"
-    """The member cannot apply an entry, and waits for other software."""
+    """The member cannot apply an entry, and waits to be restarted with fixed software."""
 
 
 TRANSITIONS = {
@@ -51,7 +51,7 @@ TRANSITIONS = {
 """The states that may follow each state, within one process."""
 
 
-# ── do two members belong together? ──────────────────────────────────────────────────────────────────────
+# ---- Comparing histories
 
 
 class Side(NamedTuple):
@@ -67,9 +67,9 @@ class Relation(enum.Enum):
 
     SAME = "same"
     OTHER = "other"
-    """The logs began separately."""
+    """The logs have different origins."""
     FORKED = "forked"
-    """The logs began together, but have different committed entries."""
+    """The logs have the same origin, but different committed entries."""
 
 
 def relation(own: Side, peer: Side, *, known: bool) -> Relation:
@@ -91,19 +91,19 @@ def _same_history(own: Side, peer: Side, known: bool) -> bool:
         return one.id == other.id
     ours, theirs = dict(one.incarnations), dict(other.incarnations)
     if peer.member in ours.keys() - theirs.keys() or own.member in theirs.keys() - ours.keys():
-        return False  # an initial member knows its own incarnation, so this data is from before
+        return False  # an initial member knows its own incarnation, so this data predates it
     if agreements := _agreements(one, other):
-        # A bootstrap confirms only one incarnation of each member, so the others that were heard of do not
-        # count. Restored members wait for no confirmation.
+        # A bootstrap confirms only one incarnation per member, so any others that were seen do not count.
+        # Restored members do not wait for confirmation.
         return any(agreements) if one.origin == other.origin == Origin.BOOTSTRAP else all(agreements)
     if one.id or other.id:
-        # All members were connected when the ID was chosen. So only one from release 0.1 knows none of them.
+        # All members were connected when the ID was chosen, so only a 0.1 member knows no incarnation.
         return not (theirs if one.id else ours) and (known or not one.id)
     return True
 
 
 def _agreements(one: History, other: History) -> list[bool]:
-    """Return for each initial member that both know whether they know the same incarnation."""
+    """Return, for each initial member known to both histories, whether the incarnations match."""
     theirs = dict(other.incarnations)
     return [incarnation == theirs[member] for member, incarnation in one.incarnations if member in theirs]
 
@@ -121,7 +121,7 @@ def has_forked(one: Iterable[Landmark], other: Iterable[Landmark]) -> bool:
 
 
 def merged(own: Side, peer: History) -> History:
-    """Return a member's history with what it learns from a peer of the same one, except for landmarks."""
+    """Merge a peer's view of the same history into a member's own, except for the landmarks."""
     history = own.history
     if history.origin == Origin.UPGRADE != peer.origin and not peer.id:
         return history  # it may be an initial member that has started without its volume
@@ -132,7 +132,7 @@ def merged(own: Side, peer: History) -> History:
 
 
 def with_incarnations(history: History, member: NodeId, known: dict[NodeId, int]) -> History:
-    """Return the history with as many of these incarnations as it can have, and always the member's own."""
+    """Return the history with as many of these incarnations as fit, always including the member's own."""
     kept = sorted(known.items(), key=lambda item: (item[0] != member, item[0]))[:INCARNATIONS_MAX]
     return replace(history, incarnations=tuple(sorted(kept)))
 
@@ -148,7 +148,7 @@ def thinned(landmarks: Iterable[Landmark]) -> tuple[Landmark, ...]:
 
 
 def supersedes(new: History, old: History) -> bool:
-    """Return whether an operator has ended the old history, by a forced recovery that began the new one."""
+    """Return whether the new history was created by a forced recovery from the old one."""
     cluster_id, history_id = new.parent
     if cluster_id != old.cluster_id:
         return False
@@ -158,7 +158,7 @@ def supersedes(new: History, old: History) -> bool:
     return any(agreements) or not agreements
 
 
-# ── may a member use its data? ───────────────────────────────────────────────────────────────────────────
+# ---- Whether a member may use its data
 
 
 class Cause(enum.StrEnum):
@@ -173,30 +173,30 @@ class Cause(enum.StrEnum):
     REPLACED = "replaced"
     """The data belongs to an ID that the cluster has replaced since."""
     SPLIT = "split"
-    """The member is a cluster of its own, although another cluster has a member at its address."""
+    """The member is a single-member cluster, although another cluster expects a member at its address."""
     SUPERSEDED = "superseded"
-    """A forced recovery has ended its cluster."""
+    """A forced recovery has superseded the member's cluster."""
     DIVERGED = "diverged"
-    """The state differs from the majority's, or is damaged, although it was rebuilt."""
+    """The state differs from the majority's, or is damaged, even after a rebuild."""
     MIXED = "mixed"
     """The log and the other files belong to different histories or forks. Only an operator can choose."""
     ORDERED = "ordered"
-    """An operator has asked for its replacement."""
+    """An operator has requested the member's replacement."""
 
 
 class Position(NamedTuple):
-    """How far a member's data reaches."""
+    """The term, vote and log position of a member's data."""
 
     term: Term
     voted: bool
-    """Whether it has voted in this term."""
+    """Whether the member has voted in this term."""
     last_index: Index
     term_at: Callable[[Index], Term | None]
     """Returns the term of an entry; None if it was compacted."""
 
 
 def is_stale(own: Position, mark: HighWaterMark) -> bool:
-    """Return whether a member's data lacks something that a peer has seen of it.
+    """Return whether a member's data lacks a term, vote or entry that a peer has seen from it.
 
     A leader of a later term may have replaced acknowledged entries, so the log only counts within the mark's
     term. The length is not enough: the data may be from before a longer tail was truncated.
@@ -211,12 +211,12 @@ def is_stale(own: Position, mark: HighWaterMark) -> bool:
 
 
 def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool) -> Cause | None:
-    """Return why a member gives way to a peer of another history. None: both continue, and report it.
+    """Return why a member yields to a peer of another history. None: both continue and report the conflict.
 
-    Only histories that began without anybody's decision give way, or those that an operator has ended.
+    Only a history that was bootstrapped automatically, or superseded by an operator, ever yields.
 
     Args:
-        has_data: whether the member has anything but the first entry of a bootstrap.
+        has_data: whether the member has anything but the bootstrap entry.
         alone: whether its cluster has never had another member. Such a member dials nobody, so the peer has
             dialed it, and the peer's cluster has a member at its address.
     """
@@ -235,18 +235,18 @@ def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool) -> Cause | 
 
 
 def is_proven(cause: Cause) -> bool:
-    """Return whether a suspicion rests on a fact that the peers may forget, so that it has to be stored.
+    """Return whether a suspicion rests on evidence that the peers may forget, and so has to be stored.
 
-    Every other one is found again at the next start, if it is still true.
+    Any other suspicion is rediscovered at the next start, if it still applies.
     """
     return cause in (Cause.STALE, Cause.REPLACED, Cause.SPLIT, Cause.ORDERED)
 
 
 def still_stands(cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
-    """Examine a stored suspicion again, because other data may have been mounted since.
+    """Return whether a stored suspicion still applies. Different data may have been mounted since.
 
     Args:
-        own: how far the data reaches now; None if it cannot be read.
+        own: the data's current position; None if it is unreadable.
     """
     if cause is Cause.STALE:
         return own is None or is_stale(own, mark)
@@ -261,7 +261,7 @@ def history_to_return_to(cause: Cause, own: History | None) -> History | None:
 
 
 def may_replace(own: History, wanted: History | None) -> bool:
-    """Return whether a cluster may give a new ID to a member that wants to return to a history."""
+    """Return whether a cluster may replace a member that asks to rejoin the history `wanted`."""
     return wanted is None or supersedes(own, wanted) or _same_history(Side(0, own), Side(0, wanted), True)
 
 
@@ -269,29 +269,29 @@ def obeys_force_flag(*, disarmed: bool, others_answer: bool) -> bool:
     """Return whether `--force-new-cluster` has an effect on a member with data.
 
     Args:
-        disarmed: whether there was no start without the flag since it was last given, or since a restore.
+        disarmed: whether the previous start also had the flag, or this is the first start after a restore.
     """
     return not disarmed and not others_answer
 
 
-# ── what follows a failure of the state machine? ─────────────────────────────────────────────────────────
+# ---- State machine failures
 
 
 class Remedy(enum.Enum):
     """The response to a damaged state, or to an entry that fails."""
 
     REBUILD = "rebuild"
-    """Build the state again, from the snapshot and the log."""
+    """Rebuild the state from the snapshot and the log."""
     REPLACE = "replace"
     HALT = "halt"
 
 
 def remedy(*, rebuilt: bool, damaged: bool, entry: Index, failed_before: Index) -> Remedy:
-    """Decide what follows a failure of the state machine.
+    """Choose the response to a state machine failure.
 
     Args:
         rebuilt: whether the state was rebuilt, and no majority has confirmed it since.
-        damaged: whether the state is unreadable or contradicted, whatever is applied to it.
+        damaged: whether the state is unreadable or differs from the majority's, regardless of any entry.
         entry: the entry that failed; 0 if none did.
         failed_before: the entry that failed before the state was rebuilt; 0 if none did.
     """
@@ -302,11 +302,11 @@ def remedy(*, rebuilt: bool, damaged: bool, entry: Index, failed_before: Index) 
     return Remedy.REBUILD
 
 
-# ── may quarantined data be deleted? ─────────────────────────────────────────────────────────────────────
+# ---- Deleting quarantined data
 
 
 class Extent(msgspec.Struct, frozen=True):
-    """An upper bound of the entries in a data directory."""
+    """An upper bound on the entries in a data directory."""
 
     history: History
     last: Landmark
@@ -318,15 +318,16 @@ class Extent(msgspec.Struct, frozen=True):
 def is_redundant(cause: Cause, extent: Extent | None, current: History) -> bool:
     """Return whether the cluster is proven to have committed everything that quarantined data has.
 
-    Two logs with an entry of the same term are equal up to it (dissertation 3.5). An uncommitted tail does
-    not count once a later term has replaced it, as it would have on any follower.
+    Two logs that have an entry with the same index and term are identical up to that entry (dissertation
+    3.5). An uncommitted tail does not count once a later term has replaced it, as it would have on any
+    follower.
 
     Args:
-        extent: None if the data cannot be read far enough to tell.
-        current: the history of the member that has replaced the data, and votes again.
+        extent: None if the data is too damaged to determine its extent.
+        current: the history of the replacement member, once it participates.
     """
     if extent is None or cause in (Cause.DIVERGED, Cause.ORDERED):
-        return False  # the majority's state may be the wrong one, or the operator's choice
+        return False  # the majority's state, or the operator's decision, may be wrong
     last, landmarks = extent.last, current.landmarks
     if not current.id or extent.history.id != current.id or extent.commit_index > last.index:
         return False

@@ -1,7 +1,7 @@
-"""Says why a member does not use its data, and stores what it has to remember of that.
+"""Records why a member must not use its data, and the peers that it needs to be replaced.
 
-The file LOST has a suspicion whose evidence is not in the data itself, such as a peer's high-water mark. Each
-start examines it again (`oarlock.node.rules.still_stands`). The file PEERS has the addresses of the other
+The file LOST holds a suspicion whose evidence is not in the data itself, such as a peer's high-water mark.
+Each start re-examines it (`oarlock.node.rules.still_stands`). The file PEERS holds the addresses of the other
 members, because the log that lists them may be lost, and the settings may be out of date.
 """
 
@@ -20,7 +20,7 @@ from oarlock.storage.files import Files, RealFiles
 
 LOST, PEERS = "LOST", "PEERS"
 _WAS_PROVEN = ("old copy", "data names no other")
-"""compat: 0.1. That release stored no cause, but these words in the reason show a stale copy."""
+"""compat: 0.1 stored no cause, but these words in the reason indicate a stale data directory."""
 
 
 class Suspicion(msgspec.Struct, frozen=True):
@@ -28,16 +28,16 @@ class Suspicion(msgspec.Struct, frozen=True):
 
     reason: str
     peer_urls: tuple[str, ...] = ()
-    """Members that are known to run, in addition to those in the settings."""
+    """Members that are known to be running, in addition to those in the settings."""
     cause: Cause = Cause.UNREADABLE
     mark: HighWaterMark = HighWaterMark()
-    """The high-water mark that stale data does not reach."""
+    """The high-water mark that the stale data falls short of."""
     applied_index: int = 0
-    """The last entry in the state machine, which is committed although the log may not say so."""
+    """The state machine's applied index. That entry is committed, even if the log does not say so."""
     quarantine: str = ""
     """The name of the quarantine to which the data is being moved, once the member has a new ID."""
     earlier: Suspicion | None = None
-    """The suspicion that an operator's order has taken the place of."""
+    """The suspicion that an operator's replacement request has overridden."""
 
 
 class Suspected(DataLost):
@@ -55,7 +55,7 @@ class PeersFileContent(msgspec.Struct, frozen=True):
 
 
 def suspicion_of(error: BaseException) -> Suspicion:
-    """Return the suspicion that one of the errors in `oarlock.errors.LOST_DATA` means."""
+    """Convert one of the errors in `oarlock.errors.LOST_DATA` to a suspicion."""
     return error.suspicion if isinstance(error, Suspected) else Suspicion(str(error))
 
 
@@ -80,8 +80,8 @@ def clear_suspicion(files: Files, directory: Path) -> None:
 
 
 def _set_format(files: Files, directory: Path, version: int) -> None:
-    """Keep releases that do not know LOST from using the data, or allow that again."""
-    with suppress(DataDirError):  # they refuse a damaged file, too
+    """Set the format version, which locks out releases that would ignore LOST, or readmits them."""
+    with suppress(DataDirError):  # those releases also reject a damaged file
         identity = DataDir.identity(directory, files)
         if identity is not None and identity.format_version != version and not identity.recovering:
             write_file(files, directory, "IDENTITY", identity.changed(format_version=version))
@@ -103,7 +103,7 @@ def stored_suspicion(directory: Path, files: Files | None = None) -> Suspicion |
 
 
 def remembered_peers(directory: Path, files: Files | None = None) -> tuple[str, ...]:
-    """Return the addresses in the file PEERS, or none."""
+    """Return the addresses in the file PEERS; empty if it is missing or unreadable."""
     try:
         found = read_file(files or RealFiles(), directory / PEERS, PeersFileContent)
     except (DataLost, OSError):
