@@ -197,7 +197,7 @@ def test_missing_and_renamed_segments_are_reported_by_name(damaged: Damaged) -> 
         open_storage(damaged.files).load()
     damaged.files.overwrite(first, damaged.sound[second])
     damaged.files.rename(WAL / "aside", second)
-    with pytest.raises(CorruptLog, match=r"00001\.log.*another name"):
+    with pytest.raises(CorruptLog, match=r"00001\.log.*wrong name"):
         open_storage(damaged.files).load()
 
 

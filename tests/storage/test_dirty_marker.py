@@ -147,9 +147,9 @@ def test_the_store_of_a_crashed_process_is_deleted_and_the_reason_is_logged(
 ) -> None:
     """LMDB aborts the process if a page is invalid, and the next process would read the same page."""
     program = (
-        "import os, sys; from oarlock.storage import DataDir, store_mark\n"
-        "store_mark.MEMORY = sys.argv[2],\n"
-        "store_mark._mounted = lambda directory: sys.argv[3]\n"
+        "import os, sys; from oarlock.storage import DataDir, dirty_marker\n"
+        "dirty_marker.MEMORY = sys.argv[2],\n"
+        "dirty_marker._mounted = lambda directory: sys.argv[3]\n"
         "directory = DataDir.open(sys.argv[1], cluster_id=0xabc, member_id=0x123)\n"
         "mark = directory.mark_store(); mark.note_crashes()\n"
         "(directory.kv_dir / 'data.mdb').write_bytes(b'store'); mark.written()\n"

@@ -274,7 +274,7 @@ def test_a_renamed_snapshot_does_not_count_as_a_newer_one() -> None:
     files = MemoryFiles()
     written(files, 10, OLD)
     files.rename(DIRECTORY / f"{10:016x}.snap", DIRECTORY / f"{30:016x}.snap")
-    with pytest.raises(CorruptSnapshot, match="another name"):
+    with pytest.raises(CorruptSnapshot, match="wrong name"):
         open_snapshots(files).load()
 
 

@@ -36,7 +36,7 @@ def change_all(tmp_path, monkeypatch):
     """Return a function that changes each page of the file `data`."""
     if not os.path.exists("/proc/self/io"):
         pytest.skip("the system does not count changed pages")
-    monkeypatch.setattr(write_back, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(write_back, "POLL_SECONDS", 0.01)
     with (tmp_path / "data").open("w+b") as file:
         file.truncate(SIZE)
         with mmap.mmap(file.fileno(), SIZE) as mapped:

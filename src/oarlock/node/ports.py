@@ -1,4 +1,4 @@
-"""What a program passes to a `Node`: settings, an environment, and an application."""
+"""The inputs of a `Node`: settings, an environment, and an application."""
 
 from __future__ import annotations
 

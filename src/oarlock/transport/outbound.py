@@ -170,7 +170,7 @@ class Link:
         self._wake.set()
 
     def inbound_lost(self) -> None:
-        """Handle the loss of the peer's inbound connection. An open outbound one will fail by itself."""
+        """Handle the loss of the peer's inbound connection. Probe the peer unless ours is still open."""
         if self._connection is None:
             self._probe()
 
