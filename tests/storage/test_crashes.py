@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import re
 from pathlib import Path
 from random import Random
 
@@ -272,7 +273,7 @@ async def test_appends_that_find_no_space_are_kept_and_stored_in_order_later(
     await storage.close()
     files.crash()
     assert [entry.index for entry in loaded(open_storage(files))[1]] == list(range(1, 42))
-    said = [record.message for record in caplog.records if "takes" in record.message]
+    said = [record.message for record in caplog.records if re.search("pausing|resuming", record.message)]
     assert len(said) == 2, said
 
 

@@ -1,7 +1,7 @@
 """Gives new members their IDs, and replaces members that cannot use their data.
 
-`oarlock.runtime.replacement` explains how a member rejoins with a new ID. The member chooses that ID itself and
-retries until the cluster has accepted it, so the request is idempotent, whichever member handles it.
+`oarlock.runtime.replacement` explains how a member rejoins with a new ID. The member chooses that ID itself
+and retries until the cluster has accepted it, so the request is idempotent, whichever member handles it.
 """
 
 from __future__ import annotations

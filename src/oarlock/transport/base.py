@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from typing import Generic, NamedTuple, TypeVar
 
 from oarlock.raft.messages import Message
 from oarlock.raft.types import NodeId
-from oarlock.transport.addresses import Address
 from oarlock.transport.snapshot_transfer import SnapshotReader
 
+Route = TypeVar("Route")
 OpenSnapshot = Callable[[int], SnapshotReader | None]
 
 
@@ -20,14 +20,14 @@ class _Callbacks(NamedTuple):
     on_removed: Callable[[NodeId], None] | None
 
 
-class BaseTransport:
+class BaseTransport(Generic[Route]):
     """Tracks the Raft groups that share a transport, and dispatches its events to them."""
 
     def __init__(self) -> None:
         self.connection_observers: list[Callable[[NodeId, bool, str], None]] = []
         """Called with the peer, whether it is connected, and the reason for a disconnect."""
-        self._members: dict[int, dict[NodeId, tuple[Address, ...]]] = {}
-        """The other members of each group, with their addresses if the transport uses any."""
+        self._members: dict[int, dict[NodeId, Route]] = {}
+        """The other members of each group, with whatever the transport needs to reach them."""
         self._callbacks: dict[int, _Callbacks] = {}
         self._removed: dict[int, frozenset[NodeId]] = {}
         self._snapshots: dict[int, OpenSnapshot] = {}
@@ -61,6 +61,17 @@ class BaseTransport:
         """Notify a peer's groups, in the next loop iteration, that its process has exited."""
         for group in self._groups_of(peer):
             asyncio.get_running_loop().call_soon(self._run_callback, group, "on_lost", peer)
+
+    def was_removed(self, sender: NodeId) -> bool:
+        """Return whether a group has removed the sender and no group has it as a member."""
+        return any(sender in removed for removed in self._removed.values()) and not self._groups_of(sender)
+
+    def _removed_peers(self) -> list[NodeId]:
+        return sorted({peer for peers in self._removed.values() for peer in peers if self.was_removed(peer)})
+
+    def _rejected_as_removed(self, peer: NodeId) -> None:
+        for group in self._groups_of(peer):
+            self._notify_removed(group, peer)
 
     def _notify_removed(self, group: int, peer: NodeId) -> None:
         """Notify a group, in the next loop iteration, that a peer rejects this member as removed."""

@@ -47,7 +47,7 @@ class ChannelNetwork:
         return self._transports.get((cluster_id, node_id))
 
 
-class ChannelTransport(BaseTransport):
+class ChannelTransport(BaseTransport[None]):
     """One member's transport in a `ChannelNetwork` (implements `oarlock.runtime.ports.Transport`).
 
     Messages are immutable, so they are not copied. As with a socket, they are delivered in a later iteration
@@ -70,7 +70,7 @@ class ChannelTransport(BaseTransport):
         self._running = False
 
     def set_members(self, group: int, members: Iterable[Member]) -> None:
-        self._members[group] = {member.id: () for member in members if member.id != self.node_id}
+        self._members[group] = {member.id: None for member in members if member.id != self.node_id}
 
     def set_removed(self, group: int, removed: Iterable[NodeId]) -> None:
         removed = sorted(removed)

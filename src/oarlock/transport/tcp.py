@@ -51,7 +51,7 @@ PEER_URLS_MAX = 8
 """Maximum number of URLs accepted from a peer that is not a known member, and so is untrusted."""
 
 
-class TcpTransport(BaseTransport):
+class TcpTransport(BaseTransport[tuple[Address, ...]]):
     """Exchanges messages and snapshots with other members over TCP.
 
     Implements `oarlock.runtime.ports.Transport`.
@@ -285,12 +285,6 @@ class TcpTransport(BaseTransport):
 
     # ---- Called by inbound connections: see `oarlock.transport.inbound.InboundHandler`
 
-    def was_removed(self, sender: NodeId) -> bool:
-        """Return whether a group has removed the sender and no group has it as a member."""
-        return any(sender in removed for removed in self._removed.values()) and not any(
-            sender in members for members in self._members.values()
-        )
-
     def heard_from(self, sender: NodeId, urls: tuple[str, ...]) -> None:
         """Handle a connection from a peer: the peer is up, so it can be dialed."""
         try:
@@ -333,15 +327,10 @@ class TcpTransport(BaseTransport):
             self._dispatch(group, messages)
 
     def _drop_removed(self) -> None:
-        for node_id in sorted(frozenset[NodeId]().union(*self._removed.values())):
-            if self.was_removed(node_id):
-                self._inbound.drop(node_id)
-                if self._inbound_peers.pop(node_id, None) is not None:
-                    self._update_links()
-
-    def _rejected_as_removed(self, peer: NodeId) -> None:
-        for group in self._groups_of(peer):
-            self._notify_removed(group, peer)
+        for node_id in self._removed_peers():
+            self._inbound.drop(node_id)
+            if self._inbound_peers.pop(node_id, None) is not None:
+                self._update_links()
 
     def _connection_changed(self, peer: NodeId, connected: bool, problem: str) -> None:
         for observer in self.connection_observers:
