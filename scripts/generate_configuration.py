@@ -10,7 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from oarlock.server.etcd_flags import RENAMED
-from oarlock.server.flag_table import CONFIG_FILE, OBEYED, Option
+from oarlock.server.flag_table import CONFIG_FILE, SUPPORTED, Option
 
 PAGE = Path(__file__).resolve().parents[1] / "docs" / "reference" / "configuration.md"
 SECTIONS = {
@@ -48,7 +48,7 @@ is repeated with another value is refused.
 def page() -> str:
     """Return the text of the page."""
     lines = [INTRODUCTION.rstrip("\n")]
-    for option in (*OBEYED, CONFIG_FILE):
+    for option in (*SUPPORTED, CONFIG_FILE):
         if option.flag in SECTIONS:
             lines += ["", f"## {SECTIONS[option.flag]}", "", "| flag | default | meaning |", "|---|---|---|"]
         lines.append(_row(option))

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.server.processes import HOST, PATIENCE, PortReservation, ProcessCluster
+from oarlock.server.processes import HOST, TIMEOUT, PortReservation, ProcessCluster
 from tests.polling import insist
 from tests.test_docs import ROOT, blocks
 
@@ -66,7 +66,7 @@ def test_a_web_server_answers_from_the_replicated_state(number: int, command: st
             """Return status and body; status 0 if the server is not up yet."""
             request = urllib.request.Request(f"http://{address}/stock/{path}", method=method)
             try:
-                with urllib.request.urlopen(request, timeout=PATIENCE) as response:
+                with urllib.request.urlopen(request, timeout=TIMEOUT) as response:
                     return response.status, response.read().decode()
             except urllib.error.HTTPError as refusal:
                 with refusal:

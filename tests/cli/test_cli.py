@@ -81,10 +81,10 @@ def test_help_lists_a_commands_own_options_apart_from_the_global_ones(oarlock: O
 
 
 def test_serve_help_lists_every_flag_that_is_obeyed(oarlock: Oarlock) -> None:
-    from oarlock.server.flag_table import OBEYED
+    from oarlock.server.flag_table import SUPPORTED
 
     _, out, _ = oarlock("serve", "-h")
-    for option in OBEYED:
+    for option in SUPPORTED:
         assert f"--{option.flag}" in out
 
 

@@ -23,7 +23,7 @@ def test_the_version_has_an_option(oarlock: Oarlock) -> None:
 @pytest.mark.parametrize(
     ("flag", "end"),
     [
-        ("initial-election-tick-advance=false", "stands for election early, except with --lease-reads"),
+        ("initial-election-tick-advance=false", "campaigns early, except with --lease-reads"),
         ("experimental-enable-lease-checkpoint", "the leader changes, except with --unlogged-renewals"),
         ("experimental-stop-grpc-service-on-defrag", "during defragmentation, and other requests wait"),
     ],

@@ -72,7 +72,7 @@ def load(*arguments: str) -> Settings:
 
 def test_every_supported_flag_is_in_the_table_of_options() -> None:
     meant = {etcd_flags.RENAMED.get(flag, flag) for flag in OBEYED.split()} - OBEYED_BY_THE_COMMAND
-    assert meant <= {option.flag for option in (*flag_table.OBEYED, flag_table.CONFIG_FILE)}
+    assert meant <= {option.flag for option in (*flag_table.SUPPORTED, flag_table.CONFIG_FILE)}
 
 
 @pytest.mark.parametrize("flag", WITHOUT_EFFECT.split())

@@ -71,7 +71,7 @@ def test_operations_are_counted_alone_and_in_transactions(store: CountedStore) -
 
 async def test_a_long_running_batch_is_counted(store: CountedStore) -> None:
     apply(store, put(b"a"), put(b"b"))
-    store.keys_at_once = 1
+    store.inline_keys_max = 1
     everything = rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0").SerializeToString()
     with pytest.raises(TakesLong) as caught:
         apply(store, DELETE_RANGE + everything)

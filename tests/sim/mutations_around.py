@@ -259,8 +259,8 @@ KV = (
         "reads_from_an_old_transaction",
         "a read sees everything that was applied before it",
         Store._transact,
-        "self._drop_reader()\n    self._made_room",
-        "self._made_room",
+        "self._drop_reader()\n    self._reserved",
+        "self._reserved",
     ),
     Mutation(
         "revision_not_advanced_by_deletion",

@@ -33,7 +33,7 @@ class _Serve(click.Command):
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         from oarlock.server.etcd_flags import RENAMED
-        from oarlock.server.flag_table import CONFIG_FILE, OBEYED
+        from oarlock.server.flag_table import CONFIG_FILE, SUPPORTED
 
         formatter.write_text("Usage: oarlock serve [FLAGS]")
         formatter.write_paragraph()
@@ -42,7 +42,7 @@ class _Serve(click.Command):
         formatter.write_text("Write flags as --flag value or --flag=value.")
         with formatter.section("Flags"):
             rows = []
-            for option in (*OBEYED, CONFIG_FILE):
+            for option in (*SUPPORTED, CONFIG_FILE):
                 default = f" [{option.default}]" if option.default else ""
                 rows.append((f"--{option.flag} {option.metavar}".rstrip(), option.help + default))
             rows += [(f"--{old}", f"Old name of --{new}.") for old, new in RENAMED.items()]

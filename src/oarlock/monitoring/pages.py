@@ -18,8 +18,8 @@ page                       200 means
 The other pages always answer 200, with JSON:
 
 - /status: what this member knows about itself and the others, for `oarlock doctor`
-- /turning-points: what happened on this member lately, such as elections, votes and lost peers, for
-  `oarlock lab`. ``?since=MARK`` returns only what is new since the answer with this mark
+- /events: what happened on this member lately, such as elections, votes and lost peers, for `oarlock lab`.
+  ``?since=MARK`` returns only what is new since the answer with this mark
 - /version: the version
 
 /livez and /readyz consist of checks, as in later releases of etcd 3.5: ``?verbose`` lists them,
@@ -97,7 +97,7 @@ class StatusPages:
             return self._check(checks, parse_qs(url.query, keep_blank_values=True))
         if url.path == "/status":
             return 200, _JSON, msgspec.json.encode(replace(self._replica.status(), alarms=self._alarms()))
-        if url.path == "/turning-points":
+        if url.path in ("/events", "/turning-points"):  # compat: 0.1 only has the second route
             since = parse_qs(url.query).get("since", [""])[-1]
             return 200, _JSON, msgspec.json.encode(self._replica.turning_points(since))
         if url.path == "/version":

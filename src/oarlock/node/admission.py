@@ -47,7 +47,7 @@ GRACE_SECONDS = 5.0
 """Grace period in which an empty initial member awaits confirmation after seeing a member added later."""
 _DIALERS_MAX = 16
 _SKIP = (
-    "start it with `--unsafe-skip-founding-check` (a server) or `unsafe_skip_founding_check=True` (a Replica)"
+    "start it with `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_founding_check=True` (a Replica)"
 )
 
 _SEEN_BEFORE = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)

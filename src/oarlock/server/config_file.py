@@ -39,11 +39,11 @@ _PREFIXES = {"peer-transport-security": "peer-"}
 _RENAMED = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
 _DURATIONS = frozenset(
     option.flag
-    for option in flag_table.OBEYED
+    for option in flag_table.SUPPORTED
     if option.parse in (values.period, values.duration_or_never, values.progress_interval)
 )
 _NUMBERS = frozenset(
-    option.flag for option in flag_table.OBEYED if option.default.isdigit() or option.metavar == "N"
+    option.flag for option in flag_table.SUPPORTED if option.default.isdigit() or option.metavar == "N"
 )
 _DIRECTORIES = {"data-dir": "{}", "name": "{}.oarlock"}
 """The flags that determine the data directory → the template for its path."""

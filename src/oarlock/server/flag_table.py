@@ -77,7 +77,7 @@ def environment_names(flag: str) -> tuple[str, str]:
     return f"OARLOCK_{name}", f"ETCD_{name}"
 
 
-OBEYED: tuple[Option, ...] = (
+SUPPORTED: tuple[Option, ...] = (
     Option("name", "Name of this member.", "default", member_name),
     Option("data-dir", "Data directory. Default: <name>.oarlock.", metavar="PATH"),
     Option(
@@ -406,14 +406,14 @@ CONFIG_FILE = Option(
     "config-file", "TOML file with these flags as keys, or a YAML file for etcd.", metavar="PATH"
 )
 
-_SWITCHES = {option.flag for option in OBEYED if option.parse is parse_bool}
+_SWITCHES = {option.flag for option in SUPPORTED if option.parse is parse_bool}
 BOOLEANS: frozenset[str] = etcd_flags.BOOLEANS.union(
     _SWITCHES, (old for old, new in etcd_flags.RENAMED.items() if new in _SWITCHES)
 )
 """Flags that take no separate value."""
 
 KNOWN: frozenset[str] = frozenset(
-    {option.flag for option in OBEYED}
+    {option.flag for option in SUPPORTED}
     | {CONFIG_FILE.flag}
     | set(etcd_flags.RENAMED)
     | set(etcd_flags.IGNORED)

@@ -37,7 +37,7 @@ _RESERVATION_HOST = "127.0.0.2"
 _PORTS = range(20_000, 32_000)
 _POLL_SECONDS = 0.02
 _LOG_TAIL_LINES = 15
-PATIENCE = 60.0
+TIMEOUT = 60.0
 """Timeout for a start or a shutdown. Either usually takes a second, but a dozen fsyncs on a busy disk may
 take twenty. A member that exits is noticed immediately."""
 
@@ -166,7 +166,7 @@ class MemberProcess:
         self.signal(signal.SIGCONT)
         self.stopped = False
 
-    def terminate(self, timeout: float = PATIENCE) -> int:
+    def terminate(self, timeout: float = TIMEOUT) -> int:
         """Send SIGTERM, and wait for a clean shutdown.
 
         Returns:
@@ -203,7 +203,7 @@ class MemberProcess:
             return ""
         return "\n".join(f"    {self.name}: {line}" for line in text.splitlines()[-lines:])
 
-    async def wait_ready(self, timeout: float = PATIENCE, page: str = "/health") -> None:
+    async def wait_ready(self, timeout: float = TIMEOUT, page: str = "/health") -> None:
         """Wait until `page` returns status 200.
 
         Args:
@@ -323,7 +323,7 @@ class ProcessCluster:
         for member in self.members:
             member.start()
 
-    async def wait_ready(self, timeout: float = PATIENCE) -> None:
+    async def wait_ready(self, timeout: float = TIMEOUT) -> None:
         """Wait until every running member serves."""
         await asyncio.gather(*(member.wait_ready(timeout) for member in self.members if member.running))
 

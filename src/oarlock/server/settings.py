@@ -147,7 +147,7 @@ def _settings(given: Mapping[str, str], unknown: Sequence[str]) -> Settings:
         unknown: Warnings about environment variables.
     """
     warnings = _check_unsupported(given)
-    read = {option.flag: option.read(given.get(option.flag, "")) for option in flag_table.OBEYED}
+    read = {option.flag: option.read(given.get(option.flag, "")) for option in flag_table.SUPPORTED}
     if read["election-timeout"] < round(5 * read["heartbeat-interval"], 3):  # the same limit as in etcd
         raise UsageError("--election-timeout must be at least five times --heartbeat-interval")
     listen_client, listen_peer = read["listen-client-urls"], read["listen-peer-urls"]

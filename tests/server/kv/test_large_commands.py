@@ -55,7 +55,7 @@ async def beside(work: Callable[[], Any], meanwhile: Callable[[], None] = lambda
 async def test_the_event_loop_sees_the_old_state_until_a_large_command_is_done(kv: Feeder) -> None:
     fill(kv)
     kv.compact(100)
-    kv.store.keys_at_once = len(KEYS) - 1
+    kv.store.inline_keys_max = len(KEYS) - 1
     before = kv.store.revision
 
     def meanwhile() -> None:
@@ -83,7 +83,7 @@ async def test_a_large_command_has_the_same_result_as_on_the_event_loop(kv: Feed
         (lambda feeder: feeder.apply(TXN + comparing().SerializeToString())[0], TxnResult),
         (lambda feeder: feeder.revoke(7), DeleteResult),
     ]
-    kv.store.keys_at_once = 50
+    kv.store.inline_keys_max = 50
     for feeder in (kv, other):
         assert isinstance(feeder.grant(7, 60), LeaseResult)
         fill(feeder, lease=7)
@@ -97,7 +97,7 @@ async def test_a_large_command_has_the_same_result_as_on_the_event_loop(kv: Feed
 
 def test_the_key_limit_applies_to_a_whole_batch(kv: Feeder) -> None:
     fill(kv)
-    kv.store.keys_at_once = 150
+    kv.store.inline_keys_max = 150
     deletions = [
         DELETE_RANGE + rpc_pb2.DeleteRangeRequest(key=key, range_end=end).SerializeToString()
         for key, end in ((b"k00", b"k01"), (b"k01", b"k02"))
@@ -126,7 +126,7 @@ async def test_an_observer_added_during_a_large_command_is_told_to_read_history(
     kv: Feeder, late: bool, heard: str
 ) -> None:
     fill(kv)
-    kv.store.keys_at_once = 10
+    kv.store.inline_keys_max = 10
     listener = Listener()
 
     def listen() -> None:
@@ -141,7 +141,7 @@ async def test_an_observer_added_during_a_large_command_is_told_to_read_history(
 async def test_a_writing_thread_waits_for_a_reading_one(kv: Feeder) -> None:
     """Growing would move the map under both threads, so the event loop grows it between them."""
     fill(kv)
-    kv.store.keys_at_once = 10
+    kv.store.inline_keys_max = 10
     reading, may_end = threading.Event(), threading.Event()
 
     def read() -> None:

@@ -97,7 +97,7 @@ class AuthService(Service):
         """Reject a command that would exceed the quota. etcd has no quota for users and roles."""
         if len(message) > self._limits.request_bytes:
             raise RpcError(*REQUEST_TOO_LARGE)
-        if kind in ADDING and not self._quota.for_more(len(message)):
+        if kind in ADDING and not self._quota.admits_write(len(message)):
             raise RpcError(*NO_SPACE)
 
     async def user_add(self, call: Call, message: bytes) -> Message:

@@ -100,7 +100,7 @@ class KvService(Service):
                 return call.fail(*status_of(error))
         if len(message) > self._limits.request_bytes:
             return call.fail(*REQUEST_TOO_LARGE)
-        if not self._quota.for_more(len(message)):
+        if not self._quota.admits_write(len(message)):
             return call.fail(*NO_SPACE)
         decoded = request if len(message) <= DECODED_BYTES else None
         command = PUT + message
@@ -229,7 +229,7 @@ class KvService(Service):
             return self._replica.read_barrier(done, self._limits.timeout)
         if len(message) > self._limits.request_bytes:
             return call.fail(*REQUEST_TOO_LARGE)
-        if Put in kinds and not self._quota.for_more(len(message)):
+        if Put in kinds and not self._quota.admits_write(len(message)):
             return call.fail(*NO_SPACE)
         decoded = request if len(message) <= DECODED_BYTES else None
         command = self._authorizer.signed(call, TXN + message)

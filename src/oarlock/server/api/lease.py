@@ -91,7 +91,7 @@ class LeaseService(Service):
 
     async def grant(self, call: ServerCall, message: bytes) -> rpc_pb2.LeaseGrantResponse:
         request = parsed(rpc_pb2.LeaseGrantRequest, message)
-        if not self._quota.for_more(len(message)):
+        if not self._quota.admits_write(len(message)):
             raise RpcError(*NO_SPACE)
         if request.TTL > TTL_MAX:
             raise RpcError(*LEASE_TTL_TOO_LARGE)

@@ -110,11 +110,11 @@ def register_services(
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(quota.watch())
             tasks.create_task(reclaimer.run())
-            tasks.create_task(corruption_check.look())
+            tasks.create_task(corruption_check.run())
             if store_check is not None:
                 tasks.create_task(store_check.run())
             if limits.corrupt_check_seconds:
-                tasks.create_task(corruption_check.tell())
+                tasks.create_task(corruption_check.report_periodically())
             tasks.create_task(leases.expire())
             if limits.keep_seconds:
                 tasks.create_task(compaction.keep_period())

@@ -93,7 +93,7 @@ class _Watch(Watcher):
         """The watch's memory use in bytes."""
         return _WATCH_BYTES + 2 * (len(self.interest.key) + len(self.interest.range_end))
 
-    def tell(self, batch: Batch) -> None:
+    def notify(self, batch: Batch) -> None:
         self.quiet = False
         client = self._client
         head = client.headers.encode(batch.revision) + self._id

@@ -87,7 +87,7 @@ class Store(ReadableFile):
         """Called when a member has reported whether its disk is full."""
         self.failed_entry = 0
         """The index of the command that raised an exception in the latest batch; 0 if none did."""
-        self.keys_at_once = INLINE_KEYS_MAX
+        self.inline_keys_max = INLINE_KEYS_MAX
         """Tests lower this limit."""
         self._prepared: StagedStore | None = None
         self._rewrite: Rewrite | None = None
@@ -170,7 +170,9 @@ class Store(ReadableFile):
         if self._rewrite is not None:
             raise TakesLong(partial(self._apply_in_thread, commands, applied_index))
         try:
-            results, writer = self._transact(lambda: self._write(commands, applied_index, self.keys_at_once))
+            results, writer = self._transact(
+                lambda: self._write(commands, applied_index, self.inline_keys_max)
+            )
         except TooManyKeys:
             pass  # leave this block first: the error's traceback keeps the transaction alive
         else:

@@ -93,9 +93,9 @@ class Group:
 @asynccontextmanager
 async def group(path: Path, size: int, leads: bool = True, **options: Any) -> AsyncIterator[Group]:
     made = Group(path, size, **options)
-    chores = [asyncio.create_task(comparison.look()) for comparison in made.comparisons.values()]
+    chores = [asyncio.create_task(comparison.run()) for comparison in made.comparisons.values()]
     if leads:
-        chores.append(asyncio.create_task(made.comparisons[LEADER].tell()))
+        chores.append(asyncio.create_task(made.comparisons[LEADER].report_periodically()))
     yield made
     for chore in chores:
         assert not chore.done()

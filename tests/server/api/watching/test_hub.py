@@ -92,7 +92,7 @@ class Listener(Watcher):
         self.told = 0
         client.watchers.append(self)
 
-    def tell(self, batch: Batch) -> None:
+    def notify(self, batch: Batch) -> None:
         assert self.client.room > 0, "told although the outlet accepts no more"
         assert self.told < batch.changes[0].revision, "a revision was split"
         assert batch.changes[-1].revision <= batch.revision

@@ -34,7 +34,7 @@ FOURTH = [put(4, "k1", "d")]
 def response_of(revision: int, *batches: list[Change]) -> Watch:
     watch = Watch("process 1 of n1", revision, pause=0.0)
     for changes in batches:
-        watch.tell(Batch(changes[-1].revision, changes))
+        watch.notify(Batch(changes[-1].revision, changes))
     return watch
 
 

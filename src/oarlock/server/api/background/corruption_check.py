@@ -122,7 +122,7 @@ class CorruptionCheck:
             found.queued = True
             self._waiting.put_nowait(found)
 
-    async def tell(self) -> None:
+    async def report_periodically(self) -> None:
         """Periodically report this member's hash while it is the leader. Runs until cancelled."""
         while True:
             await asyncio.sleep(self._interval)
@@ -130,7 +130,7 @@ class CorruptionCheck:
                 own = await asyncio.to_thread(self._store.hash_history)
                 await self._report(HashReport.of_leader(own, self._replica.node_id))
 
-    async def look(self) -> None:
+    async def run(self) -> None:
         """Compare reported hashes with this member's own. Runs until cancelled."""
         while True:
             found = await self._waiting.get()
@@ -191,7 +191,7 @@ class CorruptionCheck:
         self._enqueue(found)
 
     async def check_initially(self) -> None:
-        """Run the initial check, before this member starts serving. `look` must be running.
+        """Run the initial check, before this member starts serving. `run` must be running.
 
         Raises:
             StoreDamaged: this member's data differs from that of the majority of the voters.

@@ -73,7 +73,7 @@ class Quota:
         self._notified_at = self._transferred_at = -math.inf
         store.on_disk = self._disk_report_applied
 
-    def for_more(self, size: int) -> bool:
+    def admits_write(self, size: int) -> bool:
         """Whether there is space for a request that adds data. Called before every put.
 
         Args:

@@ -91,7 +91,7 @@ class WatchHub:
     def _notify(self) -> None:
         changes, self._pending = self._pending, []
         for piece in _pieces(changes):
-            for watcher in self._synced.tell(piece):
+            for watcher in self._synced.notify(piece):
                 self._leave(watcher)
                 self._unsynced.add(watcher)
             self._revision = revision_of(piece[-1][0])[0]

@@ -85,7 +85,7 @@ class Subscription(Watcher):
         self._end = error
         self._readable.set()
 
-    def tell(self, batch: Batch) -> None:
+    def notify(self, batch: Batch) -> None:
         self._queue += batch.changes
         self._readable.set()
 

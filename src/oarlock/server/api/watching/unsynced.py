@@ -148,7 +148,7 @@ class UnsyncedWatchers:
             keys = {watcher.interest.key for watcher in next_few if not watcher.interest.range_end}
             records, end = self._store.history_of(keys, start, stop, PIECE_COUNT, PIECE_BYTES)
             read_for = [watcher for watcher in group if watcher.interest.key in keys]
-        for watcher in group.tell(records, start):
+        for watcher in group.notify(records, start):
             self._dequeue(watcher)
             self._block(watcher)
         for watcher in read_for:

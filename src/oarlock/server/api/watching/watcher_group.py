@@ -65,7 +65,7 @@ class Watcher:
         self.next_revision = next_revision
         self.sink = sink
 
-    def tell(self, batch: Batch) -> None:
+    def notify(self, batch: Batch) -> None:
         """Deliver changes. Each change is delivered exactly once, in order."""
         raise NotImplementedError
 
@@ -151,7 +151,7 @@ class WatcherGroup:
                         groups.append(group)
         return groups
 
-    def tell(self, records: ChangeRecords, start: int = 0) -> list[Watcher]:
+    def notify(self, records: ChangeRecords, start: int = 0) -> list[Watcher]:
         """Deliver `records` to the matching watchers, except those still before revision `start`.
 
         Returns the watchers that are blocked by backpressure. Their `next_revision` says where they stopped.
@@ -177,7 +177,7 @@ class WatcherGroup:
                     if own is None:
                         continue
                     if watcher.sink.writable:
-                        watcher.tell(own)
+                        watcher.notify(own)
                     else:
                         watcher.next_revision = own.changes[0].revision
                         blocked[watcher] = None

@@ -95,7 +95,7 @@ class MappedFile:
         """Extra headroom for copies, estimated from those that were aborted."""
         self._busy = False
         """Whether a worker thread is writing."""
-        self._made_room = False
+        self._reserved = False
         """Whether the current transaction has already asked for more space, which it may do only
         once."""
 
@@ -160,7 +160,7 @@ class MappedFile:
         invariant(not self._busy, "only one write transaction at a time")
         self.mark.writing()
         self._drop_reader()
-        self._made_room = False
+        self._reserved = False
         more = 0
         while True:
             try:
@@ -185,7 +185,7 @@ class MappedFile:
         self.mark.writing(LONG_WRITE_NS)
         self._busy = True
         try:
-            self._made_room = False
+            self._reserved = False
             more = 0
             while True:
                 self._drop_reader()
@@ -214,7 +214,7 @@ class MappedFile:
     def _grow_or_raise(self, error: Exception, more: int) -> int:
         """Grow the file if `error` means that the map is full, or raise. `more` is as in `_grow_again`."""
         if isinstance(error, _MapFull):
-            self._made_room = True
+            self._reserved = True
             with suppress(DiskFull):  # the size was an estimate: less may be enough
                 self._grow(error.size)
             return more
@@ -233,7 +233,7 @@ class MappedFile:
         work.
         """
         lacking = size - (self._map_size - self.in_use)
-        if lacking > 0 and not self._made_room:
+        if lacking > 0 and not self._reserved:
             raise _MapFull(lacking)
 
     def _grow_again(self, more: int) -> int:

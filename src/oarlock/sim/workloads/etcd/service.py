@@ -129,7 +129,7 @@ class Service:
         self._hub = WatchHub(store)
         self._quota = Quota(store, runtime, QUOTA_BYTES, TIMEOUT_SECONDS, member.storage or store)
         comparison = CorruptionCheck(store, runtime, COMPARE_SECONDS, TIMEOUT_SECONDS)
-        for task in (self._quota.watch(), self._sweep(), comparison.look(), comparison.tell()):
+        for task in (self._quota.watch(), self._sweep(), comparison.run(), comparison.report_periodically()):
             member.run_beside(task)
         self._unlogged: UnloggedRenewals | None = None
         if member.parameters.unlogged_renewals:
@@ -163,7 +163,7 @@ class Service:
 
     def _propose(self, user: str, request: Change, answer: Callable[[Answer], None]) -> None:
         store, data = self._store, command_of(request)
-        if isinstance(request, Txn | Grant) and not self._quota.for_more(len(data)):
+        if isinstance(request, Txn | Grant) and not self._quota.admits_write(len(data)):
             answer(Answer(error="there is no space left", kind="NoSpace"))
             return
         who = NOBODY

@@ -46,7 +46,7 @@ class Watch(Watcher):
 
     # ---- The WatchHub's interface
 
-    def tell(self, batch: Batch) -> None:
+    def notify(self, batch: Batch) -> None:
         if batch.changes[0].revision <= self.delivered:
             self._problem = f"receives revision {batch.changes[0].revision} after {self.delivered}"
         for change in batch.changes:

@@ -113,7 +113,7 @@ class EtcdWorkload:
     def make_machine(self, directory: Path) -> Machine:
         store = Store.open(directory, map_bytes=MAP_BYTES)
         # Make the expiry of a lease with two keys a large command, which runs in a worker thread.
-        store.keys_at_once = 1
+        store.inline_keys_max = 1
         return store
 
     def serve(
