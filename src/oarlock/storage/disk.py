@@ -245,7 +245,7 @@ class DiskStorage:
         """Keep the appends that hit ENOSPC: all but the first `written`. Called by the worker."""
         if not self._held:
             _log.error(
-                "%s: out of space: pausing until space is freed (%s)",
+                "%s: disk full: pausing until space is freed (%s)",
                 self._directory,
                 error.strerror,
             )
