@@ -27,6 +27,7 @@ if TYPE_CHECKING:
         NotLeader,
         OarlockError,
         OutcomeUnknown,
+        OutOfSpace,
         RequestError,
         RequestTimeout,
         SessionExpired,
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
     from oarlock.library.session import Session
     from oarlock.machine import StateMachine, command, machine_version, now, query, upgrade
     from oarlock.monitoring.health import Health
-    from oarlock.node.force_new_cluster import Survivor, recover
+    from oarlock.node.force_new_cluster import RecoveredMember, Survivor, recover
     from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
     from oarlock.tls import Certificates
 
@@ -66,10 +67,12 @@ __all__ = [
     "IncompatibleCode",
     "LeadershipLost",
     "MemberInfo",
-    "NoRoom",
+    "NoRoom",  # compat: 0.1
     "NotLeader",
     "OarlockError",
+    "OutOfSpace",
     "OutcomeUnknown",
+    "RecoveredMember",
     "Replica",
     "ReplicaLeadership",
     "RequestError",
@@ -83,7 +86,7 @@ __all__ = [
     "Status",
     "Stopped",
     "StorageError",
-    "Survivor",
+    "Survivor",  # compat: 0.1
     "UsageError",
     "WrongVersion",
     "__version__",
@@ -109,6 +112,7 @@ _HOMES = {
     "StateChange": "oarlock.library.changes",
     "StateMachine": "oarlock.machine",
     "Status": "oarlock.runtime",
+    "RecoveredMember": "oarlock.node.force_new_cluster",
     "Survivor": "oarlock.node.force_new_cluster",
     "command": "oarlock.machine",
     "machine_version": "oarlock.machine",

@@ -36,7 +36,7 @@ async def test_a_member_that_lost_its_data_cannot_help_to_forget_acknowledged_wr
 
         async def waits() -> None:
             assert re.search(
-                "has lost its data and is being replaced: .* This member waits", forgetful.log_tail()
+                "has lost its data and is being replaced: .* This member keeps retrying", forgetful.log_tail()
             )
 
         await comes_true(waits)

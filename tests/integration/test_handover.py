@@ -53,7 +53,7 @@ async def test_a_stopped_leader_is_replaced_without_an_election_timeout(tmp_path
         """Return whether TimeoutNow made another member leader before this one stopped."""
         before = leader.log_file.stat().st_size
         assert leader.terminate() == 0, leader.log_tail()
-        return b"handed leadership over to" in leader.log_file.read_bytes()[before:]
+        return b"transferred leadership to" in leader.log_file.read_bytes()[before:]
 
     async with ProcessCluster(tmp_path, flags=UNSYNCED) as cluster:
         await check_interruptions(cluster, stop, ELECTION_TIMEOUT / 2, successes=4)

@@ -88,7 +88,7 @@ async def test_members_that_lost_their_data_return_to_a_mixed_cluster(
         await lose(lost)
         lost.start()
         assert await asyncio.to_thread(lost.wait, PATIENCE) == 2
-        assert "upgrade another founding member" in lost.log_tail()
+        assert "upgrade another initial member" in lost.log_tail()
 
         await restart(another, {}, 2)
         await lead(cluster, 0)

@@ -194,27 +194,27 @@ NEEDED = {
     Clause(
         "other suspicions are not stored", rules.is_proven, "return cause in", "return True or cause in"
     ): ("late logs", SERVES),
-    Clause("staleness is examined again", rules.still_stands, "cause is Cause.STALE", "False"): (
+    Clause("staleness is examined again", rules.still_applies, "cause is Cause.STALE", "False"): (
         "stale log",
         SERVES,
     ),
-    Clause("stale data stays suspect", rules.still_stands, "own is None or is_stale(own, mark)", "False"): (
+    Clause("stale data stays suspect", rules.still_applies, "own is None or is_stale(own, mark)", "False"): (
         "forgetful peers",
         SERVES,
     ),
-    Clause("a member returns to its own history", rules.history_to_return_to, "own is None or", "True or"): (
+    Clause("a member returns to its own history", rules.history_to_rejoin, "own is None or", "True or"): (
         "late log beside another history",
         STAYS,
     ),
-    Clause("an empty member returns to any history", rules.history_to_return_to, "Cause.EMPTY, ", ""): (
+    Clause("an empty member returns to any history", rules.history_to_rejoin, "Cause.EMPTY, ", ""): (
         "lost directories",
         HEALS,
     ),
-    Clause("a split member returns to any history", rules.history_to_return_to, "Cause.SPLIT, ", ""): (
+    Clause("a split member returns to any history", rules.history_to_rejoin, "Cause.SPLIT, ", ""): (
         "sole founder",
         HEALS,
     ),
-    Clause("an ordered member returns to any history", rules.history_to_return_to, ", Cause.ORDERED", ""): (
+    Clause("an ordered member returns to any history", rules.history_to_rejoin, ", Cause.ORDERED", ""): (
         "late log beside another history",
         HEALS,
     ),
@@ -323,9 +323,10 @@ NEEDED = {
         STAYS_OUT,
     ),
     Clause("a split is stored", rules.is_proven, "Cause.SPLIT, ", ""): ("sole founder", STAYS_OUT),
-    Clause(
-        "a superseded member returns to any history", rules.history_to_return_to, "Cause.SUPERSEDED, ", ""
-    ): ("recover twice", HEALS),
+    Clause("a superseded member returns to any history", rules.history_to_rejoin, "Cause.SUPERSEDED, ", ""): (
+        "recover twice",
+        HEALS,
+    ),
     Clause("a bug is not damage", rules.remedy, "rebuilt and damaged", "rebuilt"): ("damage", TRUSTED),
     Clause("diverged data is kept", _redundant, "Cause.DIVERGED, ", "None, "): ("damage", STATE_KEPT),
     Clause("ordered data is kept", _redundant, ", Cause.ORDERED", ", None"): (

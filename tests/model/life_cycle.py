@@ -491,7 +491,9 @@ class LifeCycle:
         new = config.but(learners=config.learners - leaving | {member}, removed=config.removed | leaving)
         forced = world.machines[place].flag is not Flag.NONE
         fresh = Disk(member, disk.history, Wal(owner=member), forced=forced, lineage=disk.lineage)
-        successor = Member(place, fresh.but(quarantines=self._members.set_aside(suspect)), State.SERVING)
+        successor = Member(
+            place, fresh.but(quarantines=self._members.move_to_quarantine(suspect)), State.SERVING
+        )
         for via, after in self._change(world, leader.place, new):
             after = after.put(successor)
             for other in () if self._scenario.partitions else PLACES:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from oarlock import raft
 from oarlock.errors import LogForked
 from oarlock.node import rules
-from oarlock.node.bootstrap import FOUNDING_INDEX, BootstrapQuorum
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX, BootstrapQuorum
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.rules import Cause, Extent, Position, Relation, Remedy, Side, State
 from oarlock.raft import Role
@@ -37,7 +37,7 @@ def _position(wal: Wal) -> Position:
 
 
 def has_data(disk: Disk) -> bool:
-    return disk.wal is None or (disk.wal.term, len(disk.log)) > (1, FOUNDING_INDEX)
+    return disk.wal is None or (disk.wal.term, len(disk.log)) > (1, BOOTSTRAP_INDEX)
 
 
 def is_alone(disk: Disk) -> bool:
@@ -84,7 +84,7 @@ class Members:
         """Return a member that has opened its directory, but asked no peer yet; None if that never ends."""
         if disk.lost is not None:
             cause, mark = disk.lost
-            if self.still_stands(cause, mark, disk.wal and _position(disk.wal)):
+            if self.still_applies(cause, mark, disk.wal and _position(disk.wal)):
                 return Member(place, disk, State.SUSPECT, cause)
             disk = disk.but(lost=None)
         if not is_readable(disk) or disk.damage is Damage.FILE:
@@ -112,8 +112,8 @@ class Members:
     def is_proven(self, cause: Cause) -> bool:
         return rules.is_proven(cause)
 
-    def still_stands(self, cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
-        return rules.still_stands(cause, mark, own)
+    def still_applies(self, cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
+        return rules.still_applies(cause, mark, own)
 
     def obeys_force_flag(self, disk: Disk | None, others_answer: bool) -> bool:
         disarmed = disk is not None and disk.forced
@@ -126,7 +126,7 @@ class Members:
 
     def history(self, history: History, applied: Log) -> History:
         """Return a history with its landmarks."""
-        return replace(history, landmarks=rules.thinned(map(self._landmark, applied[FOUNDING_INDEX:])))
+        return replace(history, landmarks=rules.thinned(map(self._landmark, applied[BOOTSTRAP_INDEX:])))
 
     def side(self, disk: Disk, has_leader: bool = False) -> Side:
         return Side(disk.member, self.history(disk.history, disk.applied), has_leader)
@@ -316,14 +316,14 @@ class Members:
     # ── replacement: `Successions`, `quarantine` and `Node._sweep` ─────────────────────────────────
 
     def may_replace(self, cluster: History, cause: Cause, own: History | None) -> bool:
-        return rules.may_replace(cluster, rules.history_to_return_to(cause, own))
+        return rules.may_replace(cluster, rules.history_to_rejoin(cause, own))
 
-    def set_aside(self, member: Member) -> tuple[tuple[Cause, Disk], ...]:
+    def move_to_quarantine(self, member: Member) -> tuple[tuple[Cause, Disk], ...]:
         """Return a directory's quarantines after its data was moved there."""
         disk = member.disk
         if disk is None:
             return ()
-        if disk.wal and max(len(disk.log), len(disk.applied)) <= FOUNDING_INDEX:
+        if disk.wal and max(len(disk.log), len(disk.applied)) <= BOOTSTRAP_INDEX:
             return disk.quarantines
         wal = disk.wal and Wal(log=disk.log)
         kept = Disk(disk.member, disk.history, wal, disk.applied, damage=disk.damage, given_up=disk.given_up)

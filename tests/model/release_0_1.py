@@ -46,7 +46,7 @@ class OldMembers(Members):
         """`lost_data.give_up` writes LOST for every cause."""
         return True
 
-    def still_stands(self, cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
+    def still_applies(self, cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
         """`server.identity.identify` never opens a directory that has LOST."""
         return True
 
@@ -58,6 +58,6 @@ class OldMembers(Members):
         """`Successions.answer` only looks at the address."""
         return True
 
-    def set_aside(self, member: Member) -> tuple[tuple[Cause, Disk], ...]:
+    def move_to_quarantine(self, member: Member) -> tuple[tuple[Cause, Disk], ...]:
         """`lost_data.remove_lost_data` deletes the data."""
         return ()

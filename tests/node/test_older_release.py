@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from oarlock.node.quarantine import set_aside
+from oarlock.node.quarantine import move_to_quarantine
 from oarlock.node.suspicion import Suspicion, clear_suspicion, store_suspicion, stored_suspicion
 from oarlock.storage import DataDir, RealFiles
 from tests.older_release import extract
@@ -37,6 +37,6 @@ def test_an_older_release_refuses_data_that_must_not_be_used(tmp_path: Path) -> 
     clear_suspicion(RealFiles(), directory)
     assert "member_id='a'" in identify()
 
-    set_aside(RealFiles(), directory, Suspicion("stale"), 0)
+    move_to_quarantine(RealFiles(), directory, Suspicion("stale"), 0)
     DataDir.open(directory, cluster_id=0xC, member_id=0xB).close(clean=True)
     assert "member_id='b'" in identify()

@@ -50,7 +50,7 @@ class Mortal(RealFiles):
 
 async def test_a_quarantine_is_a_data_directory_that_can_be_recovered(tmp_path):
     await make(tmp_path)
-    target = quarantine.set_aside(RealFiles(), tmp_path, STALE, 0)
+    target = quarantine.move_to_quarantine(RealFiles(), tmp_path, STALE, 0)
     assert DataDir.identity(tmp_path) is None
     assert stored_suspicion(tmp_path) is None
     (record,) = quarantine.quarantines(RealFiles(), tmp_path).values()
@@ -65,9 +65,9 @@ async def test_an_interrupted_move_is_finished_and_loses_nothing(tmp_path, volum
     for steps in count():
         path = shutil.copytree(tmp_path / "old", tmp_path / str(steps))
         try:
-            quarantine.set_aside(Mortal(steps, volumes), path, STALE, 0)
+            quarantine.move_to_quarantine(Mortal(steps, volumes), path, STALE, 0)
         except Killed:
-            quarantine.set_aside(RealFiles(), path, stored_suspicion(path) or STALE, 0)
+            quarantine.move_to_quarantine(RealFiles(), path, stored_suspicion(path) or STALE, 0)
         else:
             break
         (target,) = quarantine.quarantines(RealFiles(), path)
@@ -81,7 +81,7 @@ async def test_an_interrupted_move_is_finished_and_loses_nothing(tmp_path, volum
 async def test_a_quarantine_with_an_operators_file_is_never_deleted(tmp_path, name):
     await make(tmp_path)
     (tmp_path / name).write_text("mine")
-    target = quarantine.set_aside(RealFiles(), tmp_path, STALE, 0)
+    target = quarantine.move_to_quarantine(RealFiles(), tmp_path, STALE, 0)
     for path in (target / name, target / "copy"):
         path.write_text("mine")
         with pytest.raises(StorageError, match="not a member's data"):
@@ -98,7 +98,7 @@ async def test_only_a_log_of_the_same_history_can_be_redundant(tmp_path, log_id)
     write_history(RealFiles(), tmp_path / "other", 3, History(7, 99))
     write_history(RealFiles(), tmp_path, 3, History(7, log_id))
     shutil.copy(tmp_path / "other" / "HISTORY", tmp_path)
-    quarantine.set_aside(RealFiles(), tmp_path, STALE, 0)
+    quarantine.move_to_quarantine(RealFiles(), tmp_path, STALE, 0)
     (record,) = quarantine.quarantines(RealFiles(), tmp_path).values()
     assert is_redundant(record.cause, record.extent, CLUSTER) is (log_id == 99)
 
@@ -109,8 +109,8 @@ async def test_a_member_waits_if_the_disk_cannot_hold_both_copies(tmp_path):
             return super().space(path)._replace(free=1000)
 
     await make(tmp_path)
-    assert not quarantine.lack_of_space(RealFiles(), tmp_path)
-    assert "has no space to keep" in quarantine.lack_of_space(Small(), tmp_path)
+    assert not quarantine.space_shortage(RealFiles(), tmp_path)
+    assert "has no space to keep" in quarantine.space_shortage(Small(), tmp_path)
 
 
 CLUSTER = History(7, 99, landmarks=(Landmark(2, 2), Landmark(10, 2), Landmark(11, 4), Landmark(20, 4)))

@@ -77,12 +77,12 @@ def test_the_exit_code_says_whether_a_retry_may_help(
 
 
 def test_a_cluster_that_cannot_be_reached_may_be_reached_later(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replacement, "ASK_SECONDS", 0)
+    monkeypatch.setattr(replacement, "RETRY_SECONDS", 0)
     ports = PortReservation()
     try:
         ask = partial(ask_to_join, [f"http://{HOST}:{ports.take()}"], [f"http://{HOST}:1"], "a")
         with pytest.raises(UsageError) as raised:
-            asyncio.run(replacement.keep_asking(ask, print, for_ever=False))
+            asyncio.run(replacement.retry_join(ask, print, forever=False))
     finally:
         ports.close()
     assert is_transient(raised.value)

@@ -73,7 +73,7 @@ async def test_joining_with_etcds_flags_works(place: Place) -> None:
 async def test_a_server_that_was_not_added_is_refused_with_instructions(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replacement, "REFUSED_SECONDS", 0.0)
+    monkeypatch.setattr(replacement, "REJECTED_SECONDS", 0.0)
     first = await place.start(place.settings("a"))
     stranger = place.settings("b", "--join", first.settings.advertise_peer_urls[0])
     with pytest.raises(UsageError, match="add it first with `oarlock member add`"):
@@ -95,7 +95,7 @@ async def test_a_starting_member_refers_joining_servers_to_another() -> None:
 async def test_an_unreachable_cluster_is_reported_with_its_address(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replacement, "ASK_SECONDS", 0.0)
+    monkeypatch.setattr(replacement, "RETRY_SECONDS", 0.0)
     url = unused_url()
     with pytest.raises(UsageError, match=f"cannot join the cluster: {re.escape(url)}: "):
         await place.start(place.settings("b", "--join", url))
@@ -172,7 +172,7 @@ async def test_a_joining_member_that_crashed_before_it_had_a_log_joins_again(pla
         await client.member_add(list(joiner.advertise_peer_urls))
         # After the crash, the data directory has only the identity.
         ask = partial(ask_to_join, joiner.join, joiner.advertise_peer_urls, "b")
-        joined = await replacement.keep_asking(ask, print, for_ever=False)
+        joined = await replacement.retry_join(ask, print, forever=False)
         DataDir.open(joiner.data_dir, cluster_id=joined.cluster_id, member_id=joined.member_id).close(
             clean=False
         )

@@ -27,7 +27,7 @@ from oarlock.storage import disk, record, recovery
 from oarlock.storage.datadir import DataDir
 from oarlock.storage.disk import DiskStorage
 from oarlock.storage.entry_cache import EntryCache
-from oarlock.storage.segment import SegmentMaker
+from oarlock.storage.segment import SegmentAllocator
 from oarlock.storage.snapshot_file import BlockWriter
 from oarlock.storage.snapshots import DiskSnapshots
 from oarlock.storage.writer import LogWriter
@@ -60,7 +60,7 @@ STORAGE = (
     Mutation(
         "segment_name_not_synced",
         "a segment and its name are durable before any record in it is acknowledged",
-        SegmentMaker._make,
+        SegmentAllocator._make,
         "self._files.sync_dir(self._directory)",
         "pass",
     ),
@@ -88,7 +88,7 @@ STORAGE = (
     Mutation(
         "unsynced_tail_counts_after_restart",
         "the last record may be only in the page cache: it is written and synced again before it counts",
-        recovery._write_again,
+        recovery._rewrite_last_record,
         "file.pwrite(data[begin:end], begin)",
         "return",
     ),
@@ -116,14 +116,14 @@ STORAGE = (
     Mutation(
         "store_kept_after_power_loss",
         "the store is never synced while in use: after a power cut it is discarded and rebuilt",
-        DataDir._reason_for_doubt,
+        DataDir._reason_to_rebuild,
         "if not self.boot_id_matches:",
         "if False:",
     ),
     Mutation(
         "clean_end_claimed_at_the_start",
         "the store is kept after a power cut only if it had been closed cleanly",
-        DataDir._begin_use,
+        DataDir._prepare_for_use,
         'self.write("LAST_USE", LastUse(self._boot_id, False))',
         'self.write("LAST_USE", LastUse(self._boot_id, True))',
     ),
@@ -409,7 +409,7 @@ RETURN = (
         Mutation(
             "damaged_log_kept_for_the_successor",
             "nothing of the lost data remains: the log may have entries that were never committed",
-            quarantine.set_aside,
+            quarantine.move_to_quarantine,
             "in _data(files, directory):",
             'in _data(files, directory, ("kv", "")):',
         ),

@@ -33,7 +33,7 @@ NODE = tuple(
             Mutation(
                 "data_deleted_instead_of_quarantined",
                 "a replaced member keeps its data",
-                quarantine.set_aside,
+                quarantine.move_to_quarantine,
                 "if (_is_blank(extent) or",
                 "if (True or",
             ),

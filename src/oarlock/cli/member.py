@@ -30,7 +30,7 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 
 if TYPE_CHECKING:
     from oarlock.client import Client, MemberListResponse
-    from oarlock.node.force_new_cluster import Survivor
+    from oarlock.node.force_new_cluster import RecoveredMember
     from oarlock.raft import Member
 
 HEADING = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
@@ -200,13 +200,13 @@ def replace_command(data_dir: Path, cancel: bool) -> None:
     ID, which needs a majority there. Only then is its data moved to quarantine/ in the data directory, where
     it stays until you delete it.
     """
-    from oarlock.node.replace_request import cancel_replacement, order_replacement
+    from oarlock.node.replace_request import cancel_replacement, request_replacement
 
     if cancel:
         was_ordered = cancel_replacement(data_dir)
         click.echo("The order was withdrawn" if was_ordered else "There was no order. Nothing was changed")
     else:
-        order_replacement(data_dir)
+        request_replacement(data_dir)
         click.echo("Start the member as before. It returns with a new ID, and keeps this data in quarantine")
 
 
@@ -246,7 +246,7 @@ def recover_command(data_dir: Path, dry_run: bool, force: bool) -> None:
         )
 
 
-def describe(survivor: Survivor) -> None:
+def describe(survivor: RecoveredMember) -> None:
     """Print who a stopped member is, and how recent its data are."""
     member = survivor.member
     click.echo(f"Member {member.label} ({member.id:x}) of cluster {survivor.cluster_id:x}")

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import DataDirError, DataLost, LogForked, StorageError, UsageError
 from oarlock.node import rules
-from oarlock.node.bootstrap import FOUNDING_INDEX, BootstrapQuorum
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX, BootstrapQuorum
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.history import HistoryTracker
 from oarlock.node.ports import GROUP, NodeTransport
@@ -361,7 +361,7 @@ class Admission(HandshakePolicy):
     # ---- Checking this member's data
 
     def _has_data(self) -> bool:
-        return self._position is None or self._position() > (1, FOUNDING_INDEX)
+        return self._position is None or self._position() > (1, BOOTSTRAP_INDEX)
 
     def _is_alone(self) -> bool:
         configuration = self._configuration()

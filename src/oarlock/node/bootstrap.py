@@ -29,7 +29,7 @@ from collections.abc import Iterable
 from oarlock.raft.messages import AppendEntries, Message, PreVote, RequestVote
 from oarlock.raft.types import NodeId
 
-FOUNDING_INDEX = 1
+BOOTSTRAP_INDEX = 1
 """Index of the first entry of a new cluster's log: see `oarlock.raft.bootstrap`."""
 
 
@@ -77,7 +77,7 @@ class BootstrapQuorum:
                 last_index = message.previous_index
             case _:
                 return
-        if last_index <= FOUNDING_INDEX:
+        if last_index <= BOOTSTRAP_INDEX:
             self._new[message.sender] = None
 
     @property

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import DataLost
 from oarlock.node import rules
-from oarlock.node.bootstrap import FOUNDING_INDEX
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import MEMBERS_MAX
 from oarlock.node.rules import Cause, Relation, Side
 from oarlock.node.suspicion import Suspected, Suspicion
@@ -139,7 +139,7 @@ def describe(history: History) -> HistoryStatus:
 def landmark_at(log: RaftLog, index: Index) -> Landmark | None:
     """Return the landmark of an entry; None if the log does not have it."""
     term = log.term_at(index)
-    if term is None or index <= FOUNDING_INDEX:  # initial members may know each other by different addresses
+    if term is None or index <= BOOTSTRAP_INDEX:  # initial members may know each other by different addresses
         return None
     if index == log.base_index:
         return Landmark(index, term)
@@ -282,7 +282,7 @@ class HistoryTracker:
         own, raft = self.current(), self._raft
         if own.cluster_id != theirs.cluster_id or _is_blank(own) == _is_blank(theirs):
             return False
-        return _is_blank(theirs) or raft is None or (raft.term, raft.log.last_index) <= (1, FOUNDING_INDEX)
+        return _is_blank(theirs) or raft is None or (raft.term, raft.log.last_index) <= (1, BOOTSTRAP_INDEX)
 
     def of(self, peer: NodeId) -> History | None:
         """Return the history of an accepted peer; None if it is unknown, or if the peer runs release 0.1."""

@@ -260,7 +260,7 @@ class Node:
         position = None
         if suspicion.cause is Cause.STALE:
             position = await environment.host().in_thread(force_new_cluster.read_position, files, path)
-        if rules.still_stands(suspicion.cause, suspicion.mark, position):
+        if rules.still_applies(suspicion.cause, suspicion.mark, position):
             return suspicion
         _log.warning("%s has different data now, so this no longer applies: %s", path, suspicion.reason)
         clear_suspicion(files, path)
@@ -294,7 +294,7 @@ class Node:
         invitation = None
         # The lock keeps `oarlock member recover` from using the data while the cluster may accept a new ID.
         with locked(self._files, path, create=True):
-            wanted = rules.history_to_return_to(suspicion.cause, self._stored_history(path))
+            wanted = rules.history_to_rejoin(suspicion.cause, self._stored_history(path))
             async with self._waiting_for(seconds):
                 while obstacle := self._obstacle(path, suspicion):
                     self._waiting = why + obstacle
@@ -325,7 +325,7 @@ class Node:
             return f"Mount the volumes that belong together. To replace this member instead, {order}"
         if not self._settings.auto_replace and suspicion.cause is not Cause.ORDERED:
             return f"Automatic replacement is off. To replace this member, {order}"
-        return quarantine.lack_of_space(self._files, path)
+        return quarantine.space_shortage(self._files, path)
 
     async def _request_join(
         self,
@@ -371,7 +371,9 @@ class Node:
 
     async def _quarantine(self, path: Path, suspicion: Suspicion) -> None:
         in_thread, now = self._environment.host().in_thread, int(self._environment.date())
-        target = await to_completion(in_thread(quarantine.set_aside, self._files, path, suspicion, now))
+        target = await to_completion(
+            in_thread(quarantine.move_to_quarantine, self._files, path, suspicion, now)
+        )
         self._quarantines = quarantine.quarantines(self._files, path)
         if target is not None:
             _log.warning("this member's earlier data is in quarantine: %s", target)

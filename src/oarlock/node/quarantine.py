@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import StorageError, WireError
-from oarlock.node.bootstrap import FOUNDING_INDEX
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.history import HISTORY, LANDMARKS, id_of_log, read_history
 from oarlock.node.rules import Cause, Extent
 from oarlock.node.suspicion import Suspicion, clear_suspicion, store_suspicion
@@ -57,7 +57,7 @@ class Record(msgspec.Struct, frozen=True):
     """None if the data is too damaged to determine its extent."""
 
 
-def lack_of_space(files: Files, directory: Path) -> str:
+def space_shortage(files: Files, directory: Path) -> str:
     """Return why the disk cannot hold both the data and its replacement, or "". Raises `StorageError`."""
     try:
         size = 0 if _is_blank(_extent(files, directory, 0)) else _size(files, directory)
@@ -73,7 +73,7 @@ def lack_of_space(files: Files, directory: Path) -> str:
     )
 
 
-def set_aside(files: Files, directory: Path, suspicion: Suspicion, now: int) -> Path | None:
+def move_to_quarantine(files: Files, directory: Path, suspicion: Suspicion, now: int) -> Path | None:
     """Move a member's data into quarantine, or finish an interrupted move. The caller holds the lock.
 
     Args:
@@ -149,7 +149,7 @@ def delete(files: Files, quarantine: Path) -> None:
 
 
 def _is_blank(extent: Extent | None) -> bool:
-    return extent is not None and max(extent.last.index, extent.commit_index) <= FOUNDING_INDEX
+    return extent is not None and max(extent.last.index, extent.commit_index) <= BOOTSTRAP_INDEX
 
 
 def _has_foreign_files(files: Files, quarantine: Path) -> bool:

@@ -20,7 +20,7 @@ from oarlock.storage import Files, RealFiles
 from oarlock.storage.datadir import unusable
 
 
-def order_replacement(path: Path) -> None:
+def request_replacement(path: Path) -> None:
     """Make a member request a new ID at its next start, from whichever cluster is at its peers' addresses.
 
     Raises:
@@ -44,7 +44,7 @@ def order_replacement(path: Path) -> None:
 
 
 def cancel_replacement(path: Path) -> bool:
-    """Cancel a replacement request, and return whether there was one. Raises like `order_replacement`."""
+    """Cancel a replacement request, and return whether there was one. Raises like `request_replacement`."""
     files = RealFiles()
     _check(path)
     with locked(files, path, create=True):

@@ -242,7 +242,7 @@ def is_proven(cause: Cause) -> bool:
     return cause in (Cause.STALE, Cause.REPLACED, Cause.SPLIT, Cause.ORDERED)
 
 
-def still_stands(cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
+def still_applies(cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
     """Return whether a stored suspicion still applies. Different data may have been mounted since.
 
     Args:
@@ -253,7 +253,7 @@ def still_stands(cause: Cause, mark: HighWaterMark, own: Position | None) -> boo
     return is_proven(cause)
 
 
-def history_to_return_to(cause: Cause, own: History | None) -> History | None:
+def history_to_rejoin(cause: Cause, own: History | None) -> History | None:
     """Return the only history in which a member may be replaced; None for any."""
     if own is None or cause in (Cause.EMPTY, Cause.SPLIT, Cause.SUPERSEDED, Cause.ORDERED):
         return None

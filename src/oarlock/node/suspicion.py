@@ -1,8 +1,8 @@
 """Records why a member must not use its data, and the peers that it needs to be replaced.
 
 The file LOST holds a suspicion whose evidence is not in the data itself, such as a peer's high-water mark.
-Each start re-examines it (`oarlock.node.rules.still_stands`). The file PEERS holds the addresses of the other
-members, because the log that lists them may be lost, and the settings may be out of date.
+Each start re-examines it (`oarlock.node.rules.still_applies`). The file PEERS holds the addresses of the
+other members, because the log that lists them may be lost, and the settings may be out of date.
 """
 
 from __future__ import annotations

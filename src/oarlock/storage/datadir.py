@@ -166,7 +166,7 @@ class DataDir:
                 directory._uses_marker = boot_id is None
                 space.begin(directory._files, path)
                 directory._check_identity(cluster_id, member_id, token)
-                directory._begin_use()
+                directory._prepare_for_use()
             except BaseException:
                 directory.close(clean=False)
                 raise
@@ -301,13 +301,13 @@ class DataDir:
         """Return whether the directory has a log."""
         return _has_log(self.path, self._files)
 
-    def _begin_use(self) -> None:
+    def _prepare_for_use(self) -> None:
         last = self._last_use()
         if last is not None:
             self.boot_id_matches = bool(self._boot_id) and last.boot_id == self._boot_id
             self.clean_shutdown = last.closed
         if _store_files(self.kv_dir):
-            reason = self._reason_for_doubt()
+            reason = self._reason_to_rebuild()
             if reason:
                 self._discard_store(reason)
             elif self._uses_marker:
@@ -328,7 +328,7 @@ class DataDir:
             _log.warning("%s: damaged; rewriting it", self.path / "LAST_USE")
             return None
 
-    def _reason_for_doubt(self) -> str:
+    def _reason_to_rebuild(self) -> str:
         """Return why the store cannot be trusted; "" if it can."""
         if self.clean_shutdown:
             return ""

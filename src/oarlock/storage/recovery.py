@@ -144,7 +144,7 @@ def recover(
                 if torn and repair:
                     _cut(file, path, offset, broken, torn)
                 if repair:
-                    _write_again(file, last.data, begun, offset)
+                    _rewrite_last_record(file, last.data, begun, offset)
         except BaseException:
             file.close()
             raise
@@ -362,7 +362,7 @@ def _cut(file: File, path: Path, offset: int, broken: str, torn: int) -> None:
     file.fdatasync()
 
 
-def _write_again(file: File, data: bytes, begin: int, end: int) -> None:
+def _rewrite_last_record(file: File, data: bytes, begin: int, end: int) -> None:
     """Rewrite and sync the last record, which, unlike earlier ones, may exist only in the page cache.
 
     This happens if the previous process was killed during its last write, or exited because fsync failed.

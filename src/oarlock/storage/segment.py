@@ -97,7 +97,7 @@ def decode_segment_header(data: bytes, path: Path) -> SegmentHeader:
     return SegmentHeader._make(fields)
 
 
-class SegmentMaker:
+class SegmentAllocator:
     """Creates segment files. `prepare` preallocates the next one, to detect a full disk early.
 
     Args:

@@ -21,8 +21,8 @@ from oarlock.storage.recovery import Log, Tail
 from oarlock.storage.segment import (
     SEGMENT_HEADER_BYTES,
     ZEROS_AHEAD,
+    SegmentAllocator,
     SegmentHeader,
-    SegmentMaker,
     segment_name,
 )
 from oarlock.storage.space import DiskSpace
@@ -58,7 +58,7 @@ class LogWriter:
         self._files = files
         self._directory = directory
         self._bytes_max: float = math.inf if space is None else space.log_bytes_max
-        self._allocator = SegmentMaker(files, directory, segment_bytes, space)
+        self._allocator = SegmentAllocator(files, directory, segment_bytes, space)
         self._segment_bytes = segment_bytes
         self._random = random
         self._state = log.state

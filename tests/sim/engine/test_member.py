@@ -163,8 +163,8 @@ def test_a_member_without_disk_space_stops_taking_part_but_keeps_running(
     _, lines = run(Fault(0.6, "full_disk", ("n1", "n2"), 2.0, 0.5))
     said = [record.message for record in caplog.records]
     for member in ("n1", "n2"):
-        assert any(f"/{member}/" in line and "takes no part" in line for line in said)
-        assert any(f"/{member}/" in line and "there is space again" in line for line in said)
+        assert any(f"/{member}/" in line and "pausing until space is freed" in line for line in said)
+        assert any(f"/{member}/" in line and "disk space is available again" in line for line in said)
     assert not saying(lines, "start", "process 2")
 
 

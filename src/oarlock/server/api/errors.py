@@ -139,7 +139,7 @@ _TABLE: dict[type[BaseException], Status] = {
     kv.Compacted: (StatusCode.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"),
     errors.NotLeader: NO_LEADER,
     errors.Busy: TOO_MANY_REQUESTS,
-    errors.NoRoom: NO_SPACE,
+    errors.OutOfSpace: NO_SPACE,
     errors.RequestTimeout: TIMED_OUT,
     errors.OutcomeUnknown: LOST_WITH_LEADER,
     errors.Stopped: (StatusCode.UNAVAILABLE, "etcdserver: server stopped"),

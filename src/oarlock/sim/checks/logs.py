@@ -17,7 +17,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable
 
-from oarlock.node.bootstrap import FOUNDING_INDEX
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.raft import Entry, EntryKind, Index, NodeId, Raft, Role, Term, bootstrap
 
 
@@ -59,7 +59,7 @@ class LogChecker:
     def started(self, name: str, raft: Raft, now: float) -> None:
         """Check the log that a member has recovered."""
         log = raft.log
-        if not self.commit_index and log.base_index == FOUNDING_INDEX:
+        if not self.commit_index and log.base_index == BOOTSTRAP_INDEX:
             # The member evicted the first entry from memory while waiting for the other initial members.
             self._commit(bootstrap(raft.configuration)[1][0], raft, now)
         self.appended(name, raft, log.first_index, log.last_index)

@@ -20,14 +20,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterable
 from functools import cache, partial
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from oarlock.errors import SnapshotUnavailable, StorageError
 from oarlock.raft.messages import Message, Propose
 from oarlock.raft.types import Index, Member, NodeId
 from oarlock.sim.engine.network import ENDED_PORT, Host, Network, Refused, Reply
 from oarlock.transport.addresses import Address, parse_peer_url
-from oarlock.transport.groups import Groups
+from oarlock.transport.base import BaseTransport
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.joining import STARTING, Ask
 from oarlock.transport.status import PeerStatus
@@ -103,7 +103,7 @@ def asking(network: Network, host: str) -> Ask:
     return ask
 
 
-class SimTransport:
+class SimTransport(BaseTransport[str]):
     """The transport of one simulated member (implements `oarlock.runtime.ports.Transport`).
 
     Args:
@@ -122,15 +122,13 @@ class SimTransport:
         cluster_id: int = 1,
         chunk_bytes: int = CHUNK_BYTES,
     ) -> None:
+        super().__init__()
         self._network = network
         self._host = host
         self.node_id = node_id
-        self.introductions = Handshaker(cluster_id, node_id, self._was_removed, self._has_member_at)
+        self.introductions = Handshaker(cluster_id, node_id, self.was_removed, self._has_member_at)
         self._on_delivered = on_delivered
-        self._groups = Groups()
         self._chunk_bytes = chunk_bytes
-        self._members: dict[int, dict[NodeId, str]] = {}
-        """The hosts of each group's members; "" if a member has no address."""
         self._callers: dict[NodeId, str] = {}
         """The hosts of connected peers, which get replies even if they are not known members."""
         self._present: dict[NodeId, int] = {}
@@ -150,7 +148,6 @@ class SimTransport:
         """Observes outgoing messages, for the durability checker."""
         self.answer_join: Callable[[Join], JoinResponse | HelloRejected] = lambda join: STARTING
         """Handles join requests."""
-        self.connection_observers: list[Callable[[NodeId, bool, str], None]] = []
 
     # ---- The Transport interface
 
@@ -174,22 +171,8 @@ class SimTransport:
             self._hello_timer.cancel()
         for port in (PEER_PORT, BULK_PORT, JOIN_PORT, ENDED_PORT):
             self._host.ports.pop(port, None)
-        self._groups.clear()
+        self._unregister_all()
         self._network.ended(self._host.name)
-
-    def register(
-        self,
-        group: int,
-        on_messages: Callable[[list[Message]], None],
-        *,
-        on_lost: Callable[[NodeId], None] | None = None,
-        on_removed: Callable[[NodeId], None] | None = None,
-    ) -> None:
-        self._groups.register(group, on_messages, on_lost, on_removed)
-
-    def unregister(self, group: int) -> None:
-        self._groups.unregister(group)
-        self._members.pop(group, None)
 
     def set_members(self, group: int, members: Iterable[Member]) -> None:
         before = self._peers()
@@ -208,11 +191,8 @@ class SimTransport:
         self._drop_removed()
 
     def set_removed(self, group: int, removed: Iterable[NodeId]) -> None:
-        self._groups.set_removed(group, removed)
+        super().set_removed(group, removed)
         self._drop_removed()
-
-    def serve_snapshots(self, group: int, open_snapshot: Callable[[Index], Any]) -> None:
-        self._groups.serve_snapshots(group, open_snapshot)
 
     def send(self, group: int, messages: Iterable[Message]) -> None:
         if self.on_sent is not None:
@@ -356,10 +336,10 @@ class SimTransport:
         if frame.number > self._present.get(sender, 0) or is_new:
             self._present[sender] = max(frame.number, self._present.get(sender, 0))
             self._send_hello(sender)  # the peer may not have been listening for our previous hello
-        if frame.kind == "messages" and not self._groups.has_removed(frame.group, sender):
+        if frame.kind == "messages" and not self._has_removed(frame.group, sender):
             messages = [each for each in decode_messages(frame.payload) if each.to == self.node_id]
             self.introductions.guard.observe(frame.group, messages)
-            self._groups.deliver(frame.group, messages)
+            self._dispatch(frame.group, messages)
             self._on_delivered(messages)
 
     def _answered(self, frame: _Frame) -> None:
@@ -376,7 +356,7 @@ class SimTransport:
             if answer.unlogged_renewals:
                 self._unlogged[peer] = frame.number
         elif answer.code == RejectionCode.REMOVED:
-            self._notify(self._groups.removed, peer)
+            self._rejected_as_removed(peer)
         else:
             self._lost(peer, frame.number)
 
@@ -386,7 +366,7 @@ class SimTransport:
             answer(_Denied(f"member {request.receiver:x} is not accepted here"))
             return
         try:
-            reader = self._groups.open_snapshot(request.group, request.snapshot)
+            reader = self.open_snapshot(request.group, request.snapshot)
         except StorageError as error:
             answer(_Denied(f"the snapshot cannot be read: {error}", unavailable=True))
             return
@@ -423,25 +403,12 @@ class SimTransport:
         if 0 < self._present.get(peer, 0) <= number:
             del self._present[peer]
             self._callers.pop(peer, None)
-            self._notify(self._groups.lost, peer)
-
-    def _notify(self, notify: Callable[[int, NodeId], None], peer: NodeId) -> None:
-        """Call `notify` for each group that has this peer as a member."""
-        for group, members in self._members.items():
-            if peer in members:
-                notify(group, peer)
-
-    def _was_removed(self, sender: NodeId) -> bool:
-        """Whether a group has removed the sender, while no group has it as a member."""
-        return sender in self._groups.removed_anywhere and not any(
-            sender in members for members in self._members.values()
-        )
+            self.peer_stopped(peer)
 
     def _drop_removed(self) -> None:
         """Reset the connections of removed members, and forget them."""
-        for node_id in self._groups.removed_anywhere:
-            if self._was_removed(node_id):
-                host = self._callers.pop(node_id, "")
-                self.disconnect(node_id)
-                if self._present.pop(node_id, 0):
-                    self._send(host, _Frame("reset", self.node_id, self._number, node_id))
+        for node_id in self._removed_peers():
+            host = self._callers.pop(node_id, "")
+            self.disconnect(node_id)
+            if self._present.pop(node_id, 0):
+                self._send(host, _Frame("reset", self.node_id, self._number, node_id))

@@ -20,7 +20,7 @@ from typing import IO
 
 from oarlock.errors import RequestError, StorageError
 from oarlock.machine.ports import Capture, CaptureFailed
-from oarlock.node.bootstrap import FOUNDING_INDEX
+from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import RpcError, Server, ServerStream, StatusCode
 from oarlock.server.api.handlers import parsed
@@ -77,7 +77,7 @@ class Backups:
         """Reject the backup if this member is known to lack data. Otherwise no quorum is needed."""
         replica = self._replica
         is_voter = replica.committed_configuration.is_voter(replica.node_id)
-        if is_voter and FOUNDING_INDEX < replica.commit_index <= replica.applied_index:
+        if is_voter and BOOTSTRAP_INDEX < replica.commit_index <= replica.applied_index:
             return
         if replica.leader_id:  # without a leader, the client would time out before seeing the error
             with suppress(RequestError):
