@@ -58,7 +58,7 @@ def check(*arguments: str) -> None:
     """Run a command whose requests all fail, and check that it reports the error in one line."""
     with pytest.MonkeyPatch.context() as patch:
         err = io.StringIO()
-        patch.setattr(Calls, "_until_done", refuse)
+        patch.setattr(Calls, "_with_retries", refuse)
         patch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"typed\n")))
         patch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), errors="replace"))
         patch.setattr(sys, "stderr", err)

@@ -49,7 +49,7 @@ def test_a_history_is_read_in_any_marked_encoding(oarlock: Oarlock, history: Pat
         (HEADER.encode("utf-16-le"), "line 1: not UTF-8, but possibly UTF-16: save the file as UTF-8"),
         (
             b"\xff\xfe" + HEADER.encode("utf-16-le") + b"\0",
-            "its byte-order mark says UTF-16-LE, but it is not: save it as UTF-8",
+            "invalid UTF-16-LE despite its byte-order mark: save it as UTF-8",
         ),
         (HEADER.encode() + WRITE.replace("k", "é").encode("latin-1"), "line 2: not UTF-8"),
     ],

@@ -56,7 +56,7 @@ def test_one_endpoint_is_enough_to_diagnose_the_whole_cluster(
     three.members[0].freeze()
     code, out, _ = doctor("--timeout", "200ms")
     assert code == 1
-    assert f"{three.endpoints[0]}: no answer in time" in out
+    assert f"{three.endpoints[0]}: timed out" in out
 
 
 def test_a_server_other_than_oarlock_is_reported_as_such(oarlock: Oarlock, etcd_endpoint: str) -> None:

@@ -33,7 +33,7 @@ def test_a_backup_and_a_data_directory_are_shown(oarlock: Oarlock, tmp_path: Pat
     assert (code, "  key: 3 entries\n" in out) == (0, True)
     code, out, _ = oarlock("inspect", str(backup), "--bucket", "meta", "--limit", "1")
     assert (code, out.split()[0]) == (0, '"consistent_index"')
-    assert "but alarm, auth, authRoles" in oarlock("inspect", str(backup), "--bucket", "x")[2]
+    assert "only alarm, auth, authRoles" in oarlock("inspect", str(backup), "--bucket", "x")[2]
     assert "-1 is not in the range" in oarlock("inspect", str(backup), "--limit", "-1")[2]
 
     directory = tmp_path / "m1"

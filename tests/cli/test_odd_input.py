@@ -41,7 +41,7 @@ def test_a_transaction_may_have_cr_line_ends_and_is_told_about_odd_spaces(
         return oarlock("txn", f"--endpoints={member.endpoints[0]}")
 
     assert txn("\rput k v\rget k\r\r\r") == (0, "SUCCESS\n\nOK\n\nk\nv\n", "")
-    assert "it has a no-break space" in txn("\nput k a\xa0b\n\n\n")[2]
+    assert "it contains a no-break space" in txn("\nput k a\xa0b\n\n\n")[2]
 
 
 def test_a_damaged_record_is_shown_as_such(oarlock: Oarlock, member: ProcessCluster, tmp_path: Path) -> None:

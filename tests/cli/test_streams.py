@@ -14,7 +14,7 @@ import click
 import pytest
 
 from oarlock.cli import main
-from oarlock.cli.streams import OutputLost, write_whole
+from oarlock.cli.streams import OutputLost, replace_streams
 from tests.unused import unused_address
 
 MUCH = 3_000_000
@@ -30,7 +30,7 @@ def standard_output(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., N
             streams.append(os.fdopen(os.dup(descriptor), "w", encoding=encoding))
             monkeypatch.setattr(sys, name, streams[-1])
         os.close(descriptor)
-        write_whole()
+        replace_streams()
 
     yield use
     for stream in streams:
@@ -69,7 +69,7 @@ def test_a_closed_pipe_is_distinguished_from_a_full_disk(standard_output: Callab
     standard_output(os.open("/dev/full", os.O_WRONLY))
     with pytest.raises(OutputLost, match="No space left on device") as full:
         click.echo(b"x")
-    assert (left.value.reader_left, full.value.reader_left) == (True, False)
+    assert (left.value.broken_pipe, full.value.broken_pipe) == (True, False)
     click.echo("standard error is full too", err=True)
 
 
@@ -96,7 +96,7 @@ def test_a_full_disk_is_reported_in_one_line_and_fails_the_command(
 ) -> None:
     messages = io.StringIO()
     standard_output(os.open("/dev/full", os.O_WRONLY))
-    monkeypatch.setattr("oarlock.cli.write_whole", lambda: monkeypatch.setattr(sys, "stderr", messages))
+    monkeypatch.setattr("oarlock.cli.replace_streams", lambda: monkeypatch.setattr(sys, "stderr", messages))
     monkeypatch.setattr(sys, "argv", ["oarlock", *arguments])
     with pytest.raises(SystemExit) as end:
         main()
@@ -130,5 +130,5 @@ def test_a_windows_console_keeps_its_own_stream(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(sys, "stdout", console)
     monkeypatch.setattr(sys, "stderr", console)
     monkeypatch.setattr("oarlock.cli.streams.os", SimpleNamespace(name="nt"))
-    write_whole()
+    replace_streams()
     assert sys.stdout is sys.stderr is console

@@ -21,7 +21,7 @@ async def test_a_snapshot_is_saved_whatever_the_size_of_its_pieces(tmp_path: Pat
 
 
 async def test_a_damaged_snapshot_is_not_saved(tmp_path: Path) -> None:
-    with pytest.raises(RpcError, match="damaged"):
+    with pytest.raises(RpcError, match="corrupted in transit"):
         await saved(tmp_path, STORE + hashlib.sha256(b"other bytes").digest(), [1000])
     assert list(os.scandir(tmp_path)) == []
 

@@ -41,7 +41,7 @@ def test_a_page_that_is_cut_off_is_told_from_one_that_is_wrong() -> None:
 
 def test_a_page_without_an_end_is_given_up() -> None:
     head = b"HTTP/1.1 200 OK\r\ncontent-length: 1000000\r\n\r\n"
-    assert answered_with(head, forever=b" ") == "no answer in time"
+    assert answered_with(head, forever=b" ") == "timed out"
 
 
 def test_a_host_that_the_server_does_not_permit_is_named_as_the_cause() -> None:

@@ -43,9 +43,9 @@ async def cluster(tmp_path: Path) -> AsyncIterator[tuple[Client, Replace]]:
 @pytest.mark.parametrize(
     ("values", "cluster_id", "why"),
     [
-        ("a", 0, "its revision was 4, and is 2"),
-        ("axyz", 0, "revision 4 is not the change that it was"),
-        ("abcd", 0xABC, "its ID was .*, and is abc"),
+        ("a", 0, "its revision was 4, and is now 2"),
+        ("axyz", 0, "revision 4 now holds a different change"),
+        ("abcd", 0xABC, "its ID was .*, and is now abc"),
     ],
 )
 async def test_a_watch_ends_if_its_cluster_was_restored(
@@ -79,7 +79,7 @@ async def test_a_mirror_ends_if_its_source_was_restored(
 ) -> None:
     source, replace = cluster
     async with SingleMember(tmp_path / "copy") as member, member.client() as copy, asyncio.timeout(20):
-        mirror = Mirror(source, copy, Route(b"", b""), at_most=9)
+        mirror = Mirror(source, copy, Route(b"", b""), max_txn_ops=9)
         running = asyncio.create_task(mirror.run(2))
         for value in "abc":
             await source.put("k", value)

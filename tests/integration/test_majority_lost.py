@@ -75,7 +75,7 @@ async def test_a_member_continues_alone_with_all_its_data_and_gets_new_members(t
         shown = run(EXAMINE, last, first)
         assert "Last entry: term" in shown.stdout, shown.stderr
         done = run(COPY + RECOVER, last, first)
-        assert "is now the only one" in done.stdout, done.stderr
+        assert "is now the only member" in done.stdout, done.stderr
         last.start()
         await last.wait_ready()
         assert "is healthy" in run(HEALTH, last, first).stdout

@@ -46,7 +46,7 @@ async def pairs(client: Client, prefix: str) -> Pairs:
 
 @asynccontextmanager
 async def mirroring(source: Client, target: Client, route: Route, revision: int = 0) -> AsyncIterator[None]:
-    mirror = asyncio.create_task(Mirror(source, target, route, at_most=3).run(revision))
+    mirror = asyncio.create_task(Mirror(source, target, route, max_txn_ops=3).run(revision))
     try:
         yield
     finally:
@@ -93,9 +93,9 @@ async def test_a_mirror_has_the_same_keys(clusters: list[ProcessCluster]) -> Non
 
             await source.compact((await source.put("k", "v")).header.revision)
             with pytest.raises(Failure, match="the source compacted changes"):
-                await Mirror(source, target, Route(b"", b""), at_most=3).run(2)
+                await Mirror(source, target, Route(b"", b""), max_txn_ops=3).run(2)
             with pytest.raises(Failure, match="the source has only reached revision"):
-                await Mirror(source, target, Route(b"", b""), at_most=3).run(1 << 40)
+                await Mirror(source, target, Route(b"", b""), max_txn_ops=3).run(1 << 40)
 
 
 async def test_a_cluster_is_not_copied_into_itself(clusters: list[ProcessCluster]) -> None:
@@ -131,7 +131,7 @@ async def test_a_compaction_during_the_copy_is_reported(clusters: list[ProcessCl
             Client(target_cluster.endpoints, timeout=PATIENCE) as target,
         ):
             with pytest.raises(Failure, match="the source compacted changes"):
-                await Mirror(source, target, Route(b"", b""), at_most=3).run(0)
+                await Mirror(source, target, Route(b"", b""), max_txn_ops=3).run(0)
 
 
 async def test_a_stopped_mirror_can_continue_even_if_its_keys_rarely_change(
@@ -141,7 +141,7 @@ async def test_a_stopped_mirror_can_continue_even_if_its_keys_rarely_change(
         Client(clusters[1].endpoints, timeout=PATIENCE) as source,
         Client(clusters[0].endpoints, timeout=PATIENCE) as target,
     ):
-        mirror = Mirror(source, target, Route(b"rare/", b"copies/"), at_most=3)
+        mirror = Mirror(source, target, Route(b"rare/", b"copies/"), max_txn_ops=3)
         running = asyncio.create_task(mirror.run(0))
 
         async def reaches(revision: int) -> bool:

@@ -215,7 +215,7 @@ async def test_elections_and_snapshots_work_with_tls(tmp_path: Path, certificate
         ("nobody", "it refuses us: certificate required"),
         ("stranger", "it refuses us: unknown ca"),
         ("expired", "it refuses us: certificate expired"),
-        ("plain", "it may want https://"),
+        ("plain", "it may require https://"),
     ],
 )
 async def test_clients_without_a_valid_certificate_are_refused_with_the_reason(

@@ -1,9 +1,9 @@
 """The command line: `oarlock serve`, `put`, `get`, `watch`, `member`, `doctor` and others.
 
-`_COMMANDS` lists all commands. The module of a command is imported only when the command runs, so that
-`oarlock --help` answers at once. An error is reported in one line on standard error.
+`_COMMANDS` lists all commands. A command's module is imported only when it runs, which keeps `oarlock --help`
+fast. Errors are reported in one line on standard error.
 
-Exit codes: 0 success, 1 the request failed, 2 wrong usage. Commands that etcdctl also has use etcdctl's exit
+Exit codes: 0 success, 1 the request failed, 2 usage error. Commands that etcdctl also has use etcdctl's exit
 codes instead: see `oarlock.cli.failure`.
 """
 
@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oarlock.cli.failure import READER_LEFT, code_of, explained
-from oarlock.cli.streams import OutputLost, write_whole
+from oarlock.cli.failure import BROKEN_PIPE, code_of, explained
+from oarlock.cli.streams import OutputLost, replace_streams
 from oarlock.errors import DataDirError, OarlockError, UsageError
 from oarlock.host import fill_standard_streams
 
@@ -25,16 +25,16 @@ if TYPE_CHECKING:
 
 _COMMANDS = {
     "alarm": ("oarlock.cli.maintenance", "List and clear alarms."),
-    "auth": ("oarlock.cli.auth", "Turn access control on or off."),
+    "auth": ("oarlock.cli.auth", "Enable or disable authentication."),
     "bench": ("oarlock.cli.bench", "Measure the throughput and latency of a cluster."),
-    "check": ("oarlock.cli.check", "Check a history for linearizability, or a cluster for speed."),
-    "compaction": ("oarlock.cli.kv", "Discard the history before a revision."),
+    "check": ("oarlock.cli.check", "Check a history for linearizability, or a cluster's performance."),
+    "compaction": ("oarlock.cli.kv", "Compact the history before a revision."),
     "completion": ("oarlock.cli.completion", "Print a shell completion script."),
     "defrag": ("oarlock.cli.maintenance", "Release unused disk space."),
     "del": ("oarlock.cli.kv", "Delete a key or a range of keys."),
     "demo": ("oarlock.cli.demo", "Try out a cluster of three members on this machine."),
-    "doctor": ("oarlock.cli.doctor", "Find out why a cluster has no leader or makes no progress."),
-    "elect": ("oarlock.cli.lock", "Take part in an election, or follow who leads it."),
+    "doctor": ("oarlock.cli.doctor", "Diagnose why a cluster has no leader or makes no progress."),
+    "elect": ("oarlock.cli.lock", "Participate in an election, or observe its leader."),
     "endpoint": ("oarlock.cli.endpoint", "Show the status, health or data hash of each server."),
     "get": ("oarlock.cli.kv", "Read a key or a range of keys."),
     "hashkv": ("oarlock.cli.maintenance", "Show the hash of the data in a snapshot file."),
@@ -43,31 +43,28 @@ _COMMANDS = {
     "lease": ("oarlock.cli.lease", "Grant, renew and revoke leases."),
     "lock": ("oarlock.cli.lock", "Hold a lock while a command runs."),
     "make-mirror": ("oarlock.cli.mirror", "Copy all keys and changes to another cluster."),
-    "member": (
-        "oarlock.cli.member",
-        "List, add, remove and change the members of a cluster.",
-    ),
-    "move-leader": ("oarlock.cli.leader", "Transfer the leadership to another member."),
+    "member": ("oarlock.cli.member", "List, add, remove and change the members of a cluster."),
+    "move-leader": ("oarlock.cli.leader", "Transfer leadership to another member."),
     "put": ("oarlock.cli.kv", "Write a key."),
-    "replica": ("oarlock.cli.replica", "Back up, restore and upgrade a program's own Replica."),
+    "replica": ("oarlock.cli.replica", "Back up, restore and upgrade an application's Replica."),
     "role": ("oarlock.cli.role", "Manage roles and their permissions."),
     "serve": ("oarlock.cli.serve", "Run one member of a cluster; accepts etcd's flags."),
     "sim": ("oarlock.cli.sim", "Run the simulator, replay a run, shrink a failure."),
-    "snapshot": ("oarlock.cli.maintenance", "Save a cluster's data, and start a new cluster from it."),
+    "snapshot": ("oarlock.cli.maintenance", "Save a snapshot, and restore a cluster from it."),
     "txn": ("oarlock.cli.txn", "Run several operations atomically, if comparisons hold."),
     "user": ("oarlock.cli.user", "Manage users and their roles."),
     "version": ("oarlock.cli.version", "Print version information."),
     "watch": ("oarlock.cli.watch", "Print changes to keys, or run a command for each."),
 }
-"""Command → the module that defines it as `<command>_command`, and its summary in `oarlock --help`."""
+"""Maps each command to the module that defines `<command>_command`, and to its `--help` summary."""
 _BARE_FLAGS = frozenset(
     {"--debug", "--hex", "--insecure-discovery", "--insecure-skip-tls-verify", "--insecure-transport"}
 )
-"""The options allowed before the command that take no value."""
+"""Boolean options that may precede the command."""
 
 
-class _Lazy(click.Group):
-    """The group of all commands. It imports a command only when the command is used, so `--help` is fast."""
+class _LazyGroup(click.Group):
+    """The root command group, which imports each command on first use."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return sorted(_COMMANDS)
@@ -125,7 +122,7 @@ class _Lazy(click.Group):
         return [CompletionItem(name, help=line) for name, line in found]
 
 
-@click.group(cls=_Lazy, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=_LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
 def oarlock() -> None:
     """Oarlock: a consistent key-value store that speaks the etcd v3 API.
 
@@ -136,7 +133,7 @@ def oarlock() -> None:
 def main() -> None:
     """Entry point of the `oarlock` command."""
     fill_standard_streams()
-    write_whole()
+    replace_streams()
     sys.exit(run(sys.argv[1:]))
 
 
@@ -162,23 +159,23 @@ def run(arguments: list[str]) -> int:
     except OarlockError as error:
         print(f"oarlock: {explained(error)}", file=sys.stderr)
         return 2 if isinstance(error, UsageError | DataDirError) else 1
-    except UnicodeEncodeError:  # raised by the API's messages, whose strings are UTF-8
+    except UnicodeEncodeError:  # protobuf strings must be valid UTF-8
         print("oarlock: a name, password or address is not valid UTF-8", file=sys.stderr)
         return 1
     except ImportError as error:
         if error.name != "fcntl":
             raise
-        print(f"oarlock: {error}", file=sys.stderr)  # Windows has no members
+        print(f"oarlock: {error}", file=sys.stderr)  # a member cannot run on Windows
         return 1
     except OutputLost as error:
-        if error.reader_left:
-            return READER_LEFT
+        if error.broken_pipe:
+            return BROKEN_PIPE
         print(f"oarlock: {error}", file=sys.stderr)
         return 1
     except OSError as error:
         if error.filename is None:
             raise
         refused = isinstance(error, PermissionError)
-        advice = ": run this as a user who may use it, or change its owner or mode" if refused else ""
+        advice = ": run this as a user who has access to it, or change its owner or mode" if refused else ""
         print(f"oarlock: {error.filename}: {error.strerror}{advice}", file=sys.stderr)
         return 2 if refused else 1

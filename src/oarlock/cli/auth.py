@@ -1,4 +1,4 @@
-"""`oarlock auth …`: turns access control on and off."""
+"""`oarlock auth …`: enables and disables authentication."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ _NO_ROOT_ROLE = "etcdserver: root user does not have root role"
 
 @group("auth")
 def auth_command() -> None:
-    """Turn access control on or off. See also `oarlock user` and `oarlock role`."""
+    """Enable or disable authentication. See also `oarlock user` and `oarlock role`."""
 
 
 @auth_command.command("enable")
 @client_options()
 def enable_command(**options: Any) -> None:
-    """Turn access control on.
+    """Enable authentication.
 
-    Every request then needs a user with permission for it. A user named root has to exist; it is granted the
-    role root, which may do everything.
+    Every request must then come from a user with the required permission. A user named root must exist, and
+    is granted the root role, which has every permission.
     """
 
     async def enable(client: Client) -> None:
@@ -50,7 +50,7 @@ def enable_command(**options: Any) -> None:
 @auth_command.command("disable")
 @client_options()
 def disable_command(**options: Any) -> None:
-    """Turn access control off. Everyone can then read and write everything."""
+    """Disable authentication. Anyone can then read and write everything."""
     run_client(lambda client: client.auth_disable(), options)
     click.echo("Authentication Disabled")
 
@@ -58,7 +58,7 @@ def disable_command(**options: Any) -> None:
 @auth_command.command("status")
 @client_options()
 def status_command(**options: Any) -> None:
-    """Show whether access control is on."""
+    """Show whether authentication is enabled."""
     response = ask(options, "Auth/AuthStatus")
     enabled = "true" if response.enabled else "false"
     text = f"Authentication Status: {enabled}\nAuthRevision: {response.authRevision}\n"

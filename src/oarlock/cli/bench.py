@@ -36,11 +36,13 @@ _load_options = together(
     click.option(
         "--connections", default=10, show_default=True, help="Number of connections that the clients share."
     ),
-    click.option("--total", default=0, help="Number of requests; 0: until --duration ends."),
-    duration_option("--duration", "0s", "How long to run; 0: until --total is reached, or 10s without it."),
+    click.option("--total", default=0, help="Number of requests, or 0 to run for --duration."),
+    duration_option(
+        "--duration", "0s", "How long to run. With 0, run until --total is reached, or else for 10s."
+    ),
     click.option("--key-size", default=8, show_default=True, help="Size of a key in bytes."),
     click.option("--value-size", default=256, show_default=True, help="Size of a value in bytes."),
-    click.option("--keys", default=10_000, show_default=True, help="Number of different keys."),
+    click.option("--keys", default=10_000, show_default=True, help="Number of distinct keys."),
     click.option("--seed", default=1, show_default=True, help="Seed for the random choice of keys."),
     json_option,
 )
@@ -51,54 +53,23 @@ def bench_command() -> None:
     """Measure the throughput and latency of a running Oarlock or etcd cluster."""
 
 
-@bench_command.command("put")
-@_load_options
-def put(**options: Any) -> int:
-    """Write random keys."""
-    return _run("put", options)
-
-
 @bench_command.command("range")
 @consistency_option("l: linearizable; s: serializable.")
 @_load_options
 def range_(consistency: str, **options: Any) -> int:
-    """Write the keys, then read random single ones."""
+    """Write the keys, then read them one by one at random."""
     return _run("range", options, consistency)
 
 
-@bench_command.command("txn")
-@_load_options
-def txn(**options: Any) -> int:
-    """Compare, write and read random keys in transactions."""
-    return _run("txn", options)
-
-
-@bench_command.command("txn-put")
-@_load_options
-def txn_put(**options: Any) -> int:
-    """Write random keys in transactions."""
-    return _run("txn-put", options)
-
-
-@bench_command.command("stm")
-@_load_options
-def stm(**options: Any) -> int:
-    """Read random keys, and write each if it has not changed since."""
-    return _run("stm", options)
-
-
-@bench_command.command("keep-alive")
-@_load_options
-def keep_alive(**options: Any) -> int:
-    """Renew leases without a pause, one per client."""
-    return _run("keep-alive", options)
-
-
-@bench_command.command("watch")
-@_load_options
-def watch(**options: Any) -> int:
-    """Watch all keys with every client, while others write. Counts the events."""
-    return _run("watch", options)
+for _name, _help in {
+    "put": "Write random keys.",
+    "txn": "Compare, write and read random keys in transactions.",
+    "txn-put": "Write random keys in transactions.",
+    "stm": "Read random keys, and write each if it has not changed since.",
+    "keep-alive": "Renew leases continuously, one per client.",
+    "watch": "Watch all keys with every client while others write, and count the events.",
+}.items():
+    bench_command.command(_name, help=_help)(_load_options(lambda name=_name, **options: _run(name, options)))
 
 
 def _run(operation: str, options: dict[str, Any], consistency: str = "l") -> int:

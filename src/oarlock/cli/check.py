@@ -1,7 +1,7 @@
-"""`oarlock check FILE`: checks whether a recorded history of requests and answers is linearizable.
+"""`oarlock check FILE`: checks whether a recorded history of requests and responses is linearizable.
 
-Exit codes: 0 linearizable, 1 not linearizable, 2 wrong usage or FILE is not a history, 3 undecided within the
-time limit. `check perf` and `check datascale`, which measure a cluster, are in `oarlock.cli.check_cluster`.
+Exit codes: 0 linearizable, 1 not linearizable, 2 usage error or invalid history, 3 undecided within the
+timeout. `check perf` and `check datascale`, which measure a cluster, are in `oarlock.cli.check_cluster`.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class _Check(Group):
 
 @group("check", cls=_Check)
 def check_command() -> None:
-    """Check whether a history is linearizable (`oarlock check FILE`), or how fast a cluster is."""
+    """Check whether a history is linearizable (`oarlock check FILE`), or a cluster's performance."""
 
 
 check_command.add_command(perf_command)
@@ -50,8 +50,8 @@ check_command.add_command(datascale_command)
 
 @check_command.command("history")
 @click.argument("file", type=click.Path(path_type=Path))
-@click.option("--model", type=click.Choice(MODELS), help="What the history is of. [named in FILE]")
-@duration_option("--timeout", "60s", "Time limit; then the result is undecided.")
+@click.option("--model", type=click.Choice(MODELS), help="Model to check against. [named in FILE]")
+@duration_option("--timeout", "60s", "Timeout, after which the result is undecided.")
 @click.option(
     "--html",
     type=click.Path(path_type=Path),
@@ -64,7 +64,7 @@ def history_command(file: Path, model: str | None, timeout: float, html: Path | 
 
     FILE has one JSON object per line; - reads standard input.
 
-    Exit codes: 0 linearizable, 1 not linearizable, 2 not a history, 3 undecided within the time limit.
+    Exit codes: 0 linearizable, 1 not linearizable, 2 invalid history, 3 undecided within the timeout.
     """
     from oarlock.linearizability import MODELS, HistoryError, Verdict, check
 
@@ -101,12 +101,12 @@ def _read(path: Path) -> History:
         raise UsageError(f"{path}: {error}") from None
     except UnicodeDecodeError as error:
         raise UsageError(
-            f"{path}: its byte-order mark says {error.encoding.upper()}, but it is not: save it as UTF-8"
+            f"{path}: invalid {error.encoding.upper()} despite its byte-order mark: save it as UTF-8"
         ) from None
 
 
 def _lines(file: Any) -> Iterator[bytes | str]:
-    """Yield lines, each read no further than the longest line that the parser accepts."""
+    """Yield lines, bounding each read by the parser's maximum line length."""
     from oarlock.host import marked_encoding
     from oarlock.linearizability.history import LINE_BYTES_MAX
 
@@ -122,7 +122,7 @@ def _lines(file: Any) -> Iterator[bytes | str]:
 
 
 def _clock(timeout: float, operations: int, stack: ExitStack) -> Callable[[], bool]:
-    """A function that returns whether the time is up, and shows progress on a terminal."""
+    """Return a function that reports whether the timeout has expired and shows progress on a terminal."""
     from rich.console import Console
 
     started = time.monotonic()

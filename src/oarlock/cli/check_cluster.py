@@ -1,4 +1,4 @@
-"""`oarlock check perf` and `check datascale`, as in etcdctl: measure a cluster's speed and memory use."""
+"""`oarlock check perf` and `check datascale`: measure performance and memory use, as etcdctl does."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ SCALE_LOADS = {
 KEY_BYTES = 256
 CONNECTIONS_MAX = 50
 SHARE_MIN = 0.9
-"""Share of the intended write rate that a cluster has to reach."""
+"""Fraction of the target write rate that a cluster must reach."""
 SLOWEST_MAX = 0.5
-"""Longest latency in seconds that passes."""
+"""Maximum acceptable latency, in seconds."""
 DEVIATION_MAX = 0.1
-"""Largest standard deviation of the latency in seconds that passes."""
+"""Maximum acceptable standard deviation of the latency, in seconds."""
 
 
 def _load_options(prefix: str) -> Callable[[Command], Command]:
@@ -107,9 +107,9 @@ def perf_command(load: str, duration: float, **options: Any) -> int:
 @command("datascale")
 @_load_options("/etcdctl-check-datascale/")
 def datascale_command(load: str, **options: Any) -> int:
-    """Measure how much memory keys take.
+    """Measure the memory used to store keys.
 
-    Writes keys, and reports how much more memory the first of the --endpoints uses for them.
+    Writes keys and reports how much the memory of the first endpoint grows.
 
     \b
     --load s   10,000 keys of 1 kB
@@ -165,7 +165,7 @@ async def _measure(load: Load, options: dict[str, Any], cleanup: bool) -> Report
 
 
 async def _clean_up(options: dict[str, Any]) -> None:
-    """Delete the keys, then compact and defragment if the user asked for it."""
+    """Delete the keys, then compact and defragment if requested."""
     from oarlock.client import Client
 
     ssl = tls_context(options)
@@ -179,7 +179,7 @@ async def _clean_up(options: dict[str, Any]) -> None:
 
 
 def _resident_bytes(options: dict[str, Any]) -> float:
-    """The memory of the first endpoint's process, from its `/metrics`."""
+    """Return the resident memory of the first endpoint, from its `/metrics`."""
     from http.client import HTTPException
 
     from oarlock.client.endpoints import Address

@@ -1,4 +1,4 @@
-"""`oarlock completion`: prints a script that makes a shell complete `oarlock` commands."""
+"""`oarlock completion`: prints a shell completion script."""
 
 from __future__ import annotations
 

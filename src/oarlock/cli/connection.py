@@ -1,4 +1,4 @@
-"""Creates the client for a command from options such as `--endpoints`, and makes calls with it."""
+"""Builds a command's client from options such as `--endpoints`, and makes calls through it."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ HTTP1 = ("http/1.1",)
 
 
 def tls_context(options: dict[str, Any], protocols: Sequence[str] = ("h2",)) -> SSLContext | None:
-    """The TLS settings for https endpoints and for endpoints without a scheme.
+    """Return the TLS context for https endpoints and for endpoints without a scheme.
 
-    None: no TLS option was given. https endpoints then use the system's CA certificates.
+    Returns None if no TLS option was given, in which case https endpoints use the system's CA certificates.
 
     Raises:
-        UsageError: A file cannot be used.
+        UsageError: A certificate or key file is unreadable or invalid.
     """
     files = options["cacert"], options["cert"], options["key_file"]
     skip = options["insecure_skip_tls_verify"]
-    # Whoever can forge DNS records could name servers that have valid certificates of their own.
+    # Verify the domain: forged DNS records could name other servers with valid certificates.
     domain = "" if options.get("insecure_discovery") else options.get("discovery_srv") or ""
     if not (any(files) or skip or domain or not options["insecure_transport"]):
         return None
@@ -55,7 +55,7 @@ def tls_context(options: dict[str, Any], protocols: Sequence[str] = ("h2",)) -> 
 
 
 def endpoints_of(options: dict[str, Any]) -> tuple[str, ...]:
-    """The servers that `--discovery-srv` or `--endpoints` names."""
+    """Return the endpoints from `--discovery-srv` or `--endpoints`."""
     if domain := options["discovery_srv"]:
         from oarlock.cli.discovery import discover
 
@@ -65,7 +65,7 @@ def endpoints_of(options: dict[str, Any]) -> tuple[str, ...]:
 
 
 def make_client(options: dict[str, Any], endpoint: str = "") -> Client:
-    """A client configured by `client_options`; with an endpoint, for that one only and without retries."""
+    """Build a client from `client_options`. Given `endpoint`, it uses only that one and never retries."""
     from oarlock.client import Client
 
     token = options["auth_jwt_token"] or ""
@@ -102,12 +102,12 @@ def run_client(call: Callable[[Client], Awaitable[Result]], options: dict[str, A
 async def call(
     client: Client, method: str, request: Message | None = None, /, *, write: bool = False, **fields: Any
 ) -> Any:
-    """Make one call of the API, and return its response message, which `output.show` can print.
+    """Make one API call and return its response message, which `output.show` can print.
 
     Args:
         method: A method such as `KV/Range`.
-        request: The request, or else its `fields`.
-        write: Whether the call changes something and must not be carried out twice.
+        request: The request message. If omitted, it is built from `fields`.
+        write: Whether the call modifies state and must not be executed twice.
     """
     from oarlock.client.calls import messages_of
 
@@ -116,10 +116,10 @@ async def call(
 
 
 def ask(options: dict[str, Any], method: str, request: Message | None = None, /, **settings: Any) -> Any:
-    """Make one call with a client of its own. The `settings` are those of `call`."""
+    """Make one call with a temporary client. `settings` are passed to `call`."""
     return run_client(lambda client: call(client, method, request, **settings), options)
 
 
 def change(options: dict[str, Any], method: str, done: Text, /, **fields: Any) -> None:
-    """Make one call that changes something, and print the response; `done` is its simple format."""
+    """Make one write call and print the response, using `done` for the simple format."""
     show(options, ask(options, method, write=True, **fields), done)

@@ -1,8 +1,8 @@
 """`oarlock demo`: runs three members as real processes in a temporary directory.
 
-Without options, it prints their addresses and commands to try, and runs until Ctrl-C. With `--check`, it
-kills the members under load, verifies that no write was lost, and exits: see `oarlock.cli.demo_check`. With
-`--lab`, a page in the browser shows the members: see `oarlock.cli.demo_lab`.
+Without options, the command prints their addresses and commands to try, and runs until Ctrl-C. With
+`--check`, it kills the members under load, verifies that no write was lost, and exits: see
+`oarlock.cli.demo_check`. With `--lab`, a page in the browser shows the members: see `oarlock.cli.demo_lab`.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from oarlock.cli.running import run_async
 def demo_command(check: bool, lab: bool, no_browser: bool) -> int:
     """Run a cluster of three members on this machine, until Ctrl-C.
 
-    Their data is in a temporary directory, and is removed at the end.
+    Their data is kept in a temporary directory, which is removed on exit.
     """
     with tempfile.TemporaryDirectory(prefix="oarlock-demo-", ignore_cleanup_errors=True) as name:
         if check:
             from oarlock.cli.demo_check import check_cluster
 
             return run_async(check_cluster(Path(name)))
-        return run_async(_stay(Path(name), lab, not no_browser))
+        return run_async(_run_until_signal(Path(name), lab, not no_browser))
 
 
-async def _stay(directory: Path, lab: bool, browser: bool) -> int:
+async def _run_until_signal(directory: Path, lab: bool, browser: bool) -> int:
     from oarlock.server.processes import ProcessCluster
 
     stop = asyncio.Event()
@@ -56,14 +56,14 @@ async def _stay(directory: Path, lab: bool, browser: bool) -> int:
         click.echo("  oarlock get greeting")
         click.echo("  etcdctl get --prefix ''            # any etcd client works")
         click.echo(f"  kill -9 {cluster.members[0].pid}".ljust(37) + "# the other two continue")
-        click.echo("  oarlock endpoint status".ljust(37) + "# who leads?")
+        click.echo("  oarlock endpoint status".ljust(37) + "# who is the leader?")
         click.echo("  oarlock doctor".ljust(37) + "# what is wrong?")
         click.echo("  oarlock bench put")
         if lab:
             from oarlock.cli.demo_lab import show
 
             address = await stack.enter_async_context(show(cluster, browser))
-            click.echo(f"\nSee them, kill, pause and start them at {address}")
+            click.echo(f"\nWatch, kill, pause and restart them at {address}")
         click.echo("\nCtrl-C stops all three and removes their data.")
         await stop.wait()
         click.echo("\nstopping")

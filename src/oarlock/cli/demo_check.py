@@ -1,8 +1,8 @@
 """`oarlock demo --check`: kills members under load, and verifies that no acknowledged write is lost.
 
-Clients write numbered keys all the time. Meanwhile the leader is killed with SIGKILL and restarted, then all
-three members are killed and restarted. Afterwards every acknowledged write is looked up in every member's
-local data, and the whole contents of the members are compared.
+While clients continuously write numbered keys, the leader is killed with SIGKILL and restarted, and then all
+three members are. Finally, every acknowledged write is looked up in each member's local data, and the
+members' contents are compared.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ PREFIX = b"check/"
 
 
 class Writers:
-    """Clients that write numbered keys until they are stopped, and remember the acknowledged writes.
+    """Clients that write numbered keys until they are stopped, and record the acknowledged writes.
 
-    A write with an unknown outcome is repeated until it is acknowledged. That is safe, because it writes the
-    same value again.
+    A write with an unknown outcome is retried until it is acknowledged, which is safe because it is
+    idempotent.
     """
 
     def __init__(self, endpoints: Sequence[str]) -> None:
@@ -44,7 +44,7 @@ class Writers:
         self._endpoints = list(endpoints)
         self._stopping = False
         self._newest_send = 0.0
-        """The latest time at which a write was sent that has been acknowledged."""
+        """Send time of the most recently sent write that has been acknowledged."""
         self._tasks = [asyncio.create_task(self._write(number)) for number in range(WRITERS)]
 
     async def stop(self) -> None:
@@ -99,10 +99,10 @@ class Writers:
 
 
 async def contents(endpoint: str) -> tuple[int, dict[bytes, tuple[bytes, int, int]]]:
-    """One member's local data: the revision, and key → value, mod revision, version.
+    """Return a member's revision and local data: (value, mod revision, version) by key.
 
     Raises:
-        OarlockError: The member does not answer.
+        OarlockError: The member does not respond.
     """
     found: dict[bytes, tuple[bytes, int, int]] = {}
     start, end, revision = PREFIX, prefix_end(PREFIX), 0
@@ -117,10 +117,10 @@ async def contents(endpoint: str) -> tuple[int, dict[bytes, tuple[bytes, int, in
 
 
 async def agreed_contents(endpoints: Sequence[str]) -> list[dict[bytes, tuple[bytes, int, int]]]:
-    """Every member's contents, once all members are at the same revision.
+    """Return every member's contents, once all members are at the same revision.
 
     Raises:
-        OarlockError: They do not reach the same revision in time.
+        OarlockError: The members do not reach the same revision in time.
     """
     deadline = time.monotonic() + STALL_TIMEOUT
     while True:
@@ -133,7 +133,7 @@ async def agreed_contents(endpoints: Sequence[str]) -> list[dict[bytes, tuple[by
         if len({revision for revision, _ in held}) == 1:
             return [found for _, found in held]
         if time.monotonic() > deadline:
-            raise OarlockError(f"the members did not catch up with each other: {problem}")
+            raise OarlockError(f"the members did not converge: {problem}")
         await asyncio.sleep(0.05)
 
 

@@ -1,4 +1,4 @@
-"""Finds servers in DNS, for `--discovery-srv`."""
+"""DNS SRV discovery for `--discovery-srv`."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ SERVICES = {"https": "etcd-client-ssl", "http": "etcd-client"}
 
 @cache
 def discover(domain: str, suffix: str, insecure: bool) -> tuple[str, ...]:
-    """Return the URLs of the servers that a domain names for clients.
+    """Return the client URLs in a domain's SRV records.
 
     Args:
         suffix: The value of `--discovery-srv-name`.
-        insecure: Whether to use http servers, too.
+        insecure: Whether to include http endpoints.
 
     Raises:
-        ClickException: The servers are unknown, or none is left.
+        ClickException: The lookups failed or found no usable endpoint.
     """
     services = {scheme: f"{name}-{suffix}" if suffix else name for scheme, name in SERVICES.items()}
     urls: list[str] = []
@@ -29,7 +29,7 @@ def discover(domain: str, suffix: str, insecure: bool) -> tuple[str, ...]:
     for scheme, service in services.items():
         try:
             urls += [f"{scheme}://{host}:{port}" for host, port in find_servers(service, domain)]
-        except UsageError as error:  # one of the two look-ups is enough, as in etcdctl
+        except UsageError as error:  # one of the two lookups is enough, as in etcdctl
             failures.append(str(error))
     for url in urls:
         if url.startswith("http:") and not insecure:

@@ -1,8 +1,8 @@
 """`oarlock doctor`: fetches the status of every member and prints a diagnosis.
 
 This module fetches `/status` from the members' client ports; `oarlock.monitoring.doctor` makes the diagnosis.
-A member answers `/status` even without a leader or a quorum, and its answer names all other members. So the
-address of one working member is enough.
+A member serves `/status` even without a leader or a quorum, and the response lists all other members, so one
+reachable endpoint is enough.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ TIMEOUT_MIN = 0.001
 @command("doctor")
 @endpoints_option
 @tls_options
-@duration_option("--timeout", "2s", "Time limit for each member.")
+@duration_option("--timeout", "2s", "Timeout for each member.")
 @json_option
 def doctor_command(endpoints: tuple[str, ...], timeout: float, write_out: str, **options: Any) -> int:
-    """Find out why a cluster has no leader or makes no progress, and what to do about it.
+    """Diagnose why a cluster has no leader or makes no progress, and suggest a fix.
 
-    Contacts the --endpoints and all members that these know of. Reports members that cannot be reached, votes
-    that were refused and why, followers that hold back commits, slow disks, and membership changes that are
-    stuck. It works without a leader, and changes nothing.
+    Contacts the --endpoints and every member they know of. Reports unreachable members, rejected votes with
+    their reasons, followers that hold back commits, slow disks and stuck membership changes. Works without a
+    leader and changes nothing.
 
     The exit code is 0 if nothing is wrong, and 1 otherwise.
     """
@@ -55,7 +55,7 @@ def doctor_command(endpoints: tuple[str, ...], timeout: float, write_out: str, *
 
 def _print(statuses: dict[str, Status | str], findings: list[Finding]) -> None:
     for endpoint, status in statuses.items():
-        _print_line(f"{endpoint}: {status if isinstance(status, str) else _in_short(status)}")
+        _print_line(f"{endpoint}: {status if isinstance(status, str) else _summary(status)}")
     click.echo()
     for finding in findings:
         _print_line(f"{finding.severity.name:<8}  {finding.text}")
@@ -66,11 +66,11 @@ def _print(statuses: dict[str, Status | str], findings: list[Finding]) -> None:
 
 
 def _print_line(text: str) -> None:
-    """Print a text from members, which must not control the terminal."""
+    """Print untrusted text from a member, escaping control characters."""
     click.echo(text if text.isprintable() else repr(text)[1:-1])
 
 
-def _in_short(status: Status) -> str:
+def _summary(status: Status) -> str:
     if status.waiting:
         return f"{status.name or 'no name yet'} ({status.id or 'no ID yet'}), {status.state}"
     role = "learner" if status.learner else status.role
@@ -88,10 +88,10 @@ def _plain(finding: Finding) -> dict[str, str]:
 async def gather(
     endpoints: tuple[str, ...], timeout: float, ssl: SSLContext | None = None
 ) -> dict[str, Status | str]:
-    """Fetch the status of each endpoint and of all members that these name.
+    """Fetch the status of each endpoint and of every member that they list.
 
     Returns:
-        For each endpoint its status, or a text that says why there is none.
+        The status of each endpoint, or an error message.
 
     Raises:
         UsageError: An endpoint cannot be parsed.
@@ -124,7 +124,7 @@ def _bare(endpoint: str) -> str:
 
 
 def _others(statuses: dict[str, Status | str]) -> list[tuple[str, ...]]:
-    """The client URLs of each known member that has not answered."""
+    """Return the client URLs of each known member that has not responded."""
     answers = [status for status in statuses.values() if not isinstance(status, str)]
     if not answers:
         return []

@@ -1,4 +1,4 @@
-"""`oarlock endpoint status`, `health` and `hashkv`: asks each server separately, as etcdctl does."""
+"""`oarlock endpoint status`, `health` and `hashkv`: queries each server separately, as etcdctl does."""
 
 from __future__ import annotations
 
@@ -55,9 +55,9 @@ def endpoint_command() -> None:
 def status_command(cluster: bool, **options: Any) -> int:
     """Show each member's own view: version, database size, role, Raft term, last and applied log index.
 
-    The exit code is 1 if an endpoint did not answer.
+    The exit code is 1 if an endpoint did not respond.
     """
-    found, code = _those_that_answer("status", "Maintenance/Status", cluster, options)
+    found, code = _query_endpoints("status", "Maintenance/Status", cluster, options)
     rows = [_status_row(endpoint, status) for endpoint, status in found]
     show_as(
         options,
@@ -71,14 +71,14 @@ def status_command(cluster: bool, **options: Any) -> int:
 
 @endpoint_command.command("hashkv", short_help="Show the hash of each member's data.")
 @cluster_option
-@click.option("--rev", type=INT64, default=0, help="Last revision to include; 0: the latest.")
+@click.option("--rev", type=INT64, default=0, help="Last revision to include, or 0 for the latest.")
 @client_options()
 def hashkv_command(cluster: bool, rev: int, **options: Any) -> int:
     """Show the hash of each member's keys and history. At the same revision, all members have the same hash.
 
-    The exit code is 1 if an endpoint did not answer.
+    The exit code is 1 if an endpoint did not respond.
     """
-    found, code = _those_that_answer("hash", "Maintenance/HashKV", cluster, options, revision=rev)
+    found, code = _query_endpoints("hash", "Maintenance/HashKV", cluster, options, revision=rev)
     rows = [[endpoint, str(answer.hash)] for endpoint, answer in found]
     show_as(
         options,
@@ -105,7 +105,7 @@ class Health(NamedTuple):
 def health_command(cluster: bool, **options: Any) -> None:
     """Check that each member can serve a linearizable read, which needs a leader and a quorum.
 
-    The exit code is 1 if a member could not, or has an alarm.
+    The exit code is 1 if any member fails the read or has an alarm.
     """
 
     async def ask(client: Client) -> Health:
@@ -113,13 +113,13 @@ def health_command(cluster: bool, **options: Any) -> None:
         try:
             await client.get("health")
         except RpcError as error:
-            if error.code is not StatusCode.PERMISSION_DENIED:  # finding that out also took a quorum
+            if error.code is not StatusCode.PERMISSION_DENIED:  # a denial also needs a quorum
                 raise
         took = f"{(time.monotonic() - began) * 1000:.6f}ms"
         kinds = "".join(f"{kind} " for _, kind in (await client.alarms()).alarms)
         return Health(took, f"Active Alarm(s): {kinds}" if kinds else "")
 
-    answers = ask_all(ask, cluster, options)
+    answers = query_all(ask, cluster, options)
     found = [(name, got if isinstance(got, Health) else Health("0s", str(got))) for name, got in answers]
     _print_health(found, options)
     if any(health.error for _, health in found):
@@ -154,12 +154,12 @@ def _print_health(found: list[tuple[str, Health]], options: dict[str, Any]) -> N
     )
 
 
-def _those_that_answer(
+def _query_endpoints(
     what: str, method: str, cluster: bool, options: dict[str, Any], **fields: Any
 ) -> tuple[list[tuple[str, Any]], int]:
-    """Ask all endpoints; return the answers and the exit code, and print failures on standard error."""
+    """Query all endpoints, print failures on standard error, and return the responses and exit code."""
     found, code = [], 0
-    for endpoint, answer in ask_all(lambda client: call(client, method, **fields), cluster, options):
+    for endpoint, answer in query_all(lambda client: call(client, method, **fields), cluster, options):
         if isinstance(answer, OarlockError):
             click.echo(f"Failed to get the {what} of endpoint {endpoint} ({answer})", err=True)
             code = 1
@@ -168,18 +168,18 @@ def _those_that_answer(
     return found, code
 
 
-def ask_all(
+def query_all(
     ask: Callable[[Client], Awaitable[Result]],
     cluster: bool,
     options: dict[str, Any],
     *,
-    at_once: bool = True,
+    concurrently: bool = True,
 ) -> list[tuple[str, Result | OarlockError]]:
-    """The answer of every endpoint, or the error that it caused.
+    """Return each endpoint's response or error.
 
     Args:
-        cluster: Ask all members, not only the endpoints given.
-        at_once: Ask all at the same time, instead of one after the other.
+        cluster: Query all members, not only the endpoints given.
+        concurrently: Query the endpoints concurrently instead of sequentially.
     """
 
     async def one(endpoint: str) -> Result | OarlockError:
@@ -196,7 +196,7 @@ def ask_all(
                 # A serializable read works without a leader, when it is needed most.
                 found = await client.members(serializable=True)
             endpoints = [url for member in found.members for url in member.client_urls]
-        if at_once:
+        if concurrently:
             return list(zip(endpoints, await asyncio.gather(*map(one, endpoints)), strict=True))
         return [(endpoint, await one(endpoint)) for endpoint in endpoints]
 

@@ -21,8 +21,8 @@ BAD_FEATURE = 4
 INTERRUPTED = 5
 """The server ended a watch, or sent only a part of a snapshot."""
 BAD_ARGUMENTS = 128
-READER_LEFT = 141
-"""The reader of the output has gone (`| head`): the code of a program that SIGPIPE ends, as etcdctl is."""
+BROKEN_PIPE = 141
+"""The output pipe was closed (`| head`). etcdctl dies of SIGPIPE, which a shell reports as this code."""
 
 
 class Failure(click.ClickException):
@@ -34,7 +34,7 @@ class Failure(click.ClickException):
 
 
 def code_of(error: click.ClickException) -> int:
-    """The exit code for an error from click or a command: etcdctl's code if etcdctl has the command."""
+    """Return the exit code for an error, matching etcdctl's for the commands that it also has."""
     context = getattr(error, "ctx", None)
     if context is None or not getattr(context.command.callback, "as_etcdctl", False):
         return error.exit_code
@@ -49,7 +49,7 @@ def code_of(error: click.ClickException) -> int:
 
 
 def explained(error: OarlockError) -> str:
-    """The error and its notes in one line, with a hint to `oarlock doctor` if no server answered."""
+    """Format an error and its notes as one line, suggesting `oarlock doctor` if no server responded."""
     hint = (
         ["run `oarlock doctor` to find the reason"]
         if isinstance(error, RequestTimeout | OutcomeUnknown)
@@ -60,7 +60,7 @@ def explained(error: OarlockError) -> str:
 
 @contextmanager
 def exit_code(code: int) -> Iterator[None]:
-    """End the command with this exit code, instead of 1, if a request inside the block fails."""
+    """Exit with this code instead of 1 if a request inside the block fails."""
     try:
         yield
     except OarlockError as error:

@@ -1,7 +1,7 @@
-"""Makes click parse options as etcdctl does, by the rules of Go's library `pflag`.
+"""Makes click parse options as etcdctl does, following Go's `pflag` library.
 
 A boolean option may have a value after `=` (`--prefix=false`), and so may a short option (`-w=json`). If an
-option is repeated, the last one counts. Numbers may have Go's syntax (`0x1f`), and IDs are hexadecimal.
+option is repeated, the last value wins. Numbers may have Go's syntax (`0x1f`), and IDs are hexadecimal.
 
 With `--debug`, a command first prints the settings in effect.
 """
@@ -9,7 +9,8 @@ With `--debug`, a command first prints the settings in effect.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from itertools import islice
 from typing import Any
 
 import click
@@ -66,7 +67,7 @@ class Command(click.Command):
             switched, rest = self._split(args)
             remaining = super().parse_args(ctx, rest)
         except click.UsageError as error:
-            error.ctx = error.ctx or ctx  # `failure.code_of` chooses the exit code by it
+            error.ctx = error.ctx or ctx  # `failure.code_of` derives the exit code from the context
             raise
         for name, value in switched.items():
             ctx.params[name] = value
@@ -75,11 +76,11 @@ class Command(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         if ctx.params.pop("debug", False):
-            self._tell_settings(ctx)
+            self._print_settings(ctx)
         return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the command's own options first, and then those of every command, as etcdctl does."""
+        """List the command's own options first, and then the global options, as etcdctl does."""
         sections: dict[str, list[tuple[str, str]]] = {"Options": [], "Global options": []}
         for parameter in self.get_params(ctx):
             record = parameter.get_help_record(ctx) if isinstance(parameter, click.Option) else None
@@ -92,7 +93,7 @@ class Command(click.Command):
                     formatter.write_dl(records)
 
     def _split(self, args: list[str]) -> tuple[dict[str, bool], list[str]]:
-        """Split arguments into the values of boolean options and the rest, in the form that click reads."""
+        """Split arguments into the values of boolean options and the rest, normalized for click."""
         options = {
             name: option for option in self.params if isinstance(option, click.Option) for name in option.opts
         }
@@ -113,10 +114,10 @@ class Command(click.Command):
             elif equals:
                 rest += [name, value]
             else:
-                rest += [name, *_next(words)]
+                rest += [name, *islice(words, 1)]
         return switched, rest
 
-    def _tell_settings(self, ctx: click.Context) -> None:
+    def _print_settings(self, ctx: click.Context) -> None:
         """Print the settings on standard error, as etcdctl does, and enable debug logging."""
         import logging
 
@@ -147,10 +148,6 @@ def command(name: str, cls: type[Command] = Command) -> Callable[[Callable[..., 
 def group(name: str, cls: type[Group] = Group) -> Callable[[Callable[..., Any]], Group]:
     """Declare a group of commands."""
     return click.group(name, cls=cls, context_settings={"help_option_names": ["-h", "--help"]})
-
-
-def _next(words: Iterator[str]) -> list[str]:
-    return [word for word in [next(words, None)] if word is not None]
 
 
 def _boolean(name: str, text: str, option: click.Option) -> bool:

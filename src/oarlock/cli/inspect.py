@@ -26,18 +26,22 @@ _NUMBERS = frozenset({b"consistent_index", b"term", b"authRevision"})
 
 @command("inspect")
 @click.argument("path", type=click.Path(exists=True, path_type=Path))
-@click.option("--bucket", help="Also print this part of a backup, such as key, lease, authUsers or meta.")
+@click.option("--bucket", help="Print this bucket of a backup, such as key, lease, authUsers or meta.")
 @click.option(
-    "--limit", type=click.IntRange(0), default=100, show_default=True, help="Most entries to print."
+    "--limit",
+    type=click.IntRange(0),
+    default=100,
+    show_default=True,
+    help="Maximum number of entries to print.",
 )
 @click.option(
-    "--from", "first", type=click.IntRange(1), help="List a Replica's commands from this index, not the last."
+    "--from", "first", type=click.IntRange(1), help="List a Replica's commands from this index, not the tail."
 )
 def inspect_command(path: Path, bucket: str | None, limit: int, first: int | None) -> None:
     """Show what PATH contains, without changing it.
 
-    PATH is the data directory of a stopped member, or a backup: of Oarlock or of etcd. For the directory of
-    a program's own Replica, it lists the commands in the log.
+    PATH is the data directory of a stopped member, or an Oarlock or etcd backup. For the directory of an
+    application's Replica, the commands in the log are listed.
     """
     from oarlock.cli.replica import show_backup, show_commands
 
@@ -57,11 +61,11 @@ def inspect_command(path: Path, bucket: str | None, limit: int, first: int | Non
     with _database(file) as database:
         names = [name.decode(errors="replace") for name in database.buckets()]
         if bucket is None:
-            click.echo(f"{file}: a database of etcd. Its parts, for --bucket:")
+            click.echo(f"{file}: an etcd database. Buckets (see --bucket):")
             for name in names:
                 click.echo(f"  {name}: {sum(1 for _ in database.items(name.encode()))} entries")
         elif bucket not in names:
-            raise click.UsageError(f"there is no {bucket!r} in {file}, but {', '.join(names)}")
+            raise click.UsageError(f"{file} has no bucket {bucket!r}, only {', '.join(names)}")
         else:
             damaged = 0
             for key, value in islice(database.items(bucket.encode()), limit):
@@ -118,13 +122,7 @@ def _show_member(path: Path) -> None:
 
 
 def _show_old_backup(file: Path) -> None:
-    import tempfile
+    from oarlock.cli.maintenance import temporary_store
 
-    from oarlock.server.kv.file.from_backup import create_store
-
-    with tempfile.TemporaryDirectory(prefix="oarlock-inspect-") as name:
-        store = create_store(file, Path(name))
-        try:
-            click.echo(f"{file}: a backup of Oarlock 0.1 up to revision {store.revision}")
-        finally:
-            store.close()
+    with temporary_store(file) as store:  # compat: 0.1
+        click.echo(f"{file}: a backup of Oarlock 0.1 up to revision {store.revision}")

@@ -27,7 +27,9 @@ SORT_KEYS = {"CREATE": "create", "KEY": "key", "MODIFY": "mod", "VALUE": "value"
 @command("put")
 @click.argument("key")
 @click.argument("value", required=False)
-@click.option("--lease", type=LEASE_ID, default=0, help="Lease to attach: the key is deleted when it ends.")
+@click.option(
+    "--lease", type=LEASE_ID, default=0, help="Lease to attach: the key is deleted when the lease ends."
+)
 @click.option("--prev-kv", is_flag=True, help="Also print the previous key and value.")
 @click.option("--ignore-value", is_flag=True, help="Keep the key's current value.")
 @click.option("--ignore-lease", is_flag=True, help="Keep the key's current lease.")
@@ -45,11 +47,11 @@ def put_command(**options: Any) -> None:
 @click.argument("range_end", required=False)
 @click.option("--prefix", is_flag=True, help="Read all keys that begin with KEY.")
 @click.option("--from-key", is_flag=True, help="Read all keys from KEY on.")
-@click.option("--limit", default=0, type=INT64, help="Maximum number of keys; 0: no limit.")
-@click.option("--rev", default=0, type=INT64, help="Read as of this revision; 0: the latest.")
+@click.option("--limit", default=0, type=INT64, help="Maximum number of keys, or 0 for no limit.")
+@click.option("--rev", default=0, type=INT64, help="Revision to read, or 0 for the latest.")
 @click.option("--order", type=click.Choice(["ASCEND", "DESCEND"], case_sensitive=False), help="Sort order.")
 @click.option("--sort-by", type=click.Choice(list(SORT_KEYS), case_sensitive=False), help="Field to sort by.")
-@consistency_option("l: linearizable; s: serializable, that is the server's local data, which may be stale.")
+@consistency_option("l: linearizable; s: serializable (the server's local data, which may be stale).")
 @click.option("--keys-only", is_flag=True, help="Print no values.")
 @click.option("--count-only", is_flag=True, help="Print only the number of keys.")
 @click.option("--print-value-only", is_flag=True, help="Print only values.")
@@ -78,12 +80,10 @@ def del_command(**options: Any) -> None:
 
 @command("compaction")
 @click.argument("revision", type=INT64)
-@click.option(
-    "--physical", is_flag=True, help="Return only when the old revisions are removed from the store."
-)
+@click.option("--physical", is_flag=True, help="Wait until the old revisions are removed from the store.")
 @client_options()
 def compaction_command(revision: int, physical: bool, **options: Any) -> None:
-    """Discard the history before REVISION. The current value of every key is kept."""
+    """Compact the history before REVISION. The current value of every key is kept."""
     ask(options, "KV/Compact", write=True, revision=revision, physical=physical)
     click.echo(f"compacted revision {revision}")
 
@@ -93,7 +93,7 @@ def compaction_command(revision: int, physical: bool, **options: Any) -> None:
 
 def put_request(options: dict[str, Any]) -> rpc_pb2.PutRequest:
     if options["ignore_value"] and options["value"] is not None:
-        raise click.UsageError("--ignore-value keeps the current value: leave out VALUE")
+        raise click.UsageError("--ignore-value keeps the current value: omit VALUE")
     if not options["ignore_value"] and options["value"] is None:
         raise click.UsageError("VALUE is missing: give it as an argument or on standard input")
     names = ("lease", "prev_kv", "ignore_value", "ignore_lease")
@@ -121,7 +121,7 @@ def del_request(options: dict[str, Any]) -> rpc_pb2.DeleteRangeRequest:
 
 
 def range_options(options: dict[str, Any]) -> keys.RangeOptions:
-    """The range of keys that a command's RANGE_END, `--prefix` or `--from-key` selects."""
+    """Return the key range that a command's RANGE_END, `--prefix` or `--from-key` selects."""
     range_end, prefix, from_key = options["range_end"], options["prefix"], options["from_key"]
     if (range_end is not None) + prefix + from_key > 1:
         raise click.UsageError("use only one of RANGE_END, --prefix and --from-key")

@@ -15,10 +15,11 @@ from oarlock.cli.options import client_options
 @click.argument("member_id", type=MEMBER_ID, metavar="[ID]", default=0)
 @client_options()
 def move_leader_command(member_id: int, **options: Any) -> None:
-    """Transfer the leadership to the member with this ID. Without ID, the leader chooses the best successor.
+    """Transfer leadership to the member with this ID, or to the best candidate if ID is omitted.
 
-    The leader has to be among the --endpoints. No write is lost: writes wait a few milliseconds until the new
-    leader is elected. If the member does not take over within an election timeout, the old leader continues.
+    The leader must be among the --endpoints. No write is lost: writes wait a few milliseconds until the new
+    leader is elected. If the member does not take over within an election timeout, the old leader stays in
+    charge.
     """
     from oarlock.client.cluster import NOT_LEADER
     from oarlock.rpc.grpc import RpcError

@@ -48,7 +48,7 @@ def revoke_command(lease_id: int, **options: Any) -> None:
 @click.option("--keys", is_flag=True, help="Also print the keys attached to the lease.")
 @client_options()
 def timetolive_command(lease_id: int, keys: bool, **options: Any) -> None:
-    """Print the remaining time of a lease."""
+    """Print a lease's remaining TTL."""
     with exit_code(BAD_CONNECTION):
         response = ask(options, "Lease/LeaseTimeToLive", ID=lease_id, keys=keys)
     if response.TTL == -1 and not response.grantedTTL:
@@ -102,10 +102,10 @@ def keep_alive_command(lease_id: int, once: bool, **options: Any) -> None:
     with exit_code(BAD_CONNECTION):
         response = ask(options, "Lease/LeaseKeepAlive", ID=lease_id)
     if response.TTL <= 0:
-        raise Failure(f"lease {lease_id:x} does not exist, or has ended", BAD_CONNECTION)
+        raise Failure(f"lease {lease_id:x} does not exist or has expired", BAD_CONNECTION)
     renewed(response)
 
 
 def _flat(response: Any, **rest: Any) -> str:
-    """JSON as etcdctl prints it for leases: with the header's fields at the top level."""
+    """Format JSON as etcdctl does for leases, with the header's fields at the top level."""
     return json_line({**as_json(response.header), **rest})

@@ -1,4 +1,4 @@
-"""`oarlock lock` and `oarlock elect`: mutual exclusion and elections between machines."""
+"""`oarlock lock` and `oarlock elect`: distributed locks and leader elections."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ if TYPE_CHECKING:
 def lock_command(name: str, command: tuple[str, ...], ttl: int, **options: Any) -> int:
     """Wait for the lock NAME, and hold it while COMMAND runs, or until Ctrl-C.
 
-    Write -- before a command that has options of its own. The command has ETCD_LOCK_KEY and ETCD_LOCK_REV in
-    its environment; the latter is a fencing token, which is higher for each new holder. The exit code is that
-    of the command. If the lock is lost, the command is terminated.
+    Put -- before a command that has options of its own. The command has ETCD_LOCK_KEY and ETCD_LOCK_REV in
+    its environment; the latter is a fencing token, which is higher for each new holder. The command's exit
+    code is passed on. If the lock is lost, the command is terminated.
     """
     return run_client(
         lambda client: _hold(client, client.lock(os.fsencode(name), ttl=ttl), options, command), options
@@ -50,7 +50,7 @@ def lock_command(name: str, command: tuple[str, ...], ttl: int, **options: Any) 
 @click.argument("name")
 @click.argument("proposal", required=False)
 @click.option(
-    "-l", "--listen", is_flag=True, help="Print the current leader and every new one, without taking part."
+    "-l", "--listen", is_flag=True, help="Print the current leader and every new one, without campaigning."
 )
 @client_options()
 def elect_command(name: str, proposal: str | None, listen: bool, **options: Any) -> int:
@@ -61,7 +61,7 @@ def elect_command(name: str, proposal: str | None, listen: bool, **options: Any)
     if listen == (proposal is not None):
         raise click.UsageError("give either PROPOSAL or --listen")
 
-    async def take_part(client: Client) -> int:
+    async def participate(client: Client) -> int:
         election = client.election(os.fsencode(name))
         if proposal is not None:
             return await _hold(client, election.campaign(os.fsencode(proposal)), options)
@@ -70,10 +70,10 @@ def elect_command(name: str, proposal: str | None, listen: bool, **options: Any)
                 pair = kv_pb2.KeyValue(**msgspec.structs.asdict(leader))
                 _print(rpc_pb2.RangeResponse(kvs=[pair]), options)
         except asyncio.CancelledError:
-            pass  # Ctrl-C is the normal end
+            pass  # Ctrl-C is the normal way to exit
         return 0
 
-    return run_client(take_part, options)
+    return run_client(participate, options)
 
 
 async def _hold(

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oarlock.cli.connection import ask, call, run_client
-from oarlock.cli.endpoint import ask_all, cluster_option
+from oarlock.cli.endpoint import cluster_option, query_all
 from oarlock.cli.failure import BAD_ARGUMENTS, INTERRUPTED, Failure, exit_code
 from oarlock.cli.flags import command, group
 from oarlock.cli.options import client_options
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     from oarlock.server.kv import Store
 
 REVISIONS_MAX = 1 << 60
-"""Largest --bump-revision: revisions have 63 bits."""
+"""Maximum --bump-revision. Revisions are 63-bit integers."""
 
 
 @group("alarm")
 def alarm_command() -> None:
-    """List and clear alarms: NOSPACE (a member's store is full), CORRUPT (its data differs)."""
+    """List and clear alarms: NOSPACE (storage quota exceeded) and CORRUPT (a member's data has diverged)."""
 
 
 @alarm_command.command("list")
@@ -73,9 +73,11 @@ def _print_alarms(response: rpc_pb2.AlarmResponse, options: dict[str, Any]) -> N
 @cluster_option
 @client_options()
 def defrag_command(cluster: bool, **options: Any) -> int:
-    """Release unused disk space of the --endpoints, one after the other."""
+    """Release unused disk space on the --endpoints, one at a time."""
     failed = False
-    for endpoint, answer in ask_all(lambda client: client.defragment(), cluster, options, at_once=False):
+    for endpoint, answer in query_all(
+        lambda client: client.defragment(), cluster, options, concurrently=False
+    ):
         failed = failed or answer is not None
         if answer is None:
             click.echo(f"Finished defragmenting etcd member[{endpoint}]")
@@ -86,16 +88,18 @@ def defrag_command(cluster: bool, **options: Any) -> int:
 
 @command("hashkv")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
-@click.option("--rev", type=click.IntRange(min=0), default=0, help="Last revision to include; 0: the latest.")
+@click.option(
+    "--rev", type=click.IntRange(min=0), default=0, help="Last revision to include, or 0 for the latest."
+)
 @client_options()
 def hashkv_command(file: Path, rev: int, **options: Any) -> None:
     """Show the hash of the keys and history in a snapshot file, as `endpoint hashkv` does for a member.
 
-    Also prints the revision up to which it counts, and the revision of the latest compaction.
+    Also prints the last revision included and the compaction revision.
     """
     from oarlock.server.kv import KvError
 
-    with _opened(file) as store:
+    with temporary_store(file) as store:
         try:
             found = store.hash_history(rev)
         except KvError as error:
@@ -113,8 +117,8 @@ def hashkv_command(file: Path, rev: int, **options: Any) -> None:
 
 
 @contextmanager
-def _opened(file: Path) -> Iterator[Store]:
-    """Turn a snapshot file into a temporary store."""
+def temporary_store(file: Path) -> Iterator[Store]:
+    """Load a snapshot file into a temporary store."""
     from oarlock.server.kv.file.from_backup import create_store
 
     with tempfile.TemporaryDirectory(prefix="oarlock-snapshot-") as name:
@@ -127,16 +131,16 @@ def _opened(file: Path) -> Iterator[Store]:
 
 @group("snapshot")
 def snapshot_command() -> None:
-    """Save a cluster's data to a file, inspect the file, and start a new cluster from it."""
+    """Save a snapshot of a cluster, inspect it, and restore a new cluster from it."""
 
 
 @snapshot_command.command("save")
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
 @client_options()
 def save_command(file: str, **options: Any) -> None:
-    """Save a cluster's data to FILE.
+    """Save a snapshot of the cluster to FILE.
 
-    The data comes from the first of the --endpoints that answers. With - for FILE, write to standard output.
+    The snapshot comes from the first endpoint that responds. If FILE is -, write to standard output.
     """
     path = "/dev/stdout" if file == "-" else file
     to_output = os.path.exists(path) and os.path.samestat(os.stat(path), os.fstat(sys.stdout.fileno()))
@@ -159,7 +163,7 @@ def save_command(file: str, **options: Any) -> None:
     "--bump-revision",
     type=click.IntRange(0, REVISIONS_MAX),
     default=0,
-    help="Continue this many revisions later, so that clients that saw later revisions notice the restore.",
+    help="Advance the revision by this amount, so that clients that saw later revisions notice.",
 )
 @click.option(
     "--mark-compacted", is_flag=True, help="Compact all earlier revisions. Required with --bump-revision."
@@ -168,23 +172,25 @@ def save_command(file: str, **options: Any) -> None:
 @click.option(
     "--skip-hash-check",
     is_flag=True,
-    help="Accept a snapshot of etcd with a wrong checksum. A file without one needs no flag.",
+    help="Accept an etcd snapshot with a bad checksum. Not needed if the file has no checksum.",
 )
-@click.option("--initial-memory-map-size", expose_value=False, help="Ignored: the size adapts itself.")
+@click.option(
+    "--initial-memory-map-size", expose_value=False, help="Ignored: the map is sized automatically."
+)
 def restore_command(
     file: Path, bump_revision: int, mark_compacted: bool, skip_hash_check: bool, **flags: str | None
 ) -> None:
     """Create a member's data directory from FILE.
 
     The member belongs to a new cluster that starts with the data in FILE. Run this for each member, with the
-    same FILE and --initial-cluster. Then start all members with `oarlock serve` and the same flags. FILE is a
-    snapshot of Oarlock or etcd, or the file member/snap/db of a stopped etcd member.
+    same FILE and --initial-cluster. Then start all members with `oarlock serve` and the same flags. FILE is
+    an Oarlock or etcd snapshot, or member/snap/db from a stopped etcd member.
     """
     from oarlock.server.restore import restore
     from oarlock.server.settings import load_settings
 
     if mark_compacted != (bump_revision > 0):
-        raise Failure("--bump-revision and --mark-compacted need each other", BAD_ARGUMENTS)
+        raise Failure("--bump-revision and --mark-compacted must be used together", BAD_ARGUMENTS)
     given = [f"--{name.replace('_', '-')}={value}" for name, value in flags.items() if value is not None]
     settings = load_settings(given, os.environ)
     restored = restore(file, settings, bump_revision, verify=not skip_hash_check)
@@ -200,11 +206,11 @@ def restore_command(
 def status_command(file: Path, **options: Any) -> None:
     """Check a snapshot file, and describe its contents.
 
-    Prints the hash, revision, number of keys and size. FILE may also be a snapshot of etcd. The hash is that
-    of `endpoint hashkv` and `etcdutl hashkv`, not that of `etcdutl snapshot status`.
+    Prints the hash, revision, number of keys and size. FILE may also be an etcd snapshot. The hash matches
+    `endpoint hashkv` and `etcdutl hashkv`, not `etcdutl snapshot status`.
     """
     everything = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
-    with _opened(file) as store:
+    with temporary_store(file) as store:
         digest, revision, keys = store.hash(), store.revision, store.range(everything).count
     size = file.stat().st_size
     row = [f"{digest:x}", str(revision), str(keys), human_bytes(size)]

@@ -1,7 +1,8 @@
-"""`oarlock member …`: lists the members of a cluster and changes them while it is running.
+"""`oarlock member …`: lists and reconfigures the members of a cluster.
 
-`list`, `add`, `promote`, `remove` and `update` work as in etcdctl. `change` exists only in Oarlock: it makes
-several changes at once. So do `recover` and `replace`, which work on the data directory of a stopped member.
+`list`, `add`, `promote`, `remove` and `update` work as in etcdctl. The other commands are specific to
+Oarlock: `change` makes several changes atomically, and `recover` and `replace` operate on a stopped member's
+data directory.
 """
 
 from __future__ import annotations
@@ -40,13 +41,13 @@ HEADING = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
 def member_command() -> None:
     """List, add, remove and change the members of a cluster.
 
-    Any member accepts a change and passes it on to the leader. Changes are made one at a time; the next one
-    waits. `oarlock member list` prints the members' IDs.
+    Any member accepts a change and forwards it to the leader. Changes are queued and applied one at a time.
+    `oarlock member list` prints the members' IDs.
     """
 
 
 @member_command.command("list", short_help="List the members.")
-@consistency_option("l: linearizable; s: what this server knows, even without a leader.")
+@consistency_option("l: linearizable; s: this server's local view, which needs no leader.")
 @client_options(default=None)
 def list_command(consistency: str, **options: Any) -> None:
     """List the members: ID, status, name, peer addresses, client addresses, and whether it is a learner.
@@ -72,7 +73,7 @@ def _fields(response: rpc_pb2.MemberListResponse) -> Iterator[str]:
 
 
 def _in_hex(response: rpc_pb2.MemberListResponse) -> str:
-    """The output of `etcdctl member list --hex -w json`, including its odd spelling of `clientURLS`."""
+    """The output of `etcdctl member list --hex -w json`, including its misspelling of `clientURLS`."""
     header = response.header
     ids = {"cluster_id": f"{header.cluster_id:x}", "member_id": f"{header.member_id:x}"}
     members = [
@@ -89,17 +90,15 @@ def _in_hex(response: rpc_pb2.MemberListResponse) -> str:
 
 @member_command.command("add")
 @click.argument("name")
-@click.option(
-    "--peer-urls", required=True, metavar="URL,…", help="Addresses at which the other members reach it."
-)
-@click.option("--learner", is_flag=True, help="Keep it a learner, without a vote, until `member promote`.")
+@click.option("--peer-urls", required=True, metavar="URL,…", help="Peer URLs of the new member.")
+@click.option("--learner", is_flag=True, help="Keep the member a non-voting learner until `member promote`.")
 @client_options()
 def add_command(name: str, peer_urls: str, learner: bool, **options: Any) -> None:
     """Add a member, and print how to start it.
 
-    First add the member, then start it. It begins as a learner, so it does not count towards the quorum. Once
-    it has caught up with the log, the leader promotes it automatically, unless --learner was given. Wait for
-    that before you add the next one.
+    Add the member before starting it. It joins as a learner, so it does not count towards the quorum. Once it
+    has caught up, the leader promotes it automatically, unless --learner was given. Wait for the promotion
+    before adding another member.
     """
     response = ask(options, "Cluster/MemberAdd", write=True, peerURLs=_split(peer_urls), isLearner=learner)
     added = f"Member {response.member.ID:16x} added{' as learner' if learner else ''} to"
@@ -122,7 +121,7 @@ def _how_to_start(name: str, response: rpc_pb2.MemberAddResponse) -> str:
             f'OARLOCK_INITIAL_ADVERTISE_PEER_URLS="{own}"',
             'OARLOCK_INITIAL_CLUSTER_STATE="existing"',
             "",
-            "Start it with these in its environment, or with",
+            "Start the member with these environment variables, or with",
             "",
             f"  oarlock serve --name {name} --join {','.join(others)} \\",
             f"    --listen-peer-urls {own} --listen-client-urls http://HOST:2379",
@@ -139,34 +138,34 @@ def remove_command(member_id: int, **options: Any) -> None:
 
     The member shuts down when it learns of its removal, and its data directory cannot be used again: to bring
     the server back, add it as a new member. With --strict-reconfig-check, which is the default, the removal
-    is refused if the remaining members that are running would not form a quorum.
+    is rejected if the remaining live members would not form a quorum.
     """
     response = ask(options, "Cluster/MemberRemove", write=True, ID=member_id)
     _report(f"Member {member_id:16x} removed from", response, options)
 
 
-@member_command.command("promote", short_help="Make a learner a voting member.")
+@member_command.command("promote", short_help="Promote a learner to a voter.")
 @click.argument("member_id", type=MEMBER_ID, metavar="ID")
 @client_options()
 def promote_command(member_id: int, **options: Any) -> None:
-    """Make a learner a voting member. Its log has to have caught up with the leader's."""
+    """Promote a learner to a voter. The learner must have caught up with the leader."""
     response = ask(options, "Cluster/MemberPromote", write=True, ID=member_id)
     _report(f"Member {member_id:16x} promoted in", response, options)
 
 
 @member_command.command("update", short_help="Change a member's addresses or priority.")
 @click.argument("member_id", type=MEMBER_ID, metavar="ID")
-@click.option("--peer-urls", metavar="URL,…", help="New addresses at which the other members reach it.")
+@click.option("--peer-urls", metavar="URL,…", help="New peer URLs.")
 @click.option(
     "--priority",
     type=click.IntRange(0, 1_000_000),
-    help="Preference as leader: a leader hands over to a member with a higher priority. Initially 0.",
+    help="Leader priority: leadership moves to a member with a higher priority. Initially 0.",
 )
 @client_options()
 def update_command(member_id: int, peer_urls: str | None, priority: int | None, **options: Any) -> None:
-    """Change a member's peer addresses, or its priority as leader."""
+    """Change a member's peer addresses, or its leader priority."""
     if peer_urls is None and priority is None:
-        raise click.UsageError("say what to change: --peer-urls or --priority")
+        raise click.UsageError("nothing to change: specify --peer-urls or --priority")
 
     async def call(client: Client) -> MemberListResponse:
         if peer_urls is not None:
@@ -187,73 +186,71 @@ _data_dir_option = click.option(
 )
 
 
-@member_command.command(
-    "replace", short_help="Let a stopped member return with a new ID and the others' data."
-)
+@member_command.command("replace", short_help="Have a stopped member rejoin with a new ID and fresh data.")
 @_data_dir_option
-@click.option("--cancel", is_flag=True, help="Withdraw the order, unless it was carried out.")
+@click.option("--cancel", is_flag=True, help="Cancel a pending replacement.")
 def replace_command(data_dir: Path, cancel: bool) -> None:
-    """Order a stopped member to quarantine its data, and to get the data of the other members.
+    """Mark a stopped member to quarantine its data and resync from the other members.
 
-    Use this if `oarlock doctor` reports two histories, on each member of the side that has to give way, or if
-    --auto-replace is off. At its next start, the member asks the cluster at its peers' addresses for a new
-    ID, which needs a majority there. Only then is its data moved to quarantine/ in the data directory, where
+    Use this if --auto-replace is off, or if `oarlock doctor` reports two histories, on each member whose
+    history is to be discarded. On its next start, the member requests a new ID from the cluster at its peers'
+    addresses, which needs a quorum. Only then is its data moved to quarantine/ in the data directory, where
     it stays until you delete it.
     """
     from oarlock.node.replace_request import cancel_replacement, request_replacement
 
     if cancel:
-        was_ordered = cancel_replacement(data_dir)
-        click.echo("The order was withdrawn" if was_ordered else "There was no order. Nothing was changed")
+        pending = cancel_replacement(data_dir)
+        click.echo("Replacement cancelled" if pending else "No replacement was pending. Nothing was changed")
     else:
         request_replacement(data_dir)
-        click.echo("Start the member as before. It returns with a new ID, and keeps this data in quarantine")
+        click.echo("Start the member as before. It will rejoin with a new ID and quarantine this data")
 
 
-@member_command.command("recover", short_help="Begin a new cluster if a majority is lost for good.")
+@member_command.command("recover", short_help="Force a new cluster after permanent loss of quorum.")
 @_data_dir_option
-@click.option("--dry-run", is_flag=True, help="Only show how recent its data are, and change nothing.")
-@click.option("--force", is_flag=True, help="Continue even if other members of the cluster answer.")
+@click.option("--dry-run", is_flag=True, help="Only show how recent the member's data is.")
+@click.option("--force", is_flag=True, help="Continue even if other members of the cluster respond.")
 def recover_command(data_dir: Path, dry_run: bool, force: bool) -> None:
-    """Make one member the only one of a new cluster, after a majority of the old one was lost for good.
+    """Turn one member into a new single-member cluster after a permanent loss of quorum.
 
-    The member has to be stopped, and keeps its data. If the data of several members are left, use --dry-run
-    for each of them, and recover the one with the highest term, or among equal terms the highest index.
+    The member must be stopped, and keeps its data. If several members still have their data, run --dry-run on
+    each, and recover the one with the highest term, breaking ties by the highest index.
 
     Afterwards, start the member as before, and add the others with `oarlock member add`. The guide "When a
     majority is lost" shows all steps.
     """
     from oarlock.node.force_new_cluster import recover
 
-    survivor = recover(data_dir, force=force, dry_run=dry_run)
-    member, others = survivor.member, survivor.others
-    if survivor.given_up:
-        click.echo(f"Warning: this member suspects its data: {survivor.given_up}", err=True)
+    recovered = recover(data_dir, force=force, dry_run=dry_run)
+    member, others = recovered.member, recovered.others
+    if recovered.given_up:
+        click.echo(f"Warning: this member's data is suspect: {recovered.given_up}", err=True)
     if dry_run:
-        describe(survivor)
+        describe(recovered)
         click.echo(
-            "Nothing was changed. If the data of several members are left, recover the one with the highest\n"
-            "term, and among equal terms the one with the highest index. Later writes would be lost"
+            "Nothing was changed. If several members still have their data, recover the one with the\n"
+            "highest term, breaking ties by the highest index. Later writes would be lost"
         )
-    elif not (others or survivor.given_up):
-        click.echo(f"Member {member.label} is already the only one of its cluster. Nothing was changed")
+    elif not (others or recovered.given_up):
+        click.echo(f"Member {member.label} is already the only member of its cluster. Nothing was changed")
     else:
         click.echo(
-            f"Member {member.label} ({member.id:x}) is now the only one of the new cluster "
-            f"{survivor.cluster_id:x}.\n"
-            f"It has its data up to term {survivor.term}, index {survivor.index}. Later writes are lost.\n"
+            f"Member {member.label} ({member.id:x}) is now the only member of the new cluster "
+            f"{recovered.cluster_id:x}.\n"
+            f"It has data up to term {recovered.term}, index {recovered.index}. Later writes are lost.\n"
             "Start it as before, and then add the others with `oarlock member add`"
         )
 
 
-def describe(survivor: RecoveredMember) -> None:
-    """Print who a stopped member is, and how recent its data are."""
-    member = survivor.member
-    click.echo(f"Member {member.label} ({member.id:x}) of cluster {survivor.cluster_id:x}")
-    if survivor.history is not None:
-        click.echo(f"Data of {survivor.history.text}")
-    click.echo(f"Last entry: term {survivor.term}, index {survivor.index}")
-    click.echo(f"Other members: {', '.join(map(_place, survivor.others)) or 'none'}")
+def describe(recovered: RecoveredMember) -> None:
+    """Print a stopped member's identity and how recent its data is."""
+    member = recovered.member
+    click.echo(f"Member {member.label} ({member.id:x}) of cluster {recovered.cluster_id:x}")
+    if recovered.history is not None:
+        click.echo(f"Data of {recovered.history.text}")
+    click.echo(f"Last entry: term {recovered.term}, index {recovered.index}")
+    click.echo(f"Other members: {', '.join(map(_place, recovered.others)) or 'none'}")
 
 
 def _place(member: Member) -> str:
@@ -261,8 +258,8 @@ def _place(member: Member) -> str:
 
 
 @member_command.command("change")
-@click.option("--promote", type=MEMBER_ID, multiple=True, help="Learner to make a voting member.")
-@click.option("--demote", type=MEMBER_ID, multiple=True, help="Voting member to make a learner.")
+@click.option("--promote", type=MEMBER_ID, multiple=True, help="Learner to promote to a voter.")
+@click.option("--demote", type=MEMBER_ID, multiple=True, help="Voter to demote to a learner.")
 @click.option("--remove", type=MEMBER_ID, multiple=True, help="Member to remove permanently.")
 @client_options()
 def change_command(
@@ -274,7 +271,7 @@ def change_command(
     --learner`, start them, and when they have caught up, use --promote and --remove in one change.
     """
     if not (promote or demote or remove):
-        raise click.UsageError("say what to change: --promote, --demote or --remove")
+        raise click.UsageError("nothing to change: specify --promote, --demote or --remove")
 
     changed = run_client(
         lambda client: client.change_members(promote=promote, demote=demote, remove=remove), options
@@ -299,7 +296,7 @@ def _message(response: MemberListResponse) -> rpc_pb2.MemberListResponse:
 
 
 def _report(done: str, response: Any, options: dict[str, Any], more: str = "") -> None:
-    """Print a changed membership, with `more` in the simple format."""
+    """Print the result of a membership change, appending `more` in the simple format."""
     show(options, response, f"{done} cluster {response.header.cluster_id:16x}\n{more}", fields=None)
 
 

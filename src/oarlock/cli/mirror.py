@@ -1,8 +1,8 @@
-"""`oarlock make-mirror`: copies the keys of one cluster to another one, and then every change.
+"""`oarlock make-mirror`: continuously mirrors one cluster's keys to another cluster.
 
-First all keys are copied as they were at one revision, then the changes since then. Each change of the source
-is one transaction at the destination, in the same order. All of this may be repeated without harm. So if a
-cluster does not answer, the mirror tries again until it does.
+The mirror copies all keys at one revision, then follows the changes since. Each source revision becomes one
+transaction at the destination, in order. Every step is idempotent, so the mirror retries indefinitely while a
+cluster is unavailable.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ if TYPE_CHECKING:
     from oarlock.client.txn import Operation
 
 PAGE_KEYS = 128
-"""Keys that are read together: the client accepts 257 MiB at once, and each key may have 1.5 MiB."""
+"""Keys per read. The client accepts responses of 257 MiB, and each value may be 1.5 MiB."""
 BATCH_BYTES = 512 << 10
-"""Keys that are copied together have at most this size: servers accept requests of up to 1.5 MiB."""
+"""Maximum size of one batch of copied keys. Servers accept requests of up to 1.5 MiB."""
 REPORT_SECONDS = 30.0
-_BEGIN_AGAIN = "delete the copies at the destination, and start the mirror again"
+_START_OVER = "delete the copies at the destination, and start the mirror again"
 
 Result = TypeVar("Result")
 
@@ -53,25 +53,25 @@ class Route(NamedTuple):
 
 @command("make-mirror")
 @click.argument("destination")
-@click.option("--prefix", default="", help="Copy only keys that begin with this.")
-@click.option("--dest-prefix", default="", help="Replace --prefix by this at the destination.")
+@click.option("--prefix", default="", help="Copy only keys with this prefix.")
+@click.option("--dest-prefix", default="", help="Replace --prefix with this at the destination.")
 @click.option(
     "--no-dest-prefix",
     is_flag=True,
-    help="Remove --prefix at the destination. A key that equals it is left out.",
+    help="Remove --prefix at the destination. A key equal to the prefix is skipped.",
 )
 @click.option(
     "--rev",
     type=INT64,
     default=0,
-    help="Copy only changes from this revision on, for example to continue a mirror that has ended.",
+    help="Copy only changes from this revision on, for example to resume a stopped mirror.",
 )
 @click.option(
     "--max-txn-ops",
     type=click.IntRange(1),
     default=128,
     show_default=True,
-    help="Most changes in one transaction at the destination.",
+    help="Maximum number of operations per transaction at the destination.",
 )
 @click.option("--dest-cacert", metavar="FILE", help="CA certificates for verifying the destination.")
 @click.option("--dest-cert", metavar="FILE", help="Client certificate for the destination.")
@@ -94,7 +94,7 @@ def make_mirror_command(
     their keys are deleted at the destination when they are deleted at the source.
     """
     if dest_prefix and no_dest_prefix:
-        raise Failure("--dest-prefix and --no-dest-prefix exclude each other: choose one", BAD_ARGUMENTS)
+        raise Failure("--dest-prefix and --no-dest-prefix are mutually exclusive", BAD_ARGUMENTS)
     source = prefix.encode(errors="surrogateescape")
     new = dest_prefix.encode(errors="surrogateescape") or (b"" if no_dest_prefix else source)
     clients = make_client(options), make_client(_for_destination(options))
@@ -121,10 +121,10 @@ def _for_destination(options: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-async def _run(source: Client, destination: Client, route: Route, revision: int, at_most: int) -> None:
+async def _run(source: Client, destination: Client, route: Route, revision: int, max_txn_ops: int) -> None:
     async with source, destination:
         await check_apart(source, destination, route)
-        mirror = Mirror(source, destination, route, at_most)
+        mirror = Mirror(source, destination, route, max_txn_ops)
         reports = asyncio.create_task(mirror.report())
         try:
             await mirror.run(revision)
@@ -133,16 +133,16 @@ async def _run(source: Client, destination: Client, route: Route, revision: int,
 
 
 async def check_apart(source: Client, destination: Client, route: Route) -> None:
-    """Refuse to copy keys to where they would be copied again."""
+    """Reject a mirror that would copy its own output in a loop."""
     before = (await source.status()).header
     other = (await destination.status()).header
     after = (await source.status()).header
-    # Clusters that were founded with the same flags have the same ID.
+    # Clusters bootstrapped with the same flags have the same ID.
     is_same = before.cluster_id == other.cluster_id and before.revision <= other.revision <= after.revision
     if is_same and (route.destination.startswith(route.prefix) or route.prefix.startswith(route.destination)):
         raise Failure(
             "the destination is the same cluster, and the copies would be copied again: "
-            "choose a --prefix and a --dest-prefix of which neither begins with the other",
+            "choose a --prefix and a --dest-prefix that do not overlap",
             BAD_ARGUMENTS,
         )
 
@@ -150,26 +150,26 @@ async def check_apart(source: Client, destination: Client, route: Route) -> None
 class Mirror:
     """Copies keys and changes from one cluster to another."""
 
-    def __init__(self, source: Client, destination: Client, route: Route, at_most: int) -> None:
+    def __init__(self, source: Client, destination: Client, route: Route, max_txn_ops: int) -> None:
         self._source = source
         self._destination = destination
         self._route = route
-        self._at_most = at_most
+        self._max_txn_ops = max_txn_ops
         self._copied = 0
         self.next_revision = 0
-        """The first change that is not copied yet; 0 while the keys themselves are copied."""
+        """The first revision not yet copied; 0 during the initial copy."""
 
     async def report(self) -> None:
-        """Print the number of copied changes from time to time."""
+        """Periodically print the number of copied changes."""
         while True:
             await asyncio.sleep(REPORT_SECONDS)
             click.echo(self._copied)
 
     async def run(self, revision: int) -> None:
-        """Copy all keys, or only the changes from a revision on, and then everything that changes.
+        """Copy all keys, or only the changes from a revision on, and then follow the source.
 
         Raises:
-            Failure: the source has compacted or lost changes, or a cluster refuses a call.
+            Failure: the source has compacted or lost changes, or a cluster rejects a call.
         """
         if revision > 1:
             self.next_revision = revision
@@ -180,35 +180,37 @@ class Mirror:
                 self.next_revision = reached + 1
             await self._follow()
         except (Compacted, RpcError, RequestTimeout) as error:
-            hint = self._way_on()
+            hint = self._resume_hint()
             if isinstance(error, ClusterRestored):
-                hint = f"the source may have lost changes that were copied: {_BEGIN_AGAIN}"
+                hint = f"the source may have lost changes that were copied: {_START_OVER}"
             elif isinstance(error, Compacted) or getattr(error, "code", None) is StatusCode.OUT_OF_RANGE:
                 hint = (
                     "the source compacted changes before they were copied, and they may be deletions: "
-                    f"{_BEGIN_AGAIN}"
+                    f"{_START_OVER}"
                 )
             raise Failure(f"{explained(error)}; {hint}") from None
         except asyncio.CancelledError:
-            click.echo(self._way_on(), err=True)
+            click.echo(self._resume_hint(), err=True)
             raise
 
-    def _way_on(self) -> str:
-        """Return how to continue without missing a change."""
+    def _resume_hint(self) -> str:
+        """Return advice on how to resume without missing a change."""
         if self.next_revision:
             return f"to continue, start the mirror again with --rev {self.next_revision}"
         if self._copied:
-            return f"only some keys were copied, and the source may delete them meanwhile: {_BEGIN_AGAIN}"
+            return (
+                f"only some keys were copied, and the source may delete them in the meantime: {_START_OVER}"
+            )
         return "start the mirror again"
 
     async def _revision(self) -> int:
         """Return the source's revision."""
         start = self._route.prefix or b"\0"
-        found = await self._patiently(partial(self._source.get, start, count_only=True))
+        found = await self._retry(partial(self._source.get, start, count_only=True))
         return found.header.revision
 
     async def _copy_all(self, revision: int) -> None:
-        """Copy the keys as they are at a revision."""
+        """Copy the keys as of a revision."""
         operations: list[Operation] = []
         size = 0
         async for key, value in self._pairs(revision):
@@ -225,7 +227,7 @@ class Mirror:
         read = partial(self._source.get, range_end=end, revision=revision, limit=PAGE_KEYS)
         more = True
         while more:
-            page = await self._patiently(partial(read, start))
+            page = await self._retry(partial(read, start))
             for pair in page.kvs:
                 if name := self._route.of(pair.key):
                     yield name, pair.value
@@ -234,7 +236,7 @@ class Mirror:
 
     async def _follow(self) -> None:
         """Copy every change from `next_revision` on."""
-        # Progress notifications let the watch continue after a compaction, even if these keys rarely change.
+        # Progress notifications let the watch resume after a compaction, even if these keys rarely change.
         watch = self._source.watch(
             self._route.prefix, prefix=True, revision=self.next_revision, progress_notify=True
         )
@@ -243,7 +245,7 @@ class Mirror:
             if self.next_revision > reached + 1:  # the watch would silently wait for it
                 raise Failure(
                     f"the source has only reached revision {reached}, so it may have lost changes that were "
-                    f"copied: {_BEGIN_AGAIN}"
+                    f"copied: {_START_OVER}"
                 )
             async for batch in watch.batches():
                 for changed, events in groupby(batch.events, lambda event: event.kv.mod_revision):
@@ -258,19 +260,19 @@ class Mirror:
                 self.next_revision = watch.next_revision
 
     async def _write(self, operations: list[Operation]) -> None:
-        """Change the destination, in several transactions if there are too many changes for one."""
-        for begin in range(0, len(operations), self._at_most):
-            part = operations[begin : begin + self._at_most]
-            await self._patiently(partial(self._destination.txn, then=part))
+        """Write to the destination, split into several transactions if necessary."""
+        for begin in range(0, len(operations), self._max_txn_ops):
+            part = operations[begin : begin + self._max_txn_ops]
+            await self._retry(partial(self._destination.txn, then=part))
             self._copied += len(part)
 
-    async def _patiently(self, call: Callable[[], Awaitable[Result]]) -> Result:
-        """Repeat a call until there is an answer. Nobody else writes the copies, so this changes nothing."""
-        told = False
+    async def _retry(self, call: Callable[[], Awaitable[Result]]) -> Result:
+        """Retry a call until it gets a response. This is safe because only the mirror writes these keys."""
+        warned = False
         while True:
             try:
                 return await call()
             except (RequestTimeout, OutcomeUnknown) as error:
-                if not told:
+                if not warned:
                     click.echo(f"still trying: {error}", err=True)
-                told = True
+                warned = True

@@ -30,7 +30,7 @@ def together(*options: Decorator) -> Callable[[Command], Command]:
 
 
 def _option(*names: str, **settings: Any) -> Decorator:
-    """An option that can also be set in the environment: `--dial-timeout` by ETCDCTL_DIAL_TIMEOUT."""
+    """Declare an option that can also be set in the environment: `--dial-timeout` as ETCDCTL_DIAL_TIMEOUT."""
     name = next(name for name in names if name.startswith("--"))
     variables = [prefix + name.upper().replace("-", "_")[1:] for prefix in ("OARLOCK", "ETCDCTL")]
     return click.option(*names, envvar=variables, **settings)
@@ -61,7 +61,7 @@ json_option = click.option(
 
 
 def consistency_option(help: str) -> Decorator:
-    """The choice between linearizable and serializable reads."""
+    """Declare `--consistency`, which selects linearizable or serializable reads."""
     return click.option("--consistency", type=click.Choice(["l", "s"]), default="l", help=help)
 
 
@@ -79,7 +79,7 @@ def _read_duration(ctx: click.Context, parameter: click.Parameter, text: str) ->
 def duration_option(
     name: str, default: str, help: str, option: Callable[..., Decorator] = click.option
 ) -> Decorator:
-    """An option that takes a duration: seconds (`5`), or Go's syntax (`5s`, `500ms`, `1m30s`)."""
+    """Declare an option that takes a duration: seconds (`5`), or Go's syntax (`5s`, `500ms`, `1m30s`)."""
     return option(
         name, default=default, show_default=True, callback=_read_duration, metavar="TIME", help=help
     )
@@ -104,7 +104,7 @@ tls_options = together(
 """etcdctl's TLS options, which `connection.tls_context` reads."""
 
 
-def _without_effect() -> Iterator[Decorator]:
+def _ignored_options() -> Iterator[Decorator]:
     """etcdctl's other options, accepted so that existing scripts keep working."""
     for name, why in {
         "--keepalive-time": "idle connections are probed every 10s.",
@@ -119,26 +119,28 @@ def client_options(default: str | None = "simple") -> Callable[[Command], Comman
     """etcdctl's global options, for every command that contacts servers.
 
     Args:
-        default: Output format. None: a table on a terminal, otherwise simple.
+        default: The default output format. None selects a table on a terminal and simple elsewhere.
     """
     options = together(
         endpoints_option,
-        duration_option("--dial-timeout", "2s", "Time limit for connecting.", _option),
-        duration_option("--command-timeout", "5s", "Time limit for the whole command.", _option),
+        duration_option("--dial-timeout", "2s", "Timeout for connecting.", _option),
+        duration_option("--command-timeout", "5s", "Timeout for the whole command.", _option),
         _option("--user", metavar="NAME[:PASSWORD]", help="User to log in as."),
         _option("--password", help="Password of --user."),
         _option("-w", "--write-out", type=click.Choice(FORMATS), default=default, help="Output format."),
         _option("--hex", is_flag=True, help="Print bytes in hexadecimal."),
         _option("--auth-jwt-token", help="Token to log in with, instead of --user."),
         _option("--debug", is_flag=True, help="Print the settings in effect, and log debug messages."),
-        *_without_effect(),
+        *_ignored_options(),
         _option(
             "-d",
             "--discovery-srv",
             metavar="DOMAIN",
-            help="Domain whose DNS records name the servers, instead of --endpoints.",
+            help="Domain whose SRV records list the servers, instead of --endpoints.",
         ),
-        _option("--discovery-srv-name", metavar="NAME", help="Suffix of the service in these records."),
+        _option(
+            "--discovery-srv-name", metavar="NAME", help="Suffix of the service name in the SRV records."
+        ),
         _option(
             "--insecure-discovery",
             is_flag=True,
@@ -152,7 +154,7 @@ def client_options(default: str | None = "simple") -> Callable[[Command], Comman
         own = len(getattr(function, "__click_params__", ()))
         function = options(function)
         for parameter in function.__click_params__[own:]:  # type: ignore[attr-defined]
-            parameter.is_global = True  # the help lists these apart
+            parameter.is_global = True  # listed separately in the help
         function.as_etcdctl = True  # type: ignore[attr-defined]
         return function
 

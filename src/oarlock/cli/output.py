@@ -36,7 +36,7 @@ def show(options: dict[str, Any], message: Message, simple: Text, **others: Text
     Args:
         options: The command's options, of which `write_out` is used.
         simple: The simple format.
-        others: Formats that are not derived from the message, by name. None: the format is not supported.
+        others: Overrides for the derived formats, by name. None marks a format as unsupported.
     """
     forms: dict[str, Text | None] = {
         "json": lambda: json_line(as_json(message)),
@@ -48,7 +48,7 @@ def show(options: dict[str, Any], message: Message, simple: Text, **others: Text
 
 
 def show_as(options: dict[str, Any], **forms: Text | None) -> None:
-    """Print in the format that the user chose, or else as a table on a terminal and simple elsewhere."""
+    """Print in the chosen format. The default is a table on a terminal and simple elsewhere."""
     write_out = options["write_out"] or ("table" if sys.stdout.isatty() else "simple")
     form = forms.get(write_out)
     if form is None:
@@ -65,13 +65,13 @@ def comma_rows(rows: Sequence[Sequence[str]]) -> str:
 
 
 def pair_lines(pair: kv_pb2.KeyValue, options: dict[str, Any], value_only: bool = False) -> bytes:
-    """A key and its value in the simple format."""
+    """Render a key-value pair in the simple format."""
     key, value = (in_hex(pair.key), in_hex(pair.value)) if options["hex"] else (pair.key, pair.value)
     return value + b"\n" if value_only else key_line(key) + value + b"\n"
 
 
 def key_line(key: bytes) -> bytes:
-    """A line with a key. On a terminal, the key cannot have several lines."""
+    """Render a key as one line. On a terminal, newlines in the key are escaped."""
     return (key.replace(b"\n", b"\\n") if b"\n" in key and sys.stdout.isatty() else key) + b"\n"
 
 
@@ -80,7 +80,7 @@ def json_line(value: Any) -> str:
 
 
 def as_json(message: Message) -> dict[str, Any]:
-    """A message as Go's `encoding/json` writes it: .proto names, bytes in base64, no zero fields."""
+    """Convert a message as Go's `encoding/json` does: .proto names, bytes in base64, no zero fields."""
     value: dict[str, Any] = {}
     for field, item in message.ListFields():
         plain = _plain(item)
@@ -100,7 +100,7 @@ def _plain(item: Any) -> Any:
 
 
 def as_fields(message: Message, prefix: str = "") -> Iterator[str]:
-    """One line for each field, named as in Go's structs, including fields that are zero."""
+    """Yield one line per field, named as in Go's structs, including fields that are zero."""
     for field in message.DESCRIPTOR.fields:
         item = getattr(message, field.name)
         if field.name == "error" or (field.containing_oneof is not None and not message.HasField(field.name)):
@@ -142,29 +142,18 @@ def _go_value(item: str | bytes | int) -> str:
 
 
 def table(heading: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """An ASCII table with centred headings and right-aligned cells."""
+    """Render an ASCII table with centred headings and right-aligned cells."""
     rows = [[one_line(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(heading, *rows, strict=True)]
     rule = "+".join(["", *("-" * (width + 2) for width in widths), ""]) + "\n"
-    lines = [_centred(heading, widths), *(_to_the_right(row, widths) for row in rows)]
+    lines = [[f"{text.upper():^{width}}" for text, width in zip(heading, widths, strict=True)]]
+    lines += [[text.rjust(width) for text, width in zip(row, widths, strict=True)] for row in rows]
     body = [f"| {' | '.join(line)} |\n" for line in lines]
     return "".join([rule, body[0], rule, *body[1:], rule if rows else ""])
 
 
-def _centred(heading: Sequence[str], widths: Sequence[int]) -> list[str]:
-    cells = []
-    for text, width in zip(heading, widths, strict=True):
-        spare = width - len(text)
-        cells.append(" " * (spare // 2) + text.upper() + " " * (spare - spare // 2))
-    return cells
-
-
-def _to_the_right(row: Sequence[str], widths: Sequence[int]) -> list[str]:
-    return [text.rjust(width) for text, width in zip(row, widths, strict=True)]
-
-
 def human_bytes(size: int) -> str:
-    """A size like 25 kB, in powers of 1000, with one decimal below ten."""
+    """Format a size like 25 kB, in powers of 1000, with one decimal below ten."""
     amount, unit = float(size), 0
     while amount >= 999.5 and unit < len(UNITS) - 1:
         amount, unit = amount / 1000, unit + 1

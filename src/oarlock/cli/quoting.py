@@ -15,7 +15,7 @@ _WORD = re.compile(rf"{QUOTED}|'[^']*'|\S+")
 
 
 def quoted(data: bytes) -> str:
-    """The data in double quotes, with escapes for characters that cannot be printed."""
+    """Return the data in double quotes, with unprintable characters escaped."""
     return '"' + "".join(map(_escape, data.decode(errors="surrogateescape"))) + '"'
 
 
@@ -33,7 +33,7 @@ def _escape(character: str) -> str:
 
 
 def unquoted(text: str) -> bytes:
-    """The bytes that a text in double quotes stands for.
+    """Decode a double-quoted string to bytes.
 
     Raises:
         ValueError: A backslash does not begin one of Go's escapes.
@@ -74,5 +74,5 @@ def _word(word: str) -> str:
 
 
 def in_hex(data: bytes) -> bytes:
-    r"""Every byte as \x and two hexadecimal digits."""
+    r"""Render every byte as \x and two hexadecimal digits."""
     return b"".join(b"\\x%02x" % byte for byte in data)

@@ -90,7 +90,7 @@ def grant_permission_command(role: str, access: str, **options: Any) -> None:
 def revoke_permission_command(role: str, **options: Any) -> None:
     """Revoke a permission of a role.
 
-    It has to have been granted for exactly this key or range.
+    The permission must have been granted for exactly this key or range.
     """
     key, range_end = _range(options)
     what = b"range " + _interval(os.fsencode(options["key"]), range_end) if range_end else b"key " + key

@@ -15,7 +15,7 @@ Result = TypeVar("Result")
 
 
 def run_async(main: Coroutine[Any, Any, Result]) -> Result:
-    """Run a coroutine to its end, on uvloop or, where that is missing (Windows), on asyncio's event loop.
+    """Run a coroutine to completion on uvloop, or on asyncio's loop where uvloop is missing (Windows).
 
     SIGTERM and SIGHUP cancel the coroutine, as Ctrl-C does: it cleans up, then `KeyboardInterrupt` is raised.
     """
@@ -45,10 +45,10 @@ def run_async(main: Coroutine[Any, Any, Result]) -> Result:
 async def run_program(
     command: Sequence[str], environment: Mapping[str, str], *, stdin: int | None = None
 ) -> int:
-    """Run a program to its end, with this process's output; terminate it if this coroutine is cancelled.
+    """Run a program to completion with inherited output. Cancellation terminates the program.
 
     Returns:
-        Its exit code, or 128 + N if signal N ended it, as in a shell.
+        The program's exit code, or 128 + N if it was killed by signal N, as in a shell.
     """
     import asyncio
 

@@ -17,7 +17,7 @@ _VERSION = frozenset({"-version", "--version"})
 
 
 class _Serve(click.Command):
-    """The click command of `oarlock serve`, whose flags `oarlock.server.settings` parses."""
+    """A click command that leaves flag parsing to `oarlock.server.settings`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if _HELP.intersection(args):
@@ -45,13 +45,13 @@ class _Serve(click.Command):
             for option in (*SUPPORTED, CONFIG_FILE):
                 default = f" [{option.default}]" if option.default else ""
                 rows.append((f"--{option.flag} {option.metavar}".rstrip(), option.help + default))
-            rows += [(f"--{old}", f"Old name of --{new}.") for old, new in RENAMED.items()]
+            rows += [(f"--{old}", f"Former name of --{new}.") for old, new in RENAMED.items()]
             formatter.write_dl(rows)
         formatter.write_paragraph()
         formatter.write_text(
             "Every flag can also be set by an environment variable (--data-dir by OARLOCK_DATA_DIR, or by "
             "etcd's ETCD_DATA_DIR) or by a key in the TOML file given by --config-file. etcd's other flags "
-            "are ignored with a warning if that is harmless, and refused otherwise."
+            "are ignored with a warning if that is harmless, and rejected otherwise."
         )
 
 

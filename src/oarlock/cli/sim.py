@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import os
 import re
 import sys
@@ -14,9 +13,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oarlock.cli.flags import Group, group
+from oarlock.cli.flags import group
 from oarlock.cli.options import duration_option
 from oarlock.cli.running import run_async
+from oarlock.cli.sim_figures import figures_command
 from oarlock.errors import UsageError
 
 if TYPE_CHECKING:
@@ -25,29 +25,13 @@ if TYPE_CHECKING:
 
 FAILED, UNDECIDED, INTERRUPTED = 1, 3, 130
 FAILURES_MAX = 100
-"""A campaign with --keep-going stops after this many failures."""
+"""With --keep-going, a campaign stops after this many failures."""
 _WHY_UNDECIDED = "its history could not be checked within the limits"
-_ELSEWHERE = {"figures": "oarlock.cli.sim_figures"}
-"""Commands of this group that another module defines as `<command>_command`."""
 
 
-class _Group(Group):
-    """The group `oarlock sim`, which imports the module of `sim figures` only when it is needed."""
-
-    def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted([*super().list_commands(ctx), *_ELSEWHERE])
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name in _ELSEWHERE:
-            module = importlib.import_module(_ELSEWHERE[cmd_name])
-            command: click.Command = getattr(module, f"{cmd_name}_command")
-            return command
-        return super().get_command(ctx, cmd_name)
-
-
-@group("sim", cls=_Group)
+@group("sim")
 def sim_command() -> None:
-    """Run the simulator: production code in simulated time, with faults that a seed determines.
+    """Run the simulator: production code in simulated time, with faults determined by a seed.
 
     \b
     oarlock sim run                                run 100 new seeds
@@ -57,7 +41,10 @@ def sim_command() -> None:
     """
 
 
-# ── run ────────────────────────────────────────────────────────────────────────────────────────────
+sim_command.add_command(figures_command)
+
+
+# ---- Run
 
 
 def _read_seeds(ctx: click.Context, parameter: click.Parameter, text: str | None) -> Iterable[int] | None:
@@ -82,21 +69,21 @@ def _read_seeds(ctx: click.Context, parameter: click.Parameter, text: str | None
     "--seeds",
     callback=_read_seeds,
     metavar="A:B",
-    help="Seeds from A up to, but not including, B; 'A:' has no end, 'A' is one seed. [from a random one on]",
+    help="Seeds from A up to, but not including, B; 'A:' has no end, 'A' is one seed. [random start]",
 )
 @click.option("--count", "number", type=click.IntRange(min=1), help="Number of seeds to run.")
-@duration_option("--seconds", "0", "Start no further seeds after this time; 0: no limit.")
+@duration_option("--seconds", "0", "Stop starting new seeds after this time, or 0 for no limit.")
 @click.option(
-    "--jobs", type=click.IntRange(1, 256), help="Number of seeds to run at the same time. [one per core]"
+    "--jobs", type=click.IntRange(1, 256), help="Number of seeds to run in parallel. [one per core]"
 )
-@click.option("--workload", help="Run only seeds that lead to this workload.")
+@click.option("--workload", help="Run only seeds that select this workload.")
 @click.option(
     "--members",
     type=click.IntRange(1),
     multiple=True,
     help="Run only seeds with this number of members; can be repeated.",
 )
-@click.option("--short", is_flag=True, help="Run only seeds with the shortest phase of faults.")
+@click.option("--short", is_flag=True, help="Run only seeds with the shortest fault phase.")
 @click.option(
     "--failures",
     type=click.Path(path_type=Path, file_okay=False),
@@ -105,7 +92,7 @@ def _read_seeds(ctx: click.Context, parameter: click.Parameter, text: str | None
     help="Directory to store failures in; created if needed.",
 )
 @click.option("--keep-going", is_flag=True, help=f"Continue after a failure, until there are {FAILURES_MAX}.")
-@duration_option("--limit", "180s", "Real time allowed for one seed; a longer run counts as a failure.")
+@duration_option("--limit", "180s", "Wall-clock time allowed for one seed; a longer run counts as a failure.")
 def run(
     seeds: Iterable[int] | None,
     number: int | None,
@@ -118,7 +105,7 @@ def run(
     keep_going: bool,
     limit: float,
 ) -> int:
-    """Run many seeds, several at a time.
+    """Run many seeds in parallel.
 
     Without --seeds, --count or --seconds, run 100 seeds. Each failure is stored in a file, next to the last
     lines of its event log, and printed with the command that replays it.
@@ -139,7 +126,7 @@ def run(
         if number is None and not seconds:
             number = 100
     elif not isinstance(seeds, range) and number is None and not seconds:
-        raise UsageError("the range of seeds has no end: add --count or --seconds")
+        raise UsageError("the seed range is unbounded: add --count or --seconds")
     plans, total = _plans(seeds, number, workload, members, short)
     jobs = min(jobs or os.cpu_count() or 1, total or 256)
     with Progress(total, seconds, jobs) as progress:
@@ -154,7 +141,7 @@ def run(
 def _plans(
     seeds: Iterable[int], number: int | None, workload: str | None, members: tuple[int, ...], short: bool
 ) -> tuple[Iterator[Plan], int | None]:
-    """The plans of a campaign, and their number, if known."""
+    """Return a campaign's plans, and their number if it is known."""
     from oarlock.sim.campaigns.pool import plans_of
     from oarlock.sim.plan import describe
     from oarlock.sim.simulation import WORKLOADS
@@ -177,7 +164,7 @@ def _plans(
 
 
 class _Campaign:
-    """One run of `oarlock sim run`: simulates many plans of faults, and saves those that fail."""
+    """One run of `oarlock sim run`: simulates many fault plans and saves those that fail."""
 
     def __init__(self, progress: Any, failures: Path, failures_max: int) -> None:
         self.interrupted = False
@@ -192,9 +179,9 @@ class _Campaign:
         if seconds:
             self._until = time.monotonic() + seconds
         async with Pool(jobs, seconds_max=limit) as pool:
-            await run_all(plans, pool.run, jobs, self._note)
+            await run_all(plans, pool.run, jobs, self._on_outcome)
 
-    def _note(self, outcome: Outcome) -> bool:
+    def _on_outcome(self, outcome: Outcome) -> bool:
         """Report the outcome of one seed, and return whether to continue."""
         from oarlock.sim.campaigns.failure import save
 
@@ -229,12 +216,12 @@ class _Campaign:
 
 
 def _place(outcome: Outcome) -> str:
-    """The phase and simulated time of a failure, as a prefix for its message."""
+    """Return the phase and simulated time of a failure, as a prefix for its message."""
     report = outcome.report
     return "" if report is None else f"{report.phase} phase, {report.seconds:.3f} s: "
 
 
-# ── replay ─────────────────────────────────────────────────────────────────────────────────────────
+# ---- Replay
 
 
 @sim_command.command("replay")
@@ -253,19 +240,17 @@ def _place(outcome: Outcome) -> str:
     type=click.FloatRange(min=0),
     default=0.0,
     metavar="SECONDS",
-    help="Skip events before this moment in simulated time.",
+    help="Skip events before this simulated time.",
 )
 @click.option(
-    "--until", type=click.FloatRange(min=0), metavar="SECONDS", help="Skip events after this moment."
+    "--until", type=click.FloatRange(min=0), metavar="SECONDS", help="Skip events after this simulated time."
 )
 @click.option(
     "--html",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="Write a page to this file that plays the run in a browser, offline.",
+    help="Write a self-contained HTML page that replays the run.",
 )
-@click.option(
-    "--legend", "with_legend", is_flag=True, help="Explain the lines of the log first; implies --log."
-)
+@click.option("--legend", "with_legend", is_flag=True, help="Print a legend before the log; implies --log.")
 def replay(
     what: str,
     log: bool,
@@ -276,7 +261,7 @@ def replay(
     html: Path | None,
     with_legend: bool,
 ) -> int:
-    """Repeat a run exactly, from its seed or stored failure.
+    """Replay a run exactly, from its seed or stored failure.
 
     The exit code is 0 if it passes, 1 if it fails, and 3 if its history could not be checked within the
     limits.
@@ -333,7 +318,7 @@ def replay(
 
 
 def _plan_of(what: str) -> tuple[Plan, str]:
-    """The plan of a seed or a stored failure, and the digest stored in the file, or "".
+    """Return the plan of a seed or a stored failure, and the digest stored in the file, or "".
 
     Raises:
         UsageError: `what` is neither a seed nor a readable file.
@@ -369,7 +354,7 @@ def _verdict(outcome: Outcome, stored: str) -> int:
     return UNDECIDED if outcome.undecided else 0
 
 
-# ── shrink ─────────────────────────────────────────────────────────────────────────────────────────
+# ---- Shrink
 
 
 @sim_command.command("shrink")
@@ -379,9 +364,9 @@ def _verdict(outcome: Outcome, stored: str) -> int:
     type=click.Path(path_type=Path, dir_okay=False),
     help="File for the result. [*-small.json, next to FILE]",
 )
-@duration_option("--seconds", "5m", "Time limit for the search.")
-@click.option("--jobs", type=click.IntRange(1, 256), help="Number of runs at the same time. [one per core]")
-@duration_option("--limit", "60s", "Real time allowed for one run; a longer run counts as a failure.")
+@duration_option("--seconds", "5m", "Timeout for the search.")
+@click.option("--jobs", type=click.IntRange(1, 256), help="Number of parallel runs. [one per core]")
+@duration_option("--limit", "60s", "Wall-clock time allowed for one run; a longer run counts as a failure.")
 def shrink(what: str, output: Path | None, seconds: float, jobs: int | None, limit: float) -> int:
     """Simplify a failing run.
 
@@ -415,7 +400,7 @@ def shrink(what: str, output: Path | None, seconds: float, jobs: int | None, lim
 
 
 class _Search:
-    """One run of `oarlock sim shrink`: searches for the smallest plan of faults that still fails."""
+    """One run of `oarlock sim shrink`: searches for the smallest fault plan that still fails."""
 
     def __init__(self, seconds: float) -> None:
         self.best: Outcome | None = None
@@ -430,17 +415,17 @@ class _Search:
             outcome = await pool.run(plan)
             if outcome.failure is None:
                 return
-            self._note(outcome, 1)
+            self._on_outcome(outcome, 1)
             shrinker = Shrinker(
                 outcome,
                 pool.run,
                 jobs=jobs,
-                on_better=self._note,
+                on_better=self._on_outcome,
                 stop=lambda: time.monotonic() - self._started > self._seconds,
             )
             await shrinker.shrink()
 
-    def _note(self, outcome: Outcome, runs: int) -> None:
+    def _on_outcome(self, outcome: Outcome, runs: int) -> None:
         from oarlock.sim.plan import in_short
 
         self.best = outcome

@@ -1,4 +1,4 @@
-"""`oarlock sim figures`: repeats measurements of the Raft dissertation, and compares the results."""
+"""`oarlock sim figures`: reproduces the Raft dissertation's measurements and compares the results."""
 
 from __future__ import annotations
 
@@ -40,16 +40,16 @@ _NUMBERS = ("9.5", "9.7", "9.8a", "9.8b", "9.9")
     "--plots",
     metavar="DIR",
     type=click.Path(file_okay=False, path_type=Path),
-    help="Directory for plots as SVG files.",
+    help="Directory to write SVG plots to.",
 )
 @json_option
 @click.option("--jobs", default=0, type=click.IntRange(0), help="Number of processes. [one per core]")
 def figures_command(
     numbers: tuple[str, ...], runs: int, seed: int, plots: Path | None, write_out: str, jobs: int
 ) -> None:
-    """Reproduce the figures on elections in the Raft dissertation.
+    """Reproduce the Raft dissertation's figures on leader election.
 
-    Oarlock's Raft code elects leaders in simulated time, in the set-ups of chapter 9. The results are
+    Oarlock's Raft code elects leaders in simulated time, in the configurations of chapter 9. The results are
     compared with the formulas (9.5, 9.7), the measurements on a LAN (9.8) and the simulated WAN (9.9). The
     same seed gives the same results, with any number of processes.
     """
@@ -93,7 +93,7 @@ def _draw(directory: Path, figure: Figure, series: list[MeasuredSeries]) -> None
 
 
 def _progress() -> Any:
-    """A progress bar on standard error, if that is a terminal."""
+    """Return a progress bar that is drawn on standard error if that is a terminal."""
     from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 import time
-from types import TracebackType
 from typing import Self
 
 from rich.console import Console
@@ -15,7 +14,7 @@ from oarlock.sim.campaigns.pool import CampaignStats
 from oarlock.sim.campaigns.worker import Outcome
 
 _LINE_SECONDS = 15.0
-"""Seconds between two lines when the output is not a terminal."""
+"""Seconds between progress lines when the output is not a terminal."""
 
 
 class Progress:
@@ -24,7 +23,7 @@ class Progress:
     Args:
         total: Number of simulations to run, if known.
         seconds: Time limit for all simulations together; 0 means no limit.
-        jobs: Number of simulations that run at the same time.
+        jobs: Number of simulations that run in parallel.
     """
 
     def __init__(self, total: int | None, seconds: float, jobs: int) -> None:
@@ -44,9 +43,7 @@ class Progress:
             self._status.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._status is not None:
             self._status.stop()
         self._over = True
@@ -73,7 +70,7 @@ class Progress:
             print(text, flush=True)
 
     def account(self) -> str:
-        """A one-line summary of the campaign so far."""
+        """Return a one-line summary of the campaign so far."""
         tally, elapsed = self.tally, max(self.elapsed, 1e-9)
         of = "" if self._total is None else f" of {self._total:,}"
         left = self._left()
@@ -86,7 +83,7 @@ class Progress:
         )
 
     def _left(self) -> str:
-        """An estimate of the time left, or an empty string."""
+        """Return an estimate of the time left, or an empty string."""
         guesses = []
         if self._seconds:
             guesses.append(self._seconds - self.elapsed)

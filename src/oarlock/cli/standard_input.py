@@ -18,7 +18,7 @@ _NAME = "standard input"
 
 
 def input_lines() -> Iterator[str]:
-    """Yield each line of standard input as soon as it arrives, without its line end.
+    """Yield each line of standard input as soon as it arrives, without the line terminator.
 
     Keys and values may be any bytes: `os.fsencode` turns a line back into the bytes that were read.
 
@@ -54,7 +54,7 @@ def read_password(prompt: str, *, confirm: bool = False) -> str:
 def read_command(line: str, commands: dict[str, Command]) -> tuple[str, dict[str, Any]]:
     """Parse a line of input as one of these commands, and return its name and parameters.
 
-    The global options (servers, output) apply to the whole input, and are refused in a line.
+    The global options (servers, output) apply to the whole input, and are rejected on individual lines.
 
     Raises:
         click.ClickException: The command is unknown or its arguments are wrong.
@@ -67,5 +67,5 @@ def read_command(line: str, commands: dict[str, Command]) -> tuple[str, dict[str
         raise click.UsageError(f"unknown command {name!r}; use {', '.join(commands)}")
     own = copy.copy(commands[name])
     own.params = [parameter for parameter in own.params if not getattr(parameter, "is_global", False)]
-    # Without --help, which would end the whole process.
+    # Without --help, which would exit the process.
     return name, own.make_context(name, arguments, help_option_names=[]).params

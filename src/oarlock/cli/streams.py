@@ -1,8 +1,8 @@
 """Replaces standard output, so that a command fails if it cannot write all of its output.
 
 Python's own streams can lose output, for example if a pipe accepts only a part of it. Standard error is
-replaced too, but a failure to write to it is ignored. A terminal gets escapes instead of control characters,
-because keys, values and names come from others. Files and pipes get every byte.
+replaced too, but write failures on it are ignored. Keys, values and names are untrusted, so control
+characters are escaped on a terminal. Files and pipes receive the bytes unchanged.
 """
 
 from __future__ import annotations
@@ -20,27 +20,27 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 _UNPRINTABLE = "oarlock.unprintable"
-"""The name of `_replaced`, for `codecs`."""
+"""The name under which `_replaced` is registered with `codecs`."""
 
 
 class OutputLost(Exception):
     """Standard output cannot be written. This is not an `OSError`, because libraries catch those.
 
     Attributes:
-        reader_left: Whether the program that reads the output has closed the pipe, as `head` does. If not,
-            there is another cause, such as a full disk.
+        broken_pipe: Whether the reader closed the pipe, as `head` does, as opposed to another failure such as
+            a full disk.
     """
 
     def __init__(self, error: OSError) -> None:
         super().__init__(f"standard output: {error.strerror}")
-        self.reader_left = isinstance(error, BrokenPipeError)
+        self.broken_pipe = isinstance(error, BrokenPipeError)
 
 
-class _Whole(io.FileIO):
+class _CompleteWriter(io.FileIO):
     """A file whose `write` returns only when everything is written."""
 
     # With PYTHONUNBUFFERED, Python's own streams drop the rest of a partial write. A pipe that another
-    # process has made non-blocking refuses data while it is full.
+    # process has made non-blocking returns EAGAIN while it is full.
 
     def __init__(self, fd: int) -> None:
         super().__init__(fd, "wb", closefd=False)
@@ -66,21 +66,21 @@ class _Whole(io.FileIO):
         raise OutputLost(error) from None
 
 
-class _Messages(_Whole):
+class _StderrWriter(_CompleteWriter):
     """Standard error: write failures are ignored, because there is nowhere to report them."""
 
     def _failed(self, error: OSError, size: int) -> int:
         return size
 
 
-def write_whole() -> None:
+def replace_streams() -> None:
     """Replace `sys.stdout` and `sys.stderr` with unbuffered streams that write everything.
 
     Writing raises `OutputLost` if standard output fails. Characters that the encoding lacks are written as
     `?`. ASCII usually means that no locale is set, so UTF-8 is used instead.
     """
     codecs.register_error(_UNPRINTABLE, _replaced)
-    for name, kind in (("stdout", _Whole), ("stderr", _Messages)):
+    for name, kind in (("stdout", _CompleteWriter), ("stderr", _StderrWriter)):
         stream = getattr(sys, name)
         if os.name == "nt" and stream.isatty():
             continue  # a Windows console takes characters, not bytes: Python's own stream handles that
@@ -88,9 +88,9 @@ def write_whole() -> None:
 
 
 def for_drawing(stream: TextIO) -> TextIO:
-    """Return a stream to the same place that lets control characters pass, for our own progress bars."""
+    """Return a stream on the same descriptor that does not escape control characters, for progress bars."""
     whole = getattr(stream, "buffer", None)
-    if not isinstance(whole, _Whole):
+    if not isinstance(whole, _CompleteWriter):
         return stream
     raw = type(whole)(whole.fileno())
     raw.escapes = False

@@ -71,7 +71,7 @@ def txn_command(interactive: bool, **options: Any) -> None:
             try:
                 yield parse(line.strip())
             except click.ClickException as error:
-                hint = f"; it has {odd}: replace it" if (odd := odd_character(line)) else ""
+                hint = f"; it contains {odd}: replace it" if (odd := odd_character(line)) else ""
                 message = f"line {number}: {error.format_message()}: {line}{hint}"
                 raise Failure(message, INVALID_INPUT) from None
         raise Failure(

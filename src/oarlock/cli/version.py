@@ -12,7 +12,7 @@ from oarlock.cli.options import client_options
 
 
 @command("version")
-@client_options()  # without effect, as in etcdctl
+@client_options()  # ignored, as in etcdctl
 def version_command(**_: object) -> None:
     """Print the versions of Oarlock, the etcd API that it speaks, and Python."""
     click.echo(f"oarlock {version('oarlock')}")

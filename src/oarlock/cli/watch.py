@@ -1,6 +1,6 @@
 """`oarlock watch`: prints changes to keys, or runs a program for every change.
 
-The program and its arguments follow `--`, as in `oarlock watch KEY -- echo changed`. click would take them
+The program and its arguments follow `--`, as in `oarlock watch KEY -- echo changed`. click would mistake them
 for arguments of `oarlock watch`, so `_WithCommand` removes them before click parses the rest.
 """
 
@@ -50,13 +50,13 @@ class _WithCommand(Command):
 @click.argument("range_end", required=False, envvar="ETCDCTL_WATCH_RANGE_END")
 @click.option("--prefix", is_flag=True, help="Watch all keys that begin with KEY.")
 @click.option(
-    "--rev", type=INT64, default=0, help="First revision to report, which may be in the past; 0: from now on."
+    "--rev", type=INT64, default=0, help="First revision to report, which may be in the past, or 0 for now."
 )
 @click.option("--prev-kv", is_flag=True, help="Also print the key and value before the change.")
 @click.option(
     "--progress-notify",
     is_flag=True,
-    help="Print the server's revision from time to time if nothing changes.",
+    help="Periodically print the server's revision while nothing changes.",
 )
 @click.option(
     "-i", "--interactive", is_flag=True, help="Read `watch …` and `progress` commands from standard input."
@@ -68,7 +68,7 @@ def watch_command(interactive: bool, command: list[str] | None = None, **options
     With `-- COMMAND …`, run the command for every event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
     ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment.
 
-    If a connection or server fails, the watch continues on another one, without missing or repeating an
+    If a connection or server fails, the watch resumes on another endpoint, without missing or repeating an
     event.
     """
     if interactive:
@@ -103,7 +103,7 @@ async def _follow(
 
 
 async def _serve_input(client: Client, options: dict[str, Any]) -> None:
-    """Run etcdctl's interactive mode: several watches at the same time."""
+    """Run etcdctl's interactive mode: several concurrent watches."""
     watches: list[Watch] = []
     tasks: list[asyncio.Task[None]] = []
     typed = _input_lines()
@@ -146,9 +146,9 @@ async def _one_of_many(client: Client, options: dict[str, Any], watches: list[Wa
 
 
 def _input_lines() -> asyncio.Queue[str | None]:
-    """A queue with the lines of standard input, and None at its end.
+    """Return a queue of the lines of standard input, with None at EOF.
 
-    A daemon thread reads them, because not every kind of standard input works with an event loop.
+    A daemon thread does the reading, because not every kind of standard input works with an event loop.
     """
     loop = asyncio.get_running_loop()
     queue: asyncio.Queue[str | None] = asyncio.Queue()
@@ -207,7 +207,7 @@ def _message(pair: KeyValue) -> kv_pb2.KeyValue:
 
 
 async def _run(command: list[str], batch: Batch, event: Event) -> None:
-    """Run the user's command for an event, and wait for its end."""
+    """Run the user's command for an event, and wait for it to exit."""
     environment = {
         **os.environ,
         "ETCD_WATCH_REVISION": str(batch.header.revision),

@@ -8,8 +8,8 @@
         async with client.lock("door", ttl=10):
             ...
 
-Read `client` first, then `calls` (fail-over), `retry` (which calls may be repeated) and `endpoints`; then the
-modules for each part of the API: `keys`, `txn`, `watch`, `lease`, `lock`, `election`, `cluster`, `auth`,
+Read `client` first, then `calls` (failover), `retry` (which calls are safe to retry) and `endpoints`; then
+the modules for each part of the API: `keys`, `txn`, `watch`, `lease`, `lock`, `election`, `cluster`, `auth`,
 `maintenance`.
 """
 

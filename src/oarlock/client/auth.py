@@ -3,7 +3,7 @@
 ::
 
     await client.user_add("root", "very secret")
-    await client.user_grant_role("root", "root")    # this role always exists, and may do everything
+    await client.user_grant_role("root", "root")    # this role always exists, and has every permission
     await client.auth_enable()
 
     await client.role_add("reader")
@@ -31,26 +31,26 @@ class Auth(Calls):
     """The part of `Client` that manages users and roles."""
 
     async def auth_enable(self) -> None:
-        """Turn access control on. A user `root` with the role `root` has to exist."""
+        """Enable authentication. A `root` user with the `root` role must exist."""
         await self._send("Auth/AuthEnable", write=True)
 
     async def auth_disable(self) -> None:
-        """Turn access control off: everyone can then read and write everything."""
+        """Disable authentication. Anyone can then read and write everything."""
         await self._send("Auth/AuthDisable", write=True)
 
     async def auth_status(self) -> AuthStatusResponse:
-        """Whether access control is on."""
+        """Return whether authentication is enabled."""
         response = await self._send("Auth/AuthStatus")
         return AuthStatusResponse(header(response.header), response.enabled, response.authRevision)
 
     # ---- Users
 
     async def users(self) -> list[str]:
-        """The names of all users."""
+        """Return the names of all users."""
         return list((await self._send("Auth/UserList")).users)
 
     async def user_add(self, name: str, password: str | None) -> None:
-        """Add a user. With None as password, the user can log in only with a client certificate."""
+        """Add a user. If `password` is None, the user can log in only with a client certificate."""
         options = auth_pb2.UserAddOptions(no_password=password is None)
         await self._send("Auth/UserAdd", write=True, name=name, password=password or "", options=options)
 
@@ -58,7 +58,7 @@ class Auth(Calls):
         await self._send("Auth/UserDelete", write=True, name=name)
 
     async def user_roles(self, name: str) -> list[str]:
-        """The roles of a user."""
+        """Return a user's roles."""
         return list((await self._send("Auth/UserGet", name=name)).roles)
 
     async def user_change_password(self, name: str, password: str) -> None:
@@ -73,7 +73,7 @@ class Auth(Calls):
     # ---- Roles
 
     async def roles(self) -> list[str]:
-        """The names of all roles."""
+        """Return the names of all roles."""
         return list((await self._send("Auth/RoleList")).roles)
 
     async def role_add(self, role: str) -> None:
@@ -83,7 +83,7 @@ class Auth(Calls):
         await self._send("Auth/RoleDelete", write=True, role=role)
 
     async def role_permissions(self, role: str) -> list[Permission]:
-        """The permissions of a role."""
+        """Return a role's permissions."""
         found = await self._send("Auth/RoleGet", role=role)
         access = auth_pb2.Permission.Type.Name
         return [Permission(access(perm.permType), perm.key, perm.range_end) for perm in found.perm]

@@ -1,7 +1,7 @@
-"""Sends the client's calls, and repeats failed calls if that is safe.
+"""Sends the client's calls, with failover and retries where they are safe.
 
-The first attempt goes to the current endpoint. If it fails, `retry.judge` decides whether the call may be
-repeated, at the next endpoint. After all endpoints have failed there is a pause, which grows each time.
+The first attempt goes to the current endpoint. If it fails, `retry.classify` decides whether to retry at the
+next endpoint. After each full round of failures, the client backs off exponentially.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from oarlock.client.endpoints import Endpoint, parse
 from oarlock.client.login import Login, Token
-from oarlock.client.retry import RetryDecision, judge
+from oarlock.client.retry import RetryDecision, classify
 from oarlock.errors import OutcomeUnknown, RequestTimeout, UsageError
 from oarlock.host import OwnLoop
 from oarlock.rpc.etcd_pb import rpc_pb2
@@ -26,13 +26,13 @@ from oarlock.rpc.grpc import Channel, ClientStream, RpcError, StatusCode
 Response = TypeVar("Response", bound=Message)
 Result = TypeVar("Result")
 Attempt = Callable[[Channel, Token, float], Awaitable[Result]]
-"""Makes one attempt, with a connection, the token to send, and a time limit in seconds."""
+"""Makes one attempt, given a channel, the auth token and a timeout in seconds."""
 
-FIRST_PAUSE = 0.02
-LONGEST_PAUSE = 0.5
-"""Seconds between two rounds over all endpoints, doubled each time up to the longest."""
+BACKOFF_MIN = 0.02
+BACKOFF_MAX = 0.5
+"""Initial and maximum backoff between rounds over all endpoints, in seconds."""
 LOGINS_MAX = 3
-"""Logins per call. A token can be refused because users are being changed, but not repeatedly."""
+"""Maximum logins per call. A concurrent change to users can invalidate a token, but not repeatedly."""
 
 
 class Calls:
@@ -70,19 +70,19 @@ class Calls:
         write: bool = False,
         timeout: float | None = None,
     ) -> Response:
-        """Make any call of the API with its protobuf messages. All other methods use this one.
+        """Call any API method with raw protobuf messages. The other methods are built on this one.
 
         Args:
             method: A method such as `KV/Range`.
             response: The class of the response.
-            write: Whether the call changes something and must not be carried out twice.
-            timeout: Seconds for all attempts; by default the client's timeout.
+            write: Whether the call modifies state and must not be executed twice.
+            timeout: Seconds allowed for all attempts. Defaults to the client's timeout.
 
         Example::
 
             await client.call("KV/Range", rpc_pb2.RangeRequest(key=b"k"), rpc_pb2.RangeResponse)
         """
-        data = await self._ask(f"/etcdserverpb.{method}", request.SerializeToString(), write, timeout)
+        data = await self._unary(f"/etcdserverpb.{method}", request.SerializeToString(), write, timeout)
         return decoded(method, data, response)
 
     async def _send(
@@ -92,8 +92,8 @@ class Calls:
         request, response = messages_of(method)
         return await self.call(method, request(**fields), response, write=write, timeout=timeout)
 
-    def _settle(self) -> OwnLoop:
-        """Bind the client to the running event loop, with new connections if the previous loop has ended.
+    def _bind_loop(self) -> OwnLoop:
+        """Bind the client to the running event loop, with new connections if the previous loop has stopped.
 
         Raises:
             UsageError: The client is in use on another event loop that is still running.
@@ -110,24 +110,24 @@ class Calls:
         return self._own_loop
 
     def _check_open(self) -> None:
-        """Check that the client can be used here. Raises `UsageError` like `_settle`, and after `close`."""
-        self._settle()
+        """Raise `UsageError` if the client is closed or in use on another event loop."""
+        self._bind_loop()
         if self._closed:
-            raise UsageError("this Client was closed: make another one")
+            raise UsageError("this Client was closed: create a new one")
 
-    async def _ask(self, path: str, data: bytes, write: bool, timeout: float | None) -> bytes:
+    async def _unary(self, path: str, data: bytes, write: bool, timeout: float | None) -> bytes:
         async def attempt(channel: Channel, token: Token, seconds: float) -> bytes:
             return await channel.unary(path, data, timeout=seconds, metadata=token)
 
-        return await self._until_done(attempt, write, timeout)
+        return await self._with_retries(attempt, write, timeout)
 
-    async def _until_done(self, attempt: Attempt[Result], write: bool, timeout: float | None) -> Result:
-        """Repeat attempts until one succeeds, the call may not be repeated, or the time is up."""
+    async def _with_retries(self, attempt: Attempt[Result], write: bool, timeout: float | None) -> Result:
+        """Retry until an attempt succeeds, a retry would be unsafe, or the timeout expires."""
         self._check_open()
         seconds = self._timeout if timeout is None else timeout
         loop = asyncio.get_running_loop()
         deadline = loop.time() + seconds
-        pause = FIRST_PAUSE
+        backoff = BACKOFF_MIN
         failures = logins = 0
         last: RpcError | None = None
         while (left := deadline - loop.time()) > 0:
@@ -140,31 +140,31 @@ class Calls:
                     logins += 1
                     await self._login.renew(channel, left)
                     token, left = self._login.token, max(deadline - loop.time(), 0.001)
-                # A read leaves time for the other endpoints, in case this one is frozen. A write does not:
-                # giving up early would only turn a slow answer into an unknown outcome.
+                # A read leaves time for the other endpoints, in case this one hangs. A write does not: timing
+                # out early would only turn a slow response into an unknown outcome.
                 share = left if write else min(left, seconds / len(self._endpoints))
                 return await attempt(channel, token, share)
             except RpcError as error:
                 last = error
-            verdict = judge(last, write=write)
-            if verdict is RetryDecision.LOG_IN and self._login.has_user and logins < LOGINS_MAX:
-                self._login.refused(token)
+            decision = classify(last, write=write)
+            if decision is RetryDecision.LOG_IN and self._login.has_user and logins < LOGINS_MAX:
+                self._login.invalidate(token)
                 continue
-            if verdict in (RetryDecision.FINAL, RetryDecision.LOG_IN) or (
-                verdict is RetryDecision.RETRY and not self._retry
+            if decision in (RetryDecision.FINAL, RetryDecision.LOG_IN) or (
+                decision is RetryDecision.RETRY and not self._retry
             ):
                 raise last
             if self._current == number:
                 self._current = (number + 1) % len(self._endpoints)
-            if verdict is RetryDecision.UNKNOWN:
-                raise OutcomeUnknown(f"it may or may not have been carried out: {last}") from last
+            if decision is RetryDecision.UNKNOWN:
+                raise OutcomeUnknown(f"the request may or may not have been applied: {last}") from last
             failures += 1
             if failures % len(self._endpoints) == 0:
-                await asyncio.sleep(min(pause, max(deadline - loop.time(), 0)))
-                pause = min(2 * pause, LONGEST_PAUSE)
+                await asyncio.sleep(min(backoff, max(deadline - loop.time(), 0)))
+                backoff = min(2 * backoff, BACKOFF_MAX)
         expired = RequestTimeout(seconds, outcome_unknown=False)
         if last is not None:
-            expired.add_note(f"the last attempt said: {last}")
+            expired.add_note(f"last error: {last}")
         raise expired from last
 
     async def _open_stream(
@@ -176,13 +176,13 @@ class Calls:
         *,
         only: bool = False,
     ) -> tuple[ClientStream, Response]:
-        """Begin a streaming call with this request, at any endpoint that answers.
+        """Open a stream at the first endpoint that responds, and send `request` on it.
 
         Args:
-            only: no other request follows. Recent releases of etcd wait for one until the client says so.
+            only: Half-close the stream after the request. Recent etcd releases wait for more until then.
 
         Returns:
-            The stream and its first message. The caller has to handle later failures of the stream.
+            The stream and its first message. The caller handles later stream failures.
         """
 
         async def attempt(channel: Channel, token: Token, seconds: float) -> tuple[ClientStream, Response]:
@@ -194,22 +194,24 @@ class Calls:
                         await stream.end_sending()
                     data = await stream.receive()
                 if data is None:
-                    raise RpcError(StatusCode.UNAVAILABLE, f"{method} ended before it began")
+                    raise RpcError(StatusCode.UNAVAILABLE, f"{method} ended without a response")
                 return stream, decoded(method, data, response)
             except TimeoutError:
                 stream.cancel()
-                raise RpcError(StatusCode.DEADLINE_EXCEEDED, f"no answer to {method} in time") from None
+                raise RpcError(
+                    StatusCode.DEADLINE_EXCEEDED, f"timed out waiting for a response to {method}"
+                ) from None
             except BaseException:
                 stream.cancel()
                 raise
 
         self._login.refresh_for_stream()
-        return await self._until_done(attempt, False, None)
+        return await self._with_retries(attempt, False, None)
 
 
 @cache
 def messages_of(method: str) -> tuple[type[Message], type[Message]]:
-    """The classes of the request and the response of a method such as `KV/Range`."""
+    """Return the request and response classes of a method such as `KV/Range`."""
     service, _, name = method.partition("/")
     known = rpc_pb2.DESCRIPTOR.services_by_name[service].methods_by_name[name]
     return GetMessageClass(known.input_type), GetMessageClass(known.output_type)

@@ -1,6 +1,6 @@
 """`Client`: a client for any server that speaks the etcd v3 API.
 
-Its methods are in one module for each part of the API: `keys`, `txn`, `watch`, `lease`, `lock`, `election`,
+The methods are grouped into one module per API area: `keys`, `txn`, `watch`, `lease`, `lock`, `election`,
 `cluster`, `auth`, `maintenance`.
 """
 
@@ -16,25 +16,25 @@ from oarlock.client.maintenance import Maintenance
 class Client(Locks, Elections, Cluster, Auth, Maintenance):
     """A client for the whole etcd v3 API.
 
-    The client sends its calls to one endpoint until that fails, and then to the next. It opens connections
-    when it needs them, and has at most one to each endpoint. Any number of calls may run at the same time.
+    The client uses one endpoint until it fails, then fails over to the next. It connects lazily, with at most
+    one connection per endpoint. Any number of calls may run concurrently.
 
-    A client works on one event loop at a time, and can be used again in the next `asyncio.run`. Each thread
-    needs its own client.
+    A client works on one event loop at a time, and can be reused in a later `asyncio.run`. Each thread needs
+    its own client.
 
     Args:
         endpoints: `host:port` or URLs, in a list or separated by commas. `unix:///path` is a Unix socket.
         timeout: Seconds for a whole call, including retries.
-        dial_timeout: Seconds for one attempt to connect.
+        dial_timeout: Seconds for one connection attempt.
         ssl: A TLS context for `https` endpoints and for those without a scheme. `oarlock.tls` can create one.
             By default only `https` endpoints use TLS, with the system's CA certificates.
-        retry: Whether to repeat a failed call, at the same or another endpoint, if that is safe.
+        retry: Whether to retry a failed call, at the same or another endpoint, when that is safe.
         user, password: The user to log in as, if the server requires it.
         token: A signed token (JWT) to use instead of a user and password. It is not renewed.
 
-    Every call raises `RpcError` if the server refuses it, and `RequestTimeout` if it could not be carried out
-    in time. A write raises `OutcomeUnknown` if it may or may not have been carried out. Keys and values may
-    be str; they are sent as UTF-8.
+    Every call raises `RpcError` if the server rejects it, and `RequestTimeout` if it times out. A write
+    raises `OutcomeUnknown` if it may or may not have been applied. Keys and values may be str; they are sent
+    as UTF-8.
 
     Example::
 
@@ -49,10 +49,10 @@ class Client(Locks, Elections, Cluster, Auth, Maintenance):
         await self.close()
 
     async def close(self) -> None:
-        """Close all connections. Calls in progress fail. Idempotent."""
+        """Close all connections. In-flight calls fail. Idempotent."""
         if self._closed:
             return
-        self._settle()
+        self._bind_loop()
         self._closed = True
         for endpoint in self._endpoints:
             await endpoint.close()

@@ -1,4 +1,4 @@
-"""Lists and changes the members of the cluster, and transfers leadership to another member."""
+"""Cluster membership and leadership transfer."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from oarlock.client.results import (
     member,
     members,
 )
-from oarlock.client.retry import RetryDecision, judge
+from oarlock.client.retry import RetryDecision, classify
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import RpcError, StatusCode
 
@@ -32,7 +32,7 @@ class Cluster(Calls):
     async def members(
         self, *, serializable: bool = False, timeout: float | None = None
     ) -> MemberListResponse:
-        """List the members. `serializable`: as this endpoint knows them, even without a leader.
+        """List the members. With `serializable`, return the endpoint's local view, which needs no leader.
 
         Example::
 
@@ -43,7 +43,7 @@ class Cluster(Calls):
     async def member_add(
         self, peer_urls: Sequence[str], *, learner: bool = False, timeout: float | None = None
     ) -> MemberAddResponse:
-        """Add a member, before it is started. `learner`: it receives the log but has no vote."""
+        """Add a member before starting it. A `learner` replicates the log but does not vote."""
         response = await self._send(
             "Cluster/MemberAdd", write=True, timeout=timeout, peerURLs=peer_urls, isLearner=learner
         )
@@ -56,15 +56,15 @@ class Cluster(Calls):
     async def member_update(
         self, member_id: int, peer_urls: Sequence[str], *, timeout: float | None = None
     ) -> MemberListResponse:
-        """Change the addresses at which the other members reach a member."""
+        """Change a member's peer URLs."""
         return await self._member_list("MemberUpdate", timeout, write=True, ID=member_id, peerURLs=peer_urls)
 
     async def member_promote(self, member_id: int, *, timeout: float | None = None) -> MemberListResponse:
-        """Make a learner a voting member. The cluster refuses until the learner's log has caught up."""
+        """Promote a learner to a voter. The request is rejected until the learner has caught up."""
         return await self._member_list("MemberPromote", timeout, write=True, ID=member_id)
 
     async def _member_list(self, method: str, timeout: float | None, **options: Any) -> MemberListResponse:
-        """Make a call that answers with the members. `options` are those of `_send`."""
+        """Make a call that returns the member list. `options` are passed to `_send`."""
         response = await self._send(f"Cluster/{method}", timeout=timeout, **options)
         return MemberListResponse(header(response.header), members(response.members))
 
@@ -77,10 +77,10 @@ class Cluster(Calls):
         priorities: Mapping[int, int] | None = None,
         timeout: float | None = None,
     ) -> MemberListResponse:
-        """Make several membership changes atomically. Only Oarlock supports this; etcd answers UNIMPLEMENTED.
+        """Make several membership changes atomically. Oarlock only: etcd returns UNIMPLEMENTED.
 
-        A leader hands over to a voting member that has caught up and has a higher priority. All priorities
-        are initially 0.
+        The leader transfers leadership to any up-to-date voter with a higher priority. All priorities are
+        initially 0.
         """
         body = {
             "promote": [f"{node:x}" for node in promote],
@@ -88,20 +88,21 @@ class Cluster(Calls):
             "remove": [f"{node:x}" for node in remove],
             "priorities": {f"{node:x}": priority for node, priority in (priorities or {}).items()},
         }
-        answer = await self._ask("/oarlock.Cluster/Change", msgspec.json.encode(body), True, timeout)
-        response = decoded("Change", answer, rpc_pb2.MemberListResponse)
+        reply = await self._unary("/oarlock.Cluster/Change", msgspec.json.encode(body), True, timeout)
+        response = decoded("Change", reply, rpc_pb2.MemberListResponse)
         return MemberListResponse(header(response.header), members(response.members))
 
     async def move_leader(self, target: int, *, timeout: float | None = None) -> MoveLeaderResponse:
-        """Transfer the leadership to another voting member.
+        """Transfer leadership to another voting member.
 
         Only the leader accepts this call, so the client tries each endpoint.
 
         Args:
-            target: The member's ID; 0: the leader chooses the best successor (Oarlock only).
+            target: The member's ID, or 0 to let the leader choose the best candidate (Oarlock only).
 
         Raises:
-            RpcError: "etcdserver: not leader" if the leader is not among the endpoints; or a refusal.
+            RpcError: "etcdserver: not leader" if the leader is not among the endpoints, or the leader's error
+                if it rejects the transfer.
         """
         self._check_open()
         loop = asyncio.get_running_loop()
@@ -109,9 +110,9 @@ class Cluster(Calls):
         problem = RpcError(StatusCode.FAILED_PRECONDITION, NOT_LEADER)
         for endpoint in self._endpoints:
             try:
-                return MoveLeaderResponse(await self._hand_over(endpoint, target, deadline))
+                return MoveLeaderResponse(await self._transfer_leadership(endpoint, target, deadline))
             except RpcError as error:
-                if error.message != NOT_LEADER and judge(error, write=False) is RetryDecision.FINAL:
+                if error.message != NOT_LEADER and classify(error, write=False) is RetryDecision.FINAL:
                     raise
                 if error.message != NOT_LEADER:
                     problem = error
@@ -119,8 +120,8 @@ class Cluster(Calls):
                 break
         raise problem
 
-    async def _hand_over(self, endpoint: Endpoint, target: int, deadline: float) -> int:
-        """Make this endpoint's member hand over, and return its ID. Raises `RpcError` if it does not lead."""
+    async def _transfer_leadership(self, endpoint: Endpoint, target: int, deadline: float) -> int:
+        """Request a transfer from this endpoint, which must be the leader, and return its member ID."""
         loop = asyncio.get_running_loop()
         channel = await endpoint.channel(deadline - loop.time())
         if self._login.needed:
@@ -131,8 +132,8 @@ class Cluster(Calls):
             left = deadline - loop.time()
             return await channel.unary(path, data, timeout=left, metadata=self._login.token)
 
-        answer = await ask("Status", rpc_pb2.StatusRequest())
-        status = decoded("Status", answer, rpc_pb2.StatusResponse)
+        reply = await ask("Status", rpc_pb2.StatusRequest())
+        status = decoded("Status", reply, rpc_pb2.StatusResponse)
         if status.leader != status.header.member_id:
             raise RpcError(StatusCode.FAILED_PRECONDITION, NOT_LEADER)
         await ask("MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=target))

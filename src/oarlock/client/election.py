@@ -1,4 +1,4 @@
-"""Elections: one of several clients becomes the leader, and the others can follow who it is.
+"""Elections: one of several clients becomes the leader, and the others can observe the result.
 
 ::
 
@@ -10,7 +10,7 @@
         print("now led by", leader.value)
 
 An election is a lock (see `oarlock.client.lock`) whose holder publishes a value. Programs that use etcd's Go
-package `concurrency` or `etcdctl elect` can take part in the same elections.
+package `concurrency` or `etcdctl elect` can participate in the same elections.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from oarlock.client.errors import Compacted, LeaseLost
 from oarlock.client.keys import Key, to_bytes
 from oarlock.client.lock import Lock, WaitQueues
 from oarlock.client.results import KeyValue
-from oarlock.client.retry import RetryDecision, judge
+from oarlock.client.retry import RetryDecision, classify
 from oarlock.errors import OutcomeUnknown, RequestTimeout
 from oarlock.rpc.grpc import RpcError
 
@@ -34,20 +34,19 @@ R = TypeVar("R")
 
 _log = logging.getLogger("oarlock.client")
 
-_FULL = "etcdserver: mvcc: database space exceeded"
-"""The server's message while its store is full."""
+_NO_SPACE = "etcdserver: mvcc: database space exceeded"
+"""The server's error while its storage quota is exhausted."""
 PAUSE_SECONDS = 0.5
-"""Pause before `Election.run` campaigns again, so that a call that fails at once is not sent too often."""
+"""Delay before `Election.run` campaigns again, to avoid a busy loop when calls fail immediately."""
 
 
 class Leadership:
     """The leadership that a client holds after winning an election.
 
     Attributes:
-        key: The key with which the client takes part in the election. The client leads as long as this key
-            exists.
-        token: A fencing token, higher than that of every earlier leader. It lets other services refuse
-            requests of an earlier leader: see `oarlock.client.lock`.
+        key: The client's key in the election. The client is the leader as long as this key exists.
+        token: A fencing token, higher than that of every earlier leader. Other services can use it to reject
+            requests from a stale leader: see `oarlock.client.lock`.
     """
 
     def __init__(self, client: WaitQueues, place: Lock, lease_id: int) -> None:
@@ -57,13 +56,13 @@ class Leadership:
         self.token = place.token
 
     async def proclaim(self, value: Key) -> None:
-        """Publish another value. Raises `LeaseLost` if this client is no longer the leader."""
+        """Publish a new value. Raises `LeaseLost` if this client is no longer the leader."""
         done = await self._client.txn(
             when=[txn.create_revision(self.key) == self.token],
             then=[txn.put(self.key, value, lease=self._lease)],
         )
         if not done.succeeded:
-            raise LeaseLost("another client leads now")
+            raise LeaseLost("another client is now the leader")
 
 
 class Outages:
@@ -74,16 +73,16 @@ class Outages:
         self._logged = ""
 
     def over(self) -> None:
-        """Take note that the client was elected."""
+        """Record that the client was elected."""
         self._logged = ""
 
     def explain(self, error: Exception) -> bool:
-        """Return whether `error` is only a sign of an outage. Then log why the client campaigns again."""
+        """Return whether `error` indicates a transient outage, and if so log it."""
         if not _is_outage(error):
             return False
         if str(error) != self._logged:
             self._logged = str(error)
-            _log.warning("election %r: this client campaigns again: %s", self._election, error)
+            _log.warning("election %r: campaigning again: %s", self._election, error)
         return True
 
 
@@ -92,13 +91,13 @@ def _is_outage(error: Exception) -> bool:
         case ExceptionGroup():  # from an `asyncio.TaskGroup` in the job
             return all(map(_is_outage, error.exceptions))
         case RpcError():
-            return judge(error, write=False) is RetryDecision.RETRY or error.message == _FULL
+            return classify(error, write=False) is RetryDecision.RETRY or error.message == _NO_SPACE
         case _:
             return isinstance(error, LeaseLost | RequestTimeout | OutcomeUnknown)
 
 
 class Election:
-    """An election between clients, identified by its name. `Client.election` makes it."""
+    """An election between clients, identified by its name. Created by `Client.election`."""
 
     def __init__(self, client: WaitQueues, name: Key) -> None:
         self._client = client
@@ -115,19 +114,19 @@ class Election:
             ttl: Seconds after which another client is elected if this process dies.
         """
         async with self._client.lease(ttl) as lease:
-            place = await self._client._wait_in_queue(self._name, value, lease)
-            yield Leadership(self._client, place, lease.id)
+            lock = await self._client._wait_in_queue(self._name, value, lease)
+            yield Leadership(self._client, lock, lease.id)
 
     async def run(self, job: Callable[[Leadership], Awaitable[R]], *, value: Key = b"", ttl: int = 60) -> R:
-        """Run a job at one of all clients at a time, and return its result.
+        """Run a job on one client at a time, and return its result.
 
         Whenever this client is elected, it calls the job. When the leadership is lost or may be lost, the job
-        is cancelled, and the client campaigns again, however long an outage lasts. So the job must be ready
-        to be cancelled at any `await`, and to begin again here or at another client.
+        is cancelled, and the client campaigns again, however long an outage lasts. The job must therefore
+        tolerate cancellation at any `await`, and being restarted here or on another client.
 
-        If the job raises `RequestTimeout`, `OutcomeUnknown` or `LeaseLost`, the client campaigns again, too,
-        because these are signs of an outage. Any other exception ends the leadership and is raised here. A
-        result is returned, unless the leadership was lost before.
+        If the job raises `RequestTimeout`, `OutcomeUnknown` or `LeaseLost`, the client also campaigns again,
+        because these indicate an outage. Any other exception ends the leadership and propagates. The job's
+        result is returned only if leadership was held throughout.
 
         Args:
             job: A coroutine function. Its argument is the leadership, with the fencing token.
@@ -135,7 +134,7 @@ class Election:
             ttl: Seconds after which another client is elected if this process dies.
 
         Raises:
-            RpcError: The server refuses to let this client campaign, for example for lack of a permission.
+            RpcError: The server rejects the campaign, for example because permission is denied.
 
         Example::
 
@@ -145,20 +144,20 @@ class Election:
         while True:
             try:
                 async with self._client.lease(ttl) as lease:
-                    place = await self._client._wait_in_queue(self._name, value, lease)
+                    lock = await self._client._wait_in_queue(self._name, value, lease)
                     outages.over()
-                    result = await job(Leadership(self._client, place, lease.id))
+                    result = await job(Leadership(self._client, lock, lease.id))
                     if lease._lost is None:
                         return result
-                    raise lease._lost  # the job returned in spite of its cancellation
+                    raise lease._lost  # the job returned despite being cancelled
             except Exception as error:
                 if not outages.explain(error):
                     raise
             await asyncio.sleep(PAUSE_SECONDS)
 
     async def leader(self) -> KeyValue | None:
-        """The leader's key and value, or None if there is no leader."""
-        return (await self._look())[0]
+        """Return the leader's key and value, or None if there is no leader."""
+        return (await self._read_leader())[0]
 
     async def observe(self) -> AsyncIterator[KeyValue]:
         """Yield the key and value of the current leader and each new one, and again when the value changes.
@@ -167,7 +166,7 @@ class Election:
         """
         while True:
             try:
-                leader, revision = await self._look()
+                leader, revision = await self._read_leader()
                 if leader is None:
                     async with self._client.watch(
                         self._name + b"/", prefix=True, revision=revision + 1, deletes=False
@@ -183,8 +182,8 @@ class Election:
             except (RequestTimeout, Compacted):
                 pass  # read the leader again
 
-    async def _look(self) -> tuple[KeyValue | None, int]:
-        """The leader's key and value, and the revision at which they were read."""
+    async def _read_leader(self) -> tuple[KeyValue | None, int]:
+        """Return the leader's key and value, and the revision at which they were read."""
         found = await self._client.get(self._name + b"/", prefix=True, sort_by="create", limit=1)
         return (found.kvs[0] if found.kvs else None), found.header.revision
 
@@ -192,11 +191,11 @@ class Election:
 class Elections(WaitQueues):
     """The part of `Client` for elections between clients.
 
-    The elected leader is a client. It has nothing to do with the Raft leader, which is a member.
+    The elected leader is a client, and is unrelated to the Raft leader.
     """
 
     def election(self, name: Key) -> Election:
-        """The election with this name. This sends no request.
+        """Return the election with this name, without sending a request.
 
         Example::
 

@@ -1,4 +1,4 @@
-"""Parses endpoints, and opens one connection to each when it is needed."""
+"""Parses endpoints, and connects to each on demand."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from oarlock.tls import Certificates, client_context
 
 DEFAULT_PORT = 2379
 PROTOCOLS = ("h2",)
-"""The protocols to offer by ALPN: etcd speaks HTTP/2 only if the client asks for it."""
+"""The protocols offered through ALPN: etcd speaks HTTP/2 only if the client requests it."""
 LIMITS = Limits(keepalive_interval=10.0, keepalive_timeout=5.0)
-"""While a watch is open, a connection to a frozen or unreachable member is closed after 15 s of silence. etcd
+"""While a watch is open, a connection to a hung or unreachable member is closed after 15 s of silence. etcd
 closes the connection of a client that pings more often than every 5 s (its `--grpc-keepalive-min-time`)."""
 
 
@@ -25,11 +25,11 @@ class Address:
 
     Args:
         text: The address in one of these forms. The port can be omitted if it is 2379.
-        secure: Whether to use TLS if the address does not say so. `https://` and `unixs://` always do, and
+        secure: Whether to use TLS if the address has no scheme. `https://` and `unixs://` always do, and
             `http://` and `unix://` never.
 
     Raises:
-        UsageError: The text has another form.
+        UsageError: The text is in none of these forms.
     """
 
     __slots__ = ("host", "port", "secure", "text")
@@ -43,7 +43,7 @@ class Address:
         try:
             parts = urlsplit(text if "://" in text else f"//{text}")
             host, port = parts.hostname or "", parts.port
-            host.encode("idna")  # fails for names that could not be looked up
+            host.encode("idna")  # fails for names that are invalid in DNS
         except ValueError as error:
             raise UsageError(f"{expected} ({error})") from None
         extra = parts.path not in ("", "/") or parts.query or parts.fragment or parts.username is not None
@@ -62,14 +62,14 @@ class Address:
         return f"{'https' if self.secure else 'http'}://{host}:{self.port}"
 
     def channel(self, ssl: tls.SSLContext | None, limits: Limits | None = None) -> Channel:
-        """A new channel, not connected yet. `ssl`: the TLS context; by default it trusts the system's CAs."""
+        """Return an unconnected channel. Without `ssl`, TLS trusts the system's CAs."""
         if self.secure and ssl is None:
             ssl = client_context(Certificates(), PROTOCOLS)
         return Channel(self.host, self.port, ssl=ssl if self.secure else None, limits=limits)
 
 
 class Endpoint:
-    """One server that a client can use, and the connection to it while there is one."""
+    """A server address and the client's connection to it, if any."""
 
     def __init__(self, address: Address, ssl: tls.SSLContext | None, dial_timeout: float) -> None:
         self.address = address
@@ -77,11 +77,11 @@ class Endpoint:
         self._dial_timeout = dial_timeout
         self._channel = address.channel(ssl, LIMITS)
         self._attempt: asyncio.Task[str] | None = None
-        """The attempt to connect, which all waiting calls share, whatever their time limits."""
+        """The connection attempt, shared by all waiting calls regardless of their timeouts."""
         self._closed = False
 
     def unconnected(self) -> Endpoint:
-        """A new endpoint for the same server, without a connection."""
+        """Return a new endpoint for the same server, without a connection."""
         return Endpoint(self.address, self._ssl, self._dial_timeout)
 
     async def channel(self, timeout: float) -> Channel:
@@ -95,7 +95,7 @@ class Endpoint:
             attempt = self._attempt
             await asyncio.wait([attempt], timeout=timeout)
             if not attempt.done():
-                raise self._unreachable(f"cannot connect to {self.address.text}: no answer in time")
+                raise self._unreachable(f"cannot connect to {self.address.text}: timed out")
             if not attempt.cancelled() and (problem := attempt.result()):
                 raise self._unreachable(problem)
         if self._closed:
@@ -110,7 +110,7 @@ class Endpoint:
         await self._channel.close()
 
     async def _connect(self) -> str:
-        """Connect, and return the reason for a failure, or ""."""
+        """Connect, and return the error message, or "" on success."""
         try:
             await self._channel.connect(self._dial_timeout)
         except RpcError as error:
@@ -123,9 +123,9 @@ class Endpoint:
 
 
 def parse(endpoints: str | Sequence[str], secure: bool = False) -> list[Address]:
-    """Parse a list of endpoints, or a string of them separated by commas. Raises `UsageError`."""
+    """Parse a list of endpoints, or a comma-separated string. Raises `UsageError`."""
     texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
     found = [Address(text, secure) for text in texts if text.strip()]
     if not found:
-        raise UsageError("no endpoints are given")
+        raise UsageError("no endpoints were given")
     return found

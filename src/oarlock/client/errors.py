@@ -1,4 +1,4 @@
-"""Errors of watches and leases, in addition to those that every call may raise."""
+"""Exceptions specific to watches and leases."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from oarlock.errors import OarlockError
 
 
 class Compacted(OarlockError):
-    """A watch cannot begin or continue, because the revisions that it needs have been compacted.
+    """A watch cannot start or resume because the revisions it needs have been compacted.
 
-    To recover, call `Client.get` again, and begin a new watch at the result's `header.revision + 1`.
+    To recover, call `Client.get` again, and start a new watch at the result's `header.revision + 1`.
 
     Attributes:
-        revision: The oldest revision with which a watch can still begin.
+        revision: The oldest revision at which a watch can still start.
     """
 
     def __init__(self, revision: int) -> None:
@@ -20,13 +20,13 @@ class Compacted(OarlockError):
 
 
 class ClusterRestored(Compacted):
-    """A watch cannot continue, because the cluster no longer has the history that the watch has followed.
+    """A watch cannot resume because the cluster no longer has the history that the watch was following.
 
-    The cluster was restored from a backup, or replaced by another one. Recover as from `Compacted`, and
-    discard what was read before: keys may have older values again.
+    The cluster was restored from a backup, or replaced by another one. Recover as for `Compacted`, and
+    discard any cached state: keys may have reverted to older values.
 
     Attributes:
-        revision: The next revision of the cluster as it is now.
+        revision: The next revision of the restored cluster.
     """
 
     def __init__(self, revision: int, why: str) -> None:
@@ -38,8 +38,8 @@ class LeaseLost(OarlockError):
     """A lease has expired or was revoked, or the client could not renew it in time.
 
     When a lease ends, the server deletes the keys attached to it. A lock or leadership that depends on the
-    lease is lost, too. It is also lost if a client deletes its key.
+    lease is lost, too. Deleting the key of a lock or leadership has the same effect.
 
-    If no server answers a renewal, the client cannot know whether the lease has ended. It has to assume so,
-    because another client might already hold the lock.
+    If no server responds to a renewal, the client must assume that the lease has expired, because another
+    client might already hold the lock.
     """

@@ -11,9 +11,9 @@ from oarlock.client.results import (
     GetResponse,
     PutResponse,
     deleted,
-    got,
     header,
     put_done,
+    range_done,
 )
 from oarlock.rpc.etcd_pb import rpc_pb2
 
@@ -36,9 +36,9 @@ class GetOptions(RangeOptions, total=False):
     """Options of `Client.get`."""
 
     limit: int
-    """Maximum number of keys; the result's `more` tells whether there are others."""
+    """Maximum number of keys; the result's `more` indicates whether the range has more."""
     revision: int
-    """The revision to read; 0: the latest."""
+    """The revision to read, or 0 for the latest."""
     serializable: bool
     """Read the endpoint's local data, which may be stale. By default reads are linearizable."""
     keys_only: bool
@@ -46,7 +46,7 @@ class GetOptions(RangeOptions, total=False):
     sort_by: SortBy
     descending: bool
     min_mod_revision: int
-    """This limit and the next three apply if they are not 0."""
+    """Filters by revision, like the next three options. 0 disables a filter."""
     max_mod_revision: int
     min_create_revision: int
     max_create_revision: int
@@ -56,7 +56,7 @@ class PutOptions(TypedDict, total=False):
     """Options of `Client.put`."""
 
     lease: int
-    """ID of a lease to attach: the key is deleted when it ends."""
+    """ID of a lease to attach: the key is deleted when the lease expires or is revoked."""
     prev_kv: bool
     """Return the previous key and value."""
     ignore_value: bool
@@ -97,7 +97,7 @@ class Keys(Calls):
             newest = await client.get("jobs/", prefix=True, sort_by="create", descending=True, limit=10)
         """
         request = range_request(key, options)
-        return got(await self.call("KV/Range", request, rpc_pb2.RangeResponse, timeout=timeout))
+        return range_done(await self.call("KV/Range", request, rpc_pb2.RangeResponse, timeout=timeout))
 
     async def delete(
         self, key: Key, *, timeout: float | None = None, **options: Unpack[DeleteOptions]
@@ -115,7 +115,7 @@ class Keys(Calls):
     async def compact(
         self, revision: int, *, physical: bool = False, timeout: float | None = None
     ) -> CompactResponse:
-        """Discard the history before `revision`. `physical`: return only when it is removed from the store.
+        """Compact the history before `revision`. With `physical`, wait until it is removed from the store.
 
         Example::
 
@@ -153,7 +153,7 @@ def to_bytes(text: Key) -> bytes:
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The end of the range of all keys that begin with `prefix`: the first key after them."""
+    """Return the `range_end` that selects all keys with this prefix."""
     stripped = prefix.rstrip(b"\xff")
     if not stripped:
         return b"\0"

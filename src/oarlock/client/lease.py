@@ -24,18 +24,18 @@ from oarlock.errors import OarlockError
 from oarlock.host import OwnLoop
 
 RENEWALS_PER_TTL = 3
-"""With three, two renewals in a row may fail. Go's client uses the same number."""
+"""Tolerates two consecutive failed renewals. Go's client uses the same number."""
 
 
 class Lease:
     """A lease that a client renews while an `async with` block runs.
 
-    Use `Client.lease` for a new lease, and `Client.lease_keep_alive` for one that exists already.
+    Use `Client.lease` for a new lease, and `Client.lease_keep_alive` for an existing one.
 
     Attributes:
         id: The lease's ID. `Client.put(…, lease=id)` attaches a key to the lease.
-        ttl: The lease expires if it is not renewed for this number of seconds.
-        expires: The time at which the lease expires unless it is renewed, on the clock of the event loop
+        ttl: Seconds after which the lease expires unless it is renewed.
+        expires: The time at which the lease expires unless it is renewed, on the event loop's clock
             (`loop.time()`).
     """
 
@@ -48,7 +48,7 @@ class Lease:
         self.ttl = ttl
 
     async def __aenter__(self) -> Lease:
-        """Grant or renew the lease. Raises `LeaseLost` if the lease to renew does not exist any more."""
+        """Grant or renew the lease. Raises `LeaseLost` if the lease to renew no longer exists."""
         self._own_loop = OwnLoop("this lease", "client.lease_revoke(lease.id)", "create another one")
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -57,11 +57,11 @@ class Lease:
             self.id, self.ttl = granted.id, granted.ttl
             await self._calls._revoke_abandoned()
             if loop.time() - began > self.ttl / RENEWALS_PER_TTL:
-                began = loop.time()  # the server's time began much later, because there was an outage
+                began = loop.time()  # the grant was slow, so the server's TTL may have started much later
                 self.ttl = await self._calls.lease_renew(self.id)
         else:
             self.ttl = await self._calls.lease_renew(self.id)
-        # Counted from before the request: the server's time began later.
+        # Conservative: the server's TTL started after the request was sent.
         self.expires = began + self.ttl
         self._body = asyncio.current_task()
         self._cancels_before = self._body.cancelling() if self._body else 0
@@ -77,13 +77,10 @@ class Lease:
         if self._lost is not None:
             if self._ours:
                 self._calls._abandoned += (self.id,)
-            # As in `asyncio.timeout`: only a cancellation by this lease becomes the error.
+            # As in `asyncio.timeout`: only this lease's own cancellation is converted to an error.
             still = self._body.uncancel() if self._body else 0
-            if (
-                still <= self._cancels_before
-                and kind is not None
-                and issubclass(kind, asyncio.CancelledError)
-            ):
+            cancelled = kind is not None and issubclass(kind, asyncio.CancelledError)
+            if cancelled and still <= self._cancels_before:
                 raise self._lost from self._lost.__cause__
         elif self._ours:
             try:
@@ -92,7 +89,7 @@ class Lease:
                 self._calls._abandoned += (self.id,)
 
     def _guard(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        """Run a coroutine until the block ends. It may call `_lose`."""
+        """Run a background task, which may call `_lose`, until the block exits."""
         self._guards.append(asyncio.create_task(coroutine))
 
     def _lose(self, error: LeaseLost) -> None:
@@ -133,7 +130,7 @@ class Leases(Calls):
     """Leases that were lost or could not be revoked. After an outage, the server may still have them."""
 
     def lease(self, ttl: int) -> Lease:
-        """A new lease for the duration of an `async with` block. See the module `oarlock.client.lease`.
+        """Hold a new lease for the duration of an `async with` block. See `oarlock.client.lease`.
 
         Args:
             ttl: Seconds after which its keys are deleted if this process dies.
@@ -163,7 +160,7 @@ class Leases(Calls):
 
             lease = await client.lease_grant(60)
         """
-        # Without an ID the call may be repeated: an unused lease expires after its TTL.
+        # Without an ID the call is safe to retry: an unused lease expires after its TTL.
         response = await self._send(
             "Lease/LeaseGrant", write=bool(lease_id), timeout=timeout, TTL=ttl, ID=lease_id
         )
@@ -177,12 +174,12 @@ class Leases(Calls):
         """Renew a lease once.
 
         Returns:
-            The remaining seconds.
+            The new TTL in seconds.
 
         Raises:
-            LeaseLost: The lease does not exist or has ended.
+            LeaseLost: The lease does not exist or has expired.
         """
-        # A stream with one request and one response looks like a unary call on the wire, which can fail over.
+        # With one request and one response, the stream is a unary call on the wire, and can fail over.
         response = await self._send("Lease/LeaseKeepAlive", timeout=timeout, ID=lease_id)
         if response.TTL <= 0:
             raise LeaseLost(f"lease {lease_id:x} expired or revoked")
@@ -191,18 +188,18 @@ class Leases(Calls):
     async def lease_time_to_live(
         self, lease_id: int, *, keys: bool = False, timeout: float | None = None
     ) -> LeaseTimeToLiveResponse:
-        """The remaining time of a lease, and with `keys` the keys attached to it."""
+        """Return a lease's remaining TTL and, with `keys`, the keys attached to it."""
         response = await self._send("Lease/LeaseTimeToLive", timeout=timeout, ID=lease_id, keys=keys)
         return LeaseTimeToLiveResponse(
             header(response.header), response.ID, response.TTL, response.grantedTTL, list(response.keys)
         )
 
     async def leases(self, *, timeout: float | None = None) -> list[int]:
-        """The IDs of all leases."""
+        """Return the IDs of all leases."""
         return [lease.ID for lease in (await self._send("Lease/LeaseLeases", timeout=timeout)).leases]
 
     async def _revoke_abandoned(self) -> None:
-        """Revoke unused leases after an outage, so that nobody waits until their keys are deleted."""
+        """Revoke leases abandoned during an outage, so that nobody has to wait for them to expire."""
         abandoned, self._abandoned = self._abandoned, ()
         for lease_id in abandoned:
             try:

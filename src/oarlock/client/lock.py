@@ -1,20 +1,20 @@
-"""Locks between the clients of a cluster.
+"""Distributed locks.
 
 ::
 
     async with client.lock("nightly-jobs", ttl=10) as lock:
         await run_the_job(fencing_token=lock.token)
 
-Each client that wants the lock puts a key below the lock's name, with its own lease. The client with the
-oldest key holds the lock. Each of the others waits until the key before its own is deleted. etcd's Go package
-`concurrency` uses the same keys, so Go clients and `etcdctl lock` share the same locks. As there,
-the lock `jobs` also waits for the lock `jobs/nightly`, whose keys are below its name.
+Each contender puts a key under the lock's name, attached to its own lease. The client with the oldest key
+holds the lock, and every other client waits for its predecessor's key to be deleted. etcd's Go package
+`concurrency` uses the same keys, so Go clients and `etcdctl lock` share these locks. As in etcd, the lock
+`jobs` also waits for the lock `jobs/nightly`, whose keys share its prefix.
 
-A holder watches its own key. If the key is deleted, the lock is lost, as if the lease had ended.
+A holder watches its own key. If the key is deleted, the lock is lost, as if the lease had expired.
 
-A holder may be suspended until its lease has expired, and then continue although it has lost the lock.
-Therefore pass the fencing token to the resource that the lock protects. Each new holder has a higher token,
-so the resource can refuse a token that is lower than the highest it has seen.
+A holder may be paused until its lease expires, and then carry on without the lock. To guard against this,
+pass the fencing token to the resource that the lock protects. Each new holder has a higher token, so the
+resource can reject any token lower than the highest it has seen.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Lock(msgspec.Struct, frozen=True):
     """A lock that a client holds, with its key and fencing token."""
 
     key: bytes
-    """The client's key: it holds the lock as long as the key exists. A transaction that compares the key's
+    """The holder's key. The lock is held as long as this key exists. A transaction that compares the key's
     `create_revision` with the token succeeds only while the lock is held."""
     token: int
     """A fencing token, higher than that of every earlier holder."""
@@ -51,10 +51,10 @@ def _deleted(lock: Lock) -> str:
 
 
 class WaitQueues(Keys, Transactions, Watches, Leases):
-    """The part of `Client` that waits in a queue of clients, for a lock or an election."""
+    """The part of `Client` that implements the wait queue behind locks and elections."""
 
     async def _wait_in_queue(self, name: Key, value: Key, lease: Lease) -> Lock:
-        """Join the queue with a key on this lease, and return when that key is the first.
+        """Join the queue with a key attached to `lease`, and return once that key is at the head.
 
         From then on, the lease counts as lost if the key is deleted.
 
@@ -63,13 +63,13 @@ class WaitQueues(Keys, Transactions, Watches, Leases):
         """
         queue = to_bytes(name) + b"/"
         key = queue + b"%x" % lease.id
-        place = rpc_pb2.TxnRequest(
+        enqueue = rpc_pb2.TxnRequest(
             compare=[txn.create_revision(key) == 0],
             success=[txn.put(key, value, lease=lease.id)],
             failure=[txn.get(key)],
         )
-        # Only this client uses the key, so the transaction is idempotent and may be repeated.
-        done = txn_done(await self.call("KV/Txn", place, rpc_pb2.TxnResponse))
+        # Only this client uses the key, so the transaction is idempotent and safe to retry.
+        done = txn_done(await self.call("KV/Txn", enqueue, rpc_pb2.TxnResponse))
         first_try = done.responses[0] if not done.succeeded else None
         token = first_try.kvs[0].create_revision if first_try is not None else done.header.revision
         while True:
@@ -77,7 +77,7 @@ class WaitQueues(Keys, Transactions, Watches, Leases):
                 if not await self._wait_for_predecessor(queue, token):
                     break
             except (RequestTimeout, Compacted):
-                pass  # keep waiting: the lease limits the time
+                pass  # keep waiting: the lease detects a long outage
         lock = Lock(key, token)
         lease._guard(self._watch_key(lock, lease, await self._confirm(lock)))
         return lock
@@ -90,9 +90,9 @@ class WaitQueues(Keys, Transactions, Watches, Leases):
         return found.header.revision
 
     async def _watch_key(self, lock: Lock, lease: Lease, revision: int) -> None:
-        """Give up a lease when the key of its lock, which existed at `revision`, is deleted.
+        """Mark the lease as lost when the lock's key, which existed at `revision`, is deleted.
 
-        The key is also read as often as the lease is renewed, because a watch on a frozen member is silent.
+        The key is also polled at the renewal interval, because a watch on a hung member reports nothing.
         """
         while True:
             with suppress(TimeoutError):
@@ -103,17 +103,17 @@ class WaitQueues(Keys, Transactions, Watches, Leases):
                         lease._lose(LeaseLost(_deleted(lock)))
                         return
                     except OarlockError:
-                        await asyncio.Event().wait()  # until it is time to read the key
+                        await asyncio.Event().wait()  # until the next poll
             try:
                 revision = await self._confirm(lock)
             except LeaseLost as error:
                 lease._lose(error)
                 return
             except OarlockError:
-                pass  # an outage, which the lease limits
+                pass  # an outage: the lease expires if it lasts too long
 
     async def _wait_for_predecessor(self, queue: bytes, token: int) -> bool:
-        """Wait until the key before this one is deleted. Returns False if there is none."""
+        """Wait until the preceding key in the queue is deleted. Return False if there is none."""
         before = await self.get(
             queue, prefix=True, max_create_revision=token - 1, sort_by="create", descending=True, limit=1
         )

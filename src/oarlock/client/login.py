@@ -1,4 +1,4 @@
-"""Logs in to the server: gets a token when it is first needed, and a new one when the server refuses it."""
+"""Authentication: fetches a token on first use, and a new one when the server rejects it."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from oarlock.rpc.grpc import Channel, RpcError
 AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 NOT_ENABLED = "etcdserver: authentication is not enabled"
 STREAM_TOKEN_SECONDS = 5.0
-"""Age at which a token is renewed before a stream begins. etcd's tokens expire after 300 s, and a watch that
-is opened with an expired one gets the same "permission denied" as one that may not read the key."""
+"""Age at which a token is renewed before a stream is opened. etcd's tokens expire after 300 s, and a watch
+opened with an expired token fails with "permission denied", indistinguishable from a missing permission."""
 
 Token = tuple[tuple[str, str | bytes], ...]
 """A token in the form of call metadata; empty if there is none."""
@@ -22,7 +22,7 @@ class Login:
 
     Attributes:
         token: The token to send with every call, as gRPC metadata; empty if there is none.
-        needed: Whether the client has to log in before the next call.
+        needed: Whether the client must log in before the next call.
     """
 
     def __init__(self, user: str, password: str, token: str = "") -> None:
@@ -36,7 +36,7 @@ class Login:
     async def renew(self, channel: Channel, timeout: float) -> None:
         """Log in, unless another call has just done so: checking a password is expensive for the server.
 
-        Raises: RpcError if the server refuses the login.
+        Raises: RpcError if the server rejects the login.
         """
         async with self._lock:
             if not self.needed:
@@ -53,15 +53,15 @@ class Login:
             self.needed = False
 
     def forget_loop(self) -> None:
-        """Replace the lock after the event loop has ended, because a login there may not have released it."""
+        """Replace the lock after its event loop has stopped, since a login may still be holding it."""
         self._lock = asyncio.Lock()
 
-    def refused(self, token: Token) -> None:
-        """Note that the server does not accept this token."""
+    def invalidate(self, token: Token) -> None:
+        """Record that the server rejected this token."""
         if token is self.token:
             self.needed = self.has_user
 
     def refresh_for_stream(self) -> None:
-        """Renew an older token before a stream begins."""
+        """Schedule a new login if the token is too old to open a stream with."""
         if self.has_user and asyncio.get_running_loop().time() - self._since > STREAM_TOKEN_SECONDS:
             self.needed = True

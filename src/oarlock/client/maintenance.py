@@ -1,6 +1,7 @@
 """Maintenance of members: status, alarms, hashes, defragmentation and snapshots.
 
-Most calls are about the member that answers. To choose the member, create a client with one endpoint.
+Most calls apply to whichever member serves them. To target a specific member, create a client with one
+endpoint.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ class Maintenance(Calls):
     """The part of `Client` for status, alarms, hashes, defragmentation and snapshots."""
 
     async def status(self, *, timeout: float | None = None) -> StatusResponse:
-        """The status of the current endpoint's member, as that member sees it."""
+        """Return the status reported by the current endpoint."""
         response = await self._send("Maintenance/Status", timeout=timeout)
         return StatusResponse(
             header=header(response.header),
@@ -38,7 +39,7 @@ class Maintenance(Calls):
         )
 
     async def alarms(self, *, timeout: float | None = None) -> AlarmResponse:
-        """The active alarms of all members."""
+        """Return the active alarms of all members."""
         return await self._alarm(timeout)
 
     async def alarm_disarm(self, member_id: int, kind: str, *, timeout: float | None = None) -> AlarmResponse:
@@ -58,11 +59,11 @@ class Maintenance(Calls):
         return AlarmResponse(header(response.header), alarms)
 
     async def defragment(self, *, timeout: float | None = None) -> None:
-        """Release the member's unused disk space. An etcd member does not serve requests meanwhile."""
+        """Release the member's unused disk space. An etcd member serves no requests in the meantime."""
         await self._send("Maintenance/Defragment", write=True, timeout=timeout)
 
     async def hash_kv(self, revision: int = 0, *, timeout: float | None = None) -> HashResponse:
-        """The hash of the member's data up to `revision` (0: all of it), for comparing members."""
+        """Return the hash of the member's data up to `revision` (0 for the latest), to compare members."""
         response = await self._send("Maintenance/HashKV", timeout=timeout, revision=revision)
         return HashResponse(
             header(response.header), response.hash, response.compact_revision, response.hash_revision
@@ -77,7 +78,7 @@ class Maintenance(Calls):
             The size of the snapshot in bytes.
 
         Raises:
-            RpcError: The member did not send the whole snapshot, or it was damaged on the way.
+            RpcError: The snapshot was truncated or corrupted in transit.
 
         Example::
 
@@ -86,11 +87,11 @@ class Maintenance(Calls):
         stream, first = await self._open_stream(
             "Maintenance/Snapshot", rpc_pb2.SnapshotRequest(), rpc_pb2.SnapshotResponse, only=True
         )
-        part, target = _places(path)
+        part, target = _paths(path)
         digest, end, size = hashlib.sha256(), b"", len(first.blob)
 
         def write(file: BinaryIO, held: bytes, piece: bytes) -> bytes:
-            """Write a piece, and digest all but the last bytes, which may be the digest at the end."""
+            """Write a chunk, and hash all but the trailing bytes, which may be the snapshot's checksum."""
             file.write(piece)
             piece = held + piece
             digest.update(piece[: -digest.digest_size])
@@ -104,7 +105,7 @@ class Maintenance(Calls):
                     end = await asyncio.to_thread(write, file, end, response.blob)
                     size += len(response.blob)
                 if end != digest.digest():
-                    raise RpcError(StatusCode.DATA_LOSS, "the snapshot was damaged on the way")
+                    raise RpcError(StatusCode.DATA_LOSS, "the snapshot was corrupted in transit")
                 if part != target:
                     await asyncio.to_thread(os.fsync, file.fileno())
             if part != target:
@@ -116,9 +117,9 @@ class Maintenance(Calls):
         return size
 
 
-def _places(path: str | os.PathLike[str]) -> tuple[Path, Path]:
-    """The path to write a snapshot to, and its final path; they are the same for a pipe or a device."""
+def _paths(path: str | os.PathLike[str]) -> tuple[Path, Path]:
+    """Return a snapshot's temporary and final paths, which are the same for a pipe or device."""
     if os.path.exists(path) and not os.path.isfile(path):
         return Path(path), Path(path)
-    target = Path(os.path.realpath(path))  # keeps a link as it is
+    target = Path(os.path.realpath(path))  # write through a symlink instead of replacing it
     return target.with_name(f"{target.name}.part"), target

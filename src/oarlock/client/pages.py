@@ -1,4 +1,4 @@
-"""Fetches a member's state over HTTP, for example `/status`. That needs no leader and no login."""
+"""Fetches a member's HTTP pages, such as `/status`, which need no leader and no login."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ BYTES_MAX = 16 << 20
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Refuses HTTP redirects. Members never send any, so a redirect comes from a wrong server."""
+    """Rejects HTTP redirects. Members never send any, so a redirect means the wrong server."""
 
     def redirect_request(self, *_: Any) -> None:
         return None
 
 
 class _SocketConnection(HTTPConnection):
-    """A connection to a server on this machine, through a Unix socket."""
+    """An HTTP connection over a Unix socket."""
 
     def __init__(self, path: str, ssl: SSLContext | None, host: str, timeout: float) -> None:
         super().__init__(host, timeout=timeout)
@@ -56,10 +56,10 @@ class _SocketHandler(urllib.request.HTTPHandler):
 
 
 def open_page(url: str, timeout: float, ssl: SSLContext | None) -> HTTPResponse:
-    """Send a GET request for a page, and return the response, whose content can then be read.
+    """Send a GET request and return the response with its body unread.
 
     Args:
-        url: The URL of an endpoint, followed by the path of a page without further slashes.
+        url: The URL of an endpoint, followed by a single path segment.
 
     Raises:
         OSError, HTTPException: There is no usable response. `urllib.error.HTTPError` is an `OSError`.
@@ -78,16 +78,16 @@ def open_page(url: str, timeout: float, ssl: SSLContext | None) -> HTTPResponse:
 
 
 def fetch_page(url: str, kind: type[Page], timeout: float, ssl: SSLContext | None) -> Page | str:
-    """Fetch a page of JSON, and return its content, or the reason why there is none. Blocks.
+    """Fetch and decode a JSON page, or return an error message. Blocking.
 
     Args:
-        timeout: Seconds for connecting, for each wait for data, and for the content as a whole.
+        timeout: Seconds allowed for connecting, for each read, and for the body as a whole.
         ssl: The TLS context for https. None trusts the system's CA certificates.
     """
     name = url.rpartition("/")[2].partition("?")[0]
     try:
-        with open_page(url, timeout, ssl) as answer:
-            return json_decoder(kind).decode(_read(answer, timeout))
+        with open_page(url, timeout, ssl) as reply:
+            return json_decoder(kind).decode(_read(reply, timeout))
     except urllib.error.HTTPError as error:
         error.close()
         if error.code == 421:
@@ -101,22 +101,22 @@ def fetch_page(url: str, kind: type[Page], timeout: float, ssl: SSLContext | Non
         return _reason(error)
 
 
-def _read(answer: HTTPResponse, timeout: float) -> bytes:
-    """Return the content of an answer. Raises `TimeoutError` if the server sends it too slowly."""
+def _read(reply: HTTPResponse, timeout: float) -> bytes:
+    """Return the response body. Raises `TimeoutError` if the server sends it too slowly."""
     deadline = time.monotonic() + timeout
     content = bytearray()
-    while len(content) < BYTES_MAX and (part := answer.read1(BYTES_MAX)):
+    while len(content) < BYTES_MAX and (part := reply.read1(BYTES_MAX)):
         content += part
         if time.monotonic() > deadline:
             raise TimeoutError
-    if answer.length:
-        raise IncompleteRead(bytes(content), answer.length)
+    if reply.length:
+        raise IncompleteRead(bytes(content), reply.length)
     return bytes(content)
 
 
 def _reason(error: object) -> str:
     if isinstance(error, TimeoutError):
-        return "no answer in time"
+        return "timed out"
     if isinstance(error, SSLError):
         return reason(error)
     return (error.strerror or str(error)) if isinstance(error, OSError) else str(error)

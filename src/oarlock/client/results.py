@@ -11,7 +11,7 @@ from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 
 
 class Header(msgspec.Struct, frozen=True, gc=False):
-    """The header of a response: the member that answered, and its revision and term when it answered."""
+    """A response header: the responding member, and its revision and term at the time."""
 
     cluster_id: int
     member_id: int
@@ -25,7 +25,7 @@ class KeyValue(msgspec.Struct, frozen=True, gc=False):
     key: bytes
     value: bytes
     create_revision: int
-    """Revision of the put that created the key, or created it again after a deletion."""
+    """Revision of the put that created the key, or recreated it after a deletion."""
     mod_revision: int
     """Revision of the latest put."""
     version: int
@@ -43,7 +43,7 @@ class GetResponse(msgspec.Struct, frozen=True):
     header: Header
     kvs: list[KeyValue]
     more: bool
-    """Whether the limit cut the result."""
+    """Whether the result was truncated by the limit."""
     count: int
     """Number of keys in the range, regardless of the limit."""
 
@@ -63,7 +63,7 @@ class TxnResponse(msgspec.Struct, frozen=True):
     succeeded: bool
     """Whether all comparisons held."""
     responses: list[Any]
-    """The result of each operation that was run, in the order of the operations: `GetResponse`,
+    """The result of each executed operation, in order: `GetResponse`,
     `PutResponse`, `DeleteResponse` or `TxnResponse`."""
 
 
@@ -71,14 +71,14 @@ class LeaseGrantResponse(msgspec.Struct, frozen=True):
     header: Header
     id: int
     ttl: int
-    """Seconds; the server may grant more than requested."""
+    """TTL in seconds. The server may grant more than requested."""
 
 
 class LeaseTimeToLiveResponse(msgspec.Struct, frozen=True):
     header: Header
     id: int
     ttl: int
-    """Remaining seconds; -1 if the lease does not exist or has ended."""
+    """Remaining TTL in seconds; -1 if the lease does not exist or has expired."""
     granted_ttl: int
     keys: list[bytes]
 
@@ -100,7 +100,7 @@ class AuthStatusResponse(msgspec.Struct, frozen=True):
     header: Header
     enabled: bool
     auth_revision: int
-    """Increases with every change of users and roles."""
+    """Increases with every change to users or roles."""
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -126,18 +126,18 @@ class MemberAddResponse(msgspec.Struct, frozen=True):
 
 class MoveLeaderResponse(msgspec.Struct, frozen=True):
     old_leader: int
-    """ID of the member that handed over."""
+    """ID of the member that transferred leadership."""
 
 
 class StatusResponse(msgspec.Struct, frozen=True):
-    """The status of a member, as that member sees it."""
+    """The status of a member, as reported by that member."""
 
     header: Header
     version: str
     db_size: int
     """Size of the store's file in bytes."""
     leader: int
-    """ID of the leader; 0 if the member knows none."""
+    """ID of the leader; 0 if the member knows of no leader."""
     raft_index: int
     raft_applied_index: int
     raft_term: int
@@ -146,7 +146,7 @@ class StatusResponse(msgspec.Struct, frozen=True):
     db_size_in_use: int = 0
     """Bytes in use; the rest of the file is free."""
     db_size_quota: int = 0
-    """Size in bytes that the store may reach; 0 if the server does not say: etcd before 3.6."""
+    """Storage quota in bytes; 0 if the server does not report it (etcd before 3.6)."""
 
 
 class AlarmResponse(msgspec.Struct, frozen=True):
@@ -160,7 +160,7 @@ class HashResponse(msgspec.Struct, frozen=True):
     hash: int
     compact_revision: int
     hash_revision: int = 0
-    """The last revision included; 0 if the server does not say: etcd before 3.6."""
+    """The last revision included; 0 if the server does not report it (etcd before 3.6)."""
 
 
 def header(message: rpc_pb2.ResponseHeader) -> Header:
@@ -197,7 +197,7 @@ def put_done(message: rpc_pb2.PutResponse) -> PutResponse:
     return PutResponse(header(message.header), previous)
 
 
-def got(message: rpc_pb2.RangeResponse) -> GetResponse:
+def range_done(message: rpc_pb2.RangeResponse) -> GetResponse:
     return GetResponse(header(message.header), pairs(message.kvs), message.more, message.count)
 
 
@@ -214,7 +214,7 @@ def txn_done(message: rpc_pb2.TxnResponse) -> TxnResponse:
 def _operation_done(message: rpc_pb2.ResponseOp) -> Any:
     match message.WhichOneof("response"):
         case "response_range":
-            return got(message.response_range)
+            return range_done(message.response_range)
         case "response_put":
             return put_done(message.response_put)
         case "response_delete_range":

@@ -1,11 +1,11 @@
-"""Decides whether a failed call may be repeated.
+"""Decides whether a failed call is safe to retry.
 
-A read may always be repeated. A write may be repeated only if it was certainly not carried out. There are two
-signs of that: the connection reports that the server did not process the write (`RpcError.not_processed`), or
-the server's error message means that nothing was done.
+A read can always be retried. A write can be retried only if it is known not to have been applied: either the
+connection reports that the server did not process it (`RpcError.not_processed`), or the server's error
+implies that it had no effect.
 
-If the outcome of a write is unknown, repeating it could undo a later change by another client. The caller
-then gets `OutcomeUnknown`, and has to decide what to do.
+Retrying a write whose outcome is unknown could overwrite another client's later change, so the caller gets
+`OutcomeUnknown` and must decide what to do.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import enum
 
 from oarlock.rpc.grpc import RpcError, StatusCode
 
-_REFUSED = frozenset(
+_RETRYABLE = frozenset(
     {
         "etcdserver: no leader",
         "etcdserver: too many requests",
@@ -22,24 +22,24 @@ _REFUSED = frozenset(
         "etcdserver: another change of the membership is in progress",
     }
 )
-"""Messages with which the server refuses a request before it does anything; a retry may succeed."""
-_NO = frozenset(
+"""Errors for requests that were rejected without effect, where a retry may succeed."""
+_FINAL = frozenset(
     {
         "etcdserver: unhealthy cluster",
         "etcdserver: re-configuration failed due to not enough started members",
         "etcdserver: request timed out, leader transfer took too long",
     }
 )
-"""Messages for requests that were not carried out and would be refused again; their codes do not say so."""
-_WHO = frozenset(
+"""Errors for requests that had no effect and would be rejected again, whatever their codes suggest."""
+_NEEDS_LOGIN = frozenset(
     {
         "etcdserver: invalid auth token",
         "etcdserver: user name is empty",
         "etcdserver: revision of auth store is old",
     }
 )
-"""Messages with which the server refuses a request because the client has to log in again."""
-_OPEN = frozenset(
+"""Errors that require the client to log in again."""
+_AMBIGUOUS = frozenset(
     {
         StatusCode.UNAVAILABLE,
         StatusCode.DEADLINE_EXCEEDED,
@@ -48,34 +48,33 @@ _OPEN = frozenset(
         StatusCode.UNKNOWN,
     }
 )
-"""Codes that do not show whether the request was carried out. UNKNOWN comes from a server whose handler
-failed half-way, and from HTTP errors of a proxy."""
-_PASSING = frozenset({StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED})
-"""Codes of temporary conditions, where another endpoint or a later attempt may succeed."""
+"""Codes that leave the outcome unknown. UNKNOWN comes from a handler that failed partway, or from a proxy's
+HTTP error."""
+_TRANSIENT = frozenset({StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED})
+"""Codes for transient conditions, where another endpoint or a later attempt may succeed."""
 
 
 class RetryDecision(enum.Enum):
-    """The client's next step after an attempt to make a call has failed."""
+    """The client's next step after a failed attempt."""
 
     RETRY = enum.auto()
     UNKNOWN = enum.auto()
-    """Do not repeat the call, because it may have been carried out."""
+    """Do not retry: the call may have been applied."""
     LOG_IN = enum.auto()
-    """Log in again, and repeat the call."""
+    """Log in again, then retry."""
     FINAL = enum.auto()
-    """Do not repeat the call: the server refuses it."""
+    """Do not retry: the server rejected the call."""
 
 
-def judge(error: RpcError, *, write: bool) -> RetryDecision:
-    """Decide what to do after an attempt that ended in `error`."""
-    if error.message in _REFUSED or (error.not_processed and error.code in _PASSING):
+def classify(error: RpcError, *, write: bool) -> RetryDecision:
+    """Decide what to do after an attempt that failed with `error`."""
+    if error.message in _RETRYABLE or (error.not_processed and error.code in _TRANSIENT):
         return RetryDecision.RETRY
-    if error.message in _WHO:
+    if error.message in _NEEDS_LOGIN:
         return RetryDecision.LOG_IN
-    if error.message in _NO:
+    if error.message in _FINAL:
         return RetryDecision.FINAL
     if write:
-        return (
-            RetryDecision.UNKNOWN if error.code in _OPEN and not error.not_processed else RetryDecision.FINAL
-        )
-    return RetryDecision.RETRY if error.code in _PASSING else RetryDecision.FINAL
+        ambiguous = error.code in _AMBIGUOUS and not error.not_processed
+        return RetryDecision.UNKNOWN if ambiguous else RetryDecision.FINAL
+    return RetryDecision.RETRY if error.code in _TRANSIENT else RetryDecision.FINAL

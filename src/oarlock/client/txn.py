@@ -120,12 +120,12 @@ def delete(key: Key, **options: Unpack[DeleteOptions]) -> Operation:
 def nested(
     *, when: Iterable[Comparison] = (), then: Iterable[Operation] = (), otherwise: Iterable[Operation] = ()
 ) -> Operation:
-    """A transaction as an operation of another one. All comparisons are evaluated before any operation."""
+    """A nested transaction. All comparisons are evaluated before any operation."""
     return Operation(request_txn=rpc_pb2.TxnRequest(compare=when, success=then, failure=otherwise))
 
 
 def writes(request: rpc_pb2.TxnRequest) -> bool:
-    """Whether a transaction may change anything."""
+    """Return whether a transaction contains any write."""
     return any(
         writes(operation.request_txn)
         if operation.HasField("request_txn")
@@ -147,7 +147,7 @@ class Transactions(Calls):
     ) -> TxnResponse:
         """Run the operations in `then` if all comparisons in `when` hold, and those in `otherwise` if not.
 
-        It is atomic: no other change happens in between. Without comparisons, `then` is run.
+        The transaction is atomic. Without comparisons, `then` is run.
 
         Example::
 

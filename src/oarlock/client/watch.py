@@ -1,4 +1,4 @@
-"""Watches: report every change to keys once and in order, even if connections fail.
+"""Watches: deliver every change exactly once and in order, even across connection failures.
 
 ::
 
@@ -7,12 +7,12 @@
         async for event in watch:
             print(event.type, event.kv.key, event.kv.value)
 
-A watch remembers the next revision that it has to report. If its connection fails, the watch continues from
-that revision at the next endpoint that answers. It has no background task, so it receives events only while
-the caller iterates. If the caller is slow, the server has to wait.
+A watch tracks the next revision to deliver. If its connection fails, it resumes from that revision at the
+next endpoint that responds. A watch has no background task and receives events only while the caller
+iterates, so a slow caller applies backpressure to the server.
 
-A cluster that was restored from a backup uses the same revisions for other changes. So a watch only continues
-if the cluster has the same ID, has reached the revision that the watch has seen, and has its last event.
+A cluster restored from a backup reuses revisions for different changes. A watch therefore resumes only if the
+cluster has the same ID, has reached the last revision that the watch saw, and still has its last event.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import Any, Literal, Unpack
 
 import msgspec
 
-from oarlock.client.calls import FIRST_PAUSE, Calls, decoded
+from oarlock.client.calls import BACKOFF_MIN, Calls, decoded
 from oarlock.client.errors import ClusterRestored, Compacted
 from oarlock.client.keys import Key, RangeOptions, key_range
 from oarlock.client.results import Header, KeyValue, header, pair
@@ -35,7 +35,7 @@ from oarlock.rpc.grpc import ClientStream, RpcError, StatusCode
 
 _DENIED = "permission denied"
 _WITH_LEADER = (("hasleader", "true"),)
-"""Makes a member that loses its leader end the stream, instead of becoming silent."""
+"""Makes a member that loses its leader close the stream instead of going silent."""
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -60,7 +60,7 @@ class Batch(msgspec.Struct, frozen=True):
 
 
 class Watch:
-    """A watch, made by `Client.watch`. Use it as an async context manager, then iterate over it."""
+    """A watch, created by `Client.watch`. Use it as an async context manager, then iterate over it."""
 
     def __init__(self, calls: Calls, request: rpc_pb2.WatchCreateRequest) -> None:
         self._calls = calls
@@ -71,11 +71,11 @@ class Watch:
         self._id = 0
         self._events: deque[Event] = deque()
         """Events that were received but not returned yet."""
-        self._beginning: list[Event] = []
-        """The first events of a revision whose other events have not arrived yet."""
+        self._partial: list[Event] = []
+        """The events received so far of a revision that is split across fragments."""
         self._cluster_id = 0
         self._seen = 0
-        """The highest revision that the cluster has reported; 0 before the watch has begun."""
+        """The highest revision that the cluster has reported; 0 before the watch has started."""
         self._last: Event | None = None
 
     @property
@@ -87,7 +87,7 @@ class Watch:
         """Start the watch. It reports every change after this returns.
 
         Raises:
-            RequestTimeout: No endpoint answered within the client's timeout.
+            RequestTimeout: No endpoint responded within the client's timeout.
         """
         await self._begin()
         return self
@@ -105,15 +105,15 @@ class Watch:
 
         Raises:
             Compacted: The next revisions have been compacted.
-            ClusterRestored: The cluster has lost the history that the watch has followed.
-            RpcError: The server refuses the watch, for example because the user may not read these keys.
+            ClusterRestored: The cluster has lost the history that the watch was following.
+            RpcError: The server rejects the watch, for example because the user may not read these keys.
         """
         while not self._events:
             self._events.extend((await self._receive()).events)
         return self._events.popleft()
 
     async def batches(self) -> AsyncIterator[Batch]:
-        """Yield events as they arrive, in complete revisions, and progress notifications. Raises as `anext`.
+        """Yield events as they arrive, in whole revisions, and progress notifications. Raises like `anext`.
 
         Example::
 
@@ -124,15 +124,15 @@ class Watch:
             yield await self._receive()
 
     async def request_progress(self) -> None:
-        """Request a progress notification: a batch without events. It can be lost with the connection."""
+        """Request a progress notification: a batch without events. It is lost if the connection fails."""
         stream = self._current_stream()
         if stream is not None and not stream.done:
             request = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
             await stream.send(request.SerializeToString())
 
     def _current_stream(self) -> ClientStream | None:
-        """The stream, if there is one on this event loop. Raises `UsageError` if another loop uses it."""
-        if self._stream is not None and self._calls._settle() is not self._own_loop:
+        """Return the stream, if it is on this event loop. Raises `UsageError` if another loop uses it."""
+        if self._stream is not None and self._calls._bind_loop() is not self._own_loop:
             self._stream = None
         return self._stream
 
@@ -150,30 +150,30 @@ class Watch:
             stream.cancel()
             raise
         self._stream, self._id = stream, created.watch_id
-        self._own_loop = self._calls._settle()
-        self._beginning.clear()
+        self._own_loop = self._calls._bind_loop()
+        self._partial.clear()
         self._cluster_id = self._cluster_id or created.header.cluster_id
         if not self._request.start_revision:
             self._request.start_revision = created.header.revision + 1
-        # etcd's gRPC proxy may answer with the revision that was asked for, which does not exist yet.
+        # etcd's gRPC proxy may respond with the requested revision, which does not exist yet.
         self._seen = max(self._seen, 1, min(created.header.revision, self._request.start_revision - 1))
 
     async def _check_history(self) -> None:
         """Raise `ClusterRestored` unless the cluster still has the history that this watch has followed."""
-        # A linearizable read, because the member that has the new stream may only be lagging.
+        # A linearizable read, because the member serving the new stream may merely be lagging.
         now = (await self._calls._send("KV/Range", key=self._request.key or b"\0", count_only=True)).header
         if self._cluster_id and now.cluster_id and now.cluster_id != self._cluster_id:
-            why = f"its ID was {self._cluster_id:x}, and is {now.cluster_id:x}"
+            why = f"its ID was {self._cluster_id:x}, and is now {now.cluster_id:x}"
         elif now.revision < self._seen:
-            why = f"its revision was {self._seen}, and is {now.revision}"
+            why = f"its revision was {self._seen}, and is now {now.revision}"
         elif self._last is not None and not await self._has(self._last):
-            why = f"revision {self._last.kv.mod_revision} is not the change that it was"
+            why = f"revision {self._last.kv.mod_revision} now holds a different change"
         else:
             return
         raise ClusterRestored(now.revision + 1, why)
 
     async def _has(self, event: Event) -> bool:
-        """Whether the cluster's history agrees with an event, as far as it is not compacted."""
+        """Return whether the cluster's history contains `event`, or has been compacted past it."""
         try:
             found = await self._calls._send("KV/Range", key=event.kv.key, revision=event.kv.mod_revision)
         except RpcError as error:
@@ -201,21 +201,21 @@ class Watch:
     async def _resume(self) -> None:
         self._stream = None
         while self._stream is None:
-            await asyncio.sleep(FIRST_PAUSE)  # do not flood a server that ends every watch immediately
+            await asyncio.sleep(BACKOFF_MIN)  # do not flood a server that ends every watch immediately
             try:
                 await self._begin()
             except RequestTimeout:
                 pass  # keep trying until an endpoint is available
 
     def _take(self, response: rpc_pb2.WatchResponse) -> Batch | None:
-        """The complete revisions so far. The last revision of a fragment waits for the next fragment."""
-        events = [*self._beginning, *map(_event, response.events)]
-        self._beginning = []
+        """Return the complete revisions so far, holding back the last revision of a fragment."""
+        events = [*self._partial, *map(_event, response.events)]
+        self._partial = []
         self._seen = max(self._seen, response.header.revision)
         if response.fragment and events:
             last = events[-1].kv.mod_revision
-            self._beginning = [event for event in events if event.kv.mod_revision == last]
-            events = events[: -len(self._beginning)]
+            self._partial = [event for event in events if event.kv.mod_revision == last]
+            events = events[: -len(self._partial)]
         if events:
             # Not the header's revision: a server that is catching up sends the history in parts.
             self._request.start_revision = events[-1].kv.mod_revision + 1
@@ -223,8 +223,8 @@ class Watch:
         elif response.fragment:
             return None
         elif response.watch_id == self._id:
-            # An answer to `request_progress` belongs to no watch: in etcd 3.5.1 it may overtake events. And
-            # this member may be behind the previous one.
+            # A response to `request_progress` belongs to no watch, and may overtake events in etcd 3.5.1.
+            # This member may also lag behind the previous one.
             reached = response.header.revision + 1
             self._request.start_revision = max(self._request.start_revision, reached)
         return Batch(header(response.header), events)
@@ -247,11 +247,11 @@ class Watches(Calls):
         """Watch a key, or a range of keys as in `get`, and report every change.
 
         Args:
-            revision: The first revision to report, which may be in the past; 0: from now on.
+            revision: The first revision to report, which may be in the past, or 0 to start now.
             prev_kv: Include the key and value before the change.
             puts, deletes: Set one to False to omit that kind of event.
-            progress_notify: Make the server report its revision from time to time if there are no events. A
-                watch for rare events then never has to resume from a revision that has been compacted.
+            progress_notify: Make the server report its revision periodically while there are no events. A
+                mostly idle watch then never has to resume from a revision that has been compacted.
 
         Example::
 
@@ -282,7 +282,7 @@ def _event(message: kv_pb2.Event) -> Event:
 
 
 def _reason(response: rpc_pb2.WatchResponse) -> Exception:
-    """The error for a watch that the server has cancelled."""
+    """Return the error for a watch that the server has cancelled."""
     if response.compact_revision:
         return Compacted(response.compact_revision)
     text = response.cancel_reason or "the server cancelled the watch"

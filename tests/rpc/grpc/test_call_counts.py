@@ -82,7 +82,7 @@ async def test_calls_are_counted_by_status() -> None:
 
 async def test_any_call_of_a_burst_may_be_timed(monkeypatch: pytest.MonkeyPatch) -> None:
     """If it were always the first, which is also answered first, the delay of the others would not show."""
-    monkeypatch.setattr(call_counts, "PAUSE_SECONDS", 0)
+    monkeypatch.setattr(call_counts, "SAMPLE_SECONDS", 0)
     monkeypatch.setattr("random.randrange", lambda count: count - 1)
     tally = CallCounter()
     tally.begin_period()

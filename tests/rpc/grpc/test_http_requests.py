@@ -67,4 +67,4 @@ def test_the_body_of_a_refused_request_takes_no_room_from_others() -> None:
         client.send_data(1, bytes(1000))
     connection.receive_data(client.data_to_send())
     assert connection.streams, "the client has not read the answer yet"
-    assert connection.intake._taken == 0
+    assert connection.receive_budget._taken == 0

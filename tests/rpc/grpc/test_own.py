@@ -130,7 +130,7 @@ async def test_connecting_to_another_protocol_is_reported() -> None:
 async def test_connecting_to_a_silent_server_times_out() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:  # the kernel connects, but no process accepts
         channel = Channel("127.0.0.1", silent.getsockname()[1])
-        with pytest.raises(RpcError, match=r"no HTTP/2 answer within 0\.1 s"):
+        with pytest.raises(RpcError, match=r"no HTTP/2 response within 0\.1 s"):
             await channel.connect(0.1)
 
 
@@ -303,7 +303,7 @@ async def test_bug_in_a_handler_is_logged_once_and_its_text_not_sent(
         with caplog.at_level(logging.ERROR), pytest.raises(RpcError) as failed:
             await channel.unary("/t.T/Raise", b"")
         assert "a bug on purpose" not in failed.value.message
-        assert [record.name for record in caplog.records] == ["oarlock.rpc.grpc"]
+        assert [record.name for record in caplog.records] == ["oarlock.grpc"]
         assert "a bug on purpose" in caplog.text
         await channel.close()
 

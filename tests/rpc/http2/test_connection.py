@@ -326,21 +326,21 @@ def test_paused_readers_of_long_lived_streams_do_not_block_others() -> None:
         stream.long_lived = True
         stream.send_headers(HEADERS)
     paused.send_data(b"x" * 110_000)
-    assert not output.takes_more(paused)
-    assert output.takes_more(reading)
+    assert not output.may_queue(paused)
+    assert output.may_queue(reading)
     reading.send_data(b"y" * 100_000)
-    assert not output.takes_more(late)
+    assert not output.may_queue(late)
     assert not output.crowded
     output.waiting = dict.fromkeys((paused, late))
     server.feed(frames.headers(7, REQUEST_BLOCK, end_stream=True))
     assert len(server.accepted) == 4, "new streams are not refused because of paused readers"
     server.feed(frames.window_update(0, 1 << 20) + frames.window_update(3, 100_000))
-    assert output.takes_more(late)
+    assert output.may_queue(late)
     assert (paused.writable_calls, late.writable_calls) == (1, 1)
-    assert not output.takes_more(paused)
+    assert not output.may_queue(paused)
     output.waiting = {paused: None}
     server.feed(frames.window_update(1, 110_000))
-    assert output.takes_more(paused)
+    assert output.may_queue(paused)
     assert paused.writable_calls == 3, "one call when there is room, and one when its queue is short"
     assert (output.streamed, output.queued, output.waiting) == (0, 0, {})
 

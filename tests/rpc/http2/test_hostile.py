@@ -112,5 +112,5 @@ async def test_clients_that_use_the_most_memory_are_disconnected_first(
         await until_left(server, 2)
         assert not modest.reader.at_eof()
         assert not other.reader.at_eof()
-    assert "the total is over the limit" in caplog.text
+    assert "total memory limit exceeded" in caplog.text
     await server.close(0)

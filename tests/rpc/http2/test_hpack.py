@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode
-from oarlock.rpc.http2.hpack import SHRINK_TO_NOTHING, Decoder, Encoder, encode_stateless
+from oarlock.rpc.http2.hpack import TABLE_SIZE_ZERO, Decoder, Encoder, encode_stateless
 from oarlock.rpc.http2.limits import Limits
 
 NAMES = st.sampled_from([b":path", b":method", b"content-type", b"grpc-timeout", b"x-trace", b"cookie"])
@@ -29,7 +29,7 @@ def test_decoder_agrees_with_the_library_over_a_whole_connection(
         if resize is not None:
             encoder.header_table_size = resize
         data = encoder.encode(fields, huffman=huffman)
-        block = ours.remembered.get(data) or ours.decode(data)
+        block = ours.cache.get(data) or ours.decode(data)
         assert block.fields == [tuple(field) for field in theirs.decode(data, raw=True)] == fields
 
 
@@ -40,7 +40,7 @@ def test_cached_block_always_equals_a_fresh_decoding(
     encoder, ours = LibraryEncoder(), Decoder(Limits())
     for fields in [*lists, *lists, *lists]:
         data = encoder.encode(fields)
-        block = ours.remembered.get(data) or ours.decode(data)
+        block = ours.cache.get(data) or ours.decode(data)
         assert block.fields == fields
 
 
@@ -58,10 +58,10 @@ def test_block_is_cached_once_the_table_is_stable() -> None:
     encoder, decoder = LibraryEncoder(), Decoder(Limits())
     fields = [(b":path", b"/a/B"), (b"x-trace", b"1")]
     decoder.decode(encoder.encode(fields))
-    assert not decoder.remembered  # the first block changed the table
+    assert not decoder.cache  # the first block changed the table
     settled = encoder.encode(fields)
     decoder.decode(settled)
-    assert list(decoder.remembered) == [settled]
+    assert list(decoder.cache) == [settled]
 
 
 def test_change_of_the_table_clears_the_cache() -> None:
@@ -69,20 +69,20 @@ def test_change_of_the_table_clears_the_cache() -> None:
     fields = [(b"x-trace", b"1")]
     for _ in range(2):
         decoder.decode(encoder.encode(fields))
-    assert decoder.remembered
+    assert decoder.cache
     decoder.decode(encoder.encode([(b"x-trace", b"2")]))
-    assert not decoder.remembered
+    assert not decoder.cache
 
 
 def test_cache_limits_the_number_and_size_of_its_blocks() -> None:
-    limits = Limits(remembered_blocks=10, remembered_block_size=100)
+    limits = Limits(cached_blocks=10, cached_block_size=100)
     decoder = Decoder(limits)
     for number in range(1000):
         decoder.decode(encode_stateless([(b"x", b"%d" % number)]))
-        assert len(decoder.remembered) <= 10
+        assert len(decoder.cache) <= 10
     long = encode_stateless([(b"x", b"y" * 200)])
     decoder.decode(long)
-    assert long not in decoder.remembered
+    assert long not in decoder.cache
 
 
 def test_integer_of_many_bytes_is_refused() -> None:
@@ -141,5 +141,5 @@ def test_client_encoder_uses_a_smaller_table_on_request() -> None:
     theirs.max_allowed_table_size = 0
     data, stable = encoder.encode([(b"x-trace", b"1")])
     assert not stable  # it contains the size update
-    assert data.startswith(SHRINK_TO_NOTHING)
+    assert data.startswith(TABLE_SIZE_ZERO)
     assert [tuple(field) for field in theirs.decode(data, raw=True)] == [(b"x-trace", b"1")]

@@ -1,9 +1,9 @@
 """The simulated clients of a benchmark.
 
-A `UnaryClient` sends its next request when the previous one is answered. There can be thousands of them, so
-they work without asyncio tasks.
+A `UnaryClient` sends its next request when the previous one completes. There can be thousands of these
+clients, so they use no asyncio tasks.
 
-The other clients have a stream and a task each. A `KeepAliveClient` renews its lease again and again, and a
+The other clients have a stream and a task each. A `KeepAliveClient` renews its lease continuously, and a
 `WatchClient` receives the changes that a few other clients write.
 """
 
@@ -53,7 +53,7 @@ class Run:
         """The value that `StmClient` writes."""
         self.left = total or (1 << 62)
         self.interval = 1 / rate if rate else 0.0
-        """Seconds between two requests; 0: no limit."""
+        """Seconds between requests, or 0 for no rate limit."""
         self._next = 0.0
         self.in_flight = 0
         self.measure_from = float("inf") if warmup else 0.0
@@ -75,13 +75,13 @@ class Run:
             self.finished.set()
 
     def pause(self) -> float:
-        """Reserve the next time slot of the rate limit; returns the seconds until then."""
+        """Reserve the next slot under the rate limit, and return the seconds until it is due."""
         now = time.perf_counter()
         self._next = max(self._next + self.interval, now)
         return self._next - now
 
     def begin(self) -> float:
-        """Count a request that is sent now; returns the time."""
+        """Count a request as sent, and return the current time."""
         self.in_flight += 1
         now = time.perf_counter()
         if now >= self.measure_from:
@@ -95,7 +95,7 @@ class Run:
 
 
 class UnaryClient:
-    """A benchmark client that sends one unary request after another."""
+    """A benchmark client that sends unary requests sequentially."""
 
     __slots__ = ("call", "run", "started")
 
@@ -133,8 +133,8 @@ class UnaryClient:
 class StmClient(UnaryClient):
     """A benchmark client that reads a key, and writes it if it has not changed since.
 
-    This is how software transactional memory works in etcd's clients. After a conflict, the client tries
-    again with the same key. The measured time includes all attempts.
+    This is how software transactional memory works in etcd's clients. After a conflict, the client retries
+    with the same key. The measured time includes all attempts.
     """
 
     __slots__ = ("read",)
@@ -163,16 +163,17 @@ class StmClient(UnaryClient):
 
 
 class KeepAliveClient:
-    """A benchmark client that renews its own lease again and again, over its own stream.
+    """A benchmark client that continuously renews its own lease over its own stream.
 
-    Its task only begins and ends the stream. If it woke for each renewal, the client would limit the rate.
+    The task only opens and closes the stream. Waking it for each renewal would make the client the
+    bottleneck.
     """
 
     def __init__(self, run: Run, channel: Channel) -> None:
         self._run = run
         self._channel = channel
         self._started: float | None = None
-        """When the unanswered renewal was sent."""
+        """When the in-flight renewal was sent."""
 
     def start(self) -> None:
         self._run.tasks.append(asyncio.get_running_loop().create_task(self._renew()))
@@ -190,7 +191,7 @@ class KeepAliveClient:
                 stream.on_message = partial(self._renewed, stream, renewal)
                 await stream.send(renewal)
                 await stream.receive()
-                problem = "the server has ended a stream of renewals"
+                problem = "the server closed the keepalive stream"
             except RpcError as error:
                 problem = str(error)
             if self._started is not None:
@@ -200,7 +201,7 @@ class KeepAliveClient:
         run.check_finished()
 
     async def _grant(self) -> bytes:
-        """Get a lease, and return the request that renews it."""
+        """Grant a lease, and return the request that renews it."""
         request = rpc_pb2.LeaseGrantRequest(TTL=LEASE_SECONDS).SerializeToString()
         granted = rpc_pb2.LeaseGrantResponse.FromString(await self._channel.unary(GRANT, request))
         return rpc_pb2.LeaseKeepAliveRequest(ID=granted.ID).SerializeToString()
@@ -245,7 +246,7 @@ class WatchClient:
 
 @asynccontextmanager
 async def writing(channel: Channel, load_keys: int, key_size: int, value_size: int) -> AsyncIterator[None]:
-    """Keep a few clients writing, which causes the events that `WatchClient` counts."""
+    """Keep a few clients writing, to generate the events that `WatchClient` counts."""
     keys = cycle(range(load_keys))
 
     def make() -> bytes:

@@ -1,6 +1,6 @@
 """Measures how long writes fail when the leader is killed or shut down.
 
-The benchmark sends each member a new write every few milliseconds, and does not wait for earlier answers. So
+The benchmark sends each member a new write every few milliseconds, without waiting for earlier responses, so
 a write that is lost with the leader does not delay the next one.
 
 If the leader is killed, the result is the time from the kill to the next acknowledged write. Only writes that
@@ -30,10 +30,10 @@ FAILOVER_TIMEOUT = 30.0
 
 
 async def member_status(endpoint: str, timeout: float = 2.0) -> rpc_pb2.StatusResponse:
-    """Ask the member at `endpoint` for its status: its ID, its leader, its term.
+    """Return the status of the member at `endpoint`.
 
     Raises:
-        RpcError: the member does not answer.
+        RpcError: the member does not respond.
     """
     channel = Channel(*parse_endpoint(endpoint))
     await channel.connect(timeout)
@@ -63,7 +63,7 @@ async def leader_endpoint(endpoints: Sequence[str], timeout: float = 60.0) -> st
 
 
 class _Acknowledged(NamedTuple):
-    """An acknowledged write: the times at which it was sent and answered, from `time.monotonic`."""
+    """An acknowledged write: its send and response times, from `time.monotonic`."""
 
     sent: float
     answered: float

@@ -28,7 +28,7 @@ class Percentiles(msgspec.Struct, frozen=True):
             return cls()
 
         def rank(per_mille: int) -> float:
-            # The smallest value with at least that share of the samples at or below it.
+            # The smallest value with at least that fraction of the samples at or below it.
             return ordered[max(0, (len(ordered) * per_mille + 999) // 1000 - 1)]
 
         mean = sum(ordered) / len(ordered)

@@ -38,7 +38,7 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, RpcError
 
 CALL_TIMEOUT = 30.0
-"""Seconds; generous, because a benchmark should record slow calls instead of cutting them off."""
+"""Seconds; generous, because a benchmark should record slow calls instead of aborting them."""
 
 
 class Operation(enum.Enum):
@@ -65,26 +65,26 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
 
     operation: Operation
     endpoints: tuple[str, ...]
-    """HOST:PORT; connections are assigned to them in turn."""
+    """HOST:PORT; connections are assigned round-robin."""
     ssl: SSLContext | None = None
     """TLS settings, as for `oarlock.client.Client`."""
     clients: int = 1
     """Requests in flight at any time."""
     connections: int = 1
     total: int = 0
-    """Number of answered requests after which the load ends; 0: no limit."""
+    """Number of requests after which the load stops, or 0 for no limit."""
     seconds: float = 0.0
-    """Seconds after which the load ends; 0: no limit."""
+    """Seconds after which the load stops, or 0 for no limit."""
     warmup_seconds: float = 0.0
     """Seconds of load before the measurement starts."""
     key_size: int = 8
     value_size: int = 256
     keys: int = 100_000
-    """Number of different keys that are written or read."""
+    """Number of distinct keys that are written or read."""
     key_prefix: str = ""
     """Prefix of the keys that are put."""
     rate: float = 0.0
-    """Most unary requests per second, of all clients together; 0: no limit."""
+    """Maximum unary requests per second across all clients, or 0 for no limit."""
     linearizable: bool = True
     """Whether range requests are linearizable."""
     seed: int = 1
@@ -105,14 +105,14 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The result of a benchmark: how many requests were answered and how many failed, and the latency."""
+    """The result of a benchmark: successful and failed requests, and latency."""
 
     answered: int
     failed: int
     seconds: float
     latency: Percentiles
     errors: dict[str, int]
-    """Error message → number of occurrences, the most frequent first."""
+    """Number of occurrences by error message, most frequent first."""
     client_cpu_seconds: float
     """CPU time of the load generator itself."""
 
@@ -132,11 +132,11 @@ def parse_endpoint(endpoint: str) -> tuple[str, int]:
 
 
 async def run_load(load: Load, progress: Callable[[int], None] | None = None) -> Report:
-    """Run one load to its end.
+    """Run a load to completion.
 
     Args:
         load: what to send.
-        progress: called about ten times a second with the number of requests answered so far.
+        progress: called about ten times a second with the number of requests completed so far.
 
     Raises:
         RpcError: an endpoint could not be reached at the start.
@@ -152,7 +152,7 @@ async def run_load(load: Load, progress: Callable[[int], None] | None = None) ->
         async with writing(channels[0], load.keys, load.key_size, load.value_size):
             return await _drive(load, run, channels, progress)
     finally:
-        run.stopping = True  # or the clients would go on after a cancellation, and fail again and again
+        run.stopping = True  # otherwise the clients keep retrying after a cancellation
         for task in run.tasks:
             task.cancel()
         for channel in channels:
@@ -160,7 +160,7 @@ async def run_load(load: Load, progress: Callable[[int], None] | None = None) ->
 
 
 def _run_of(load: Load) -> Run:
-    """Create the state that the clients of this load share, with the source of unary requests."""
+    """Create the clients' shared state, including the factory for unary requests."""
     random, keys, key_size, value_size = Random(load.seed), load.keys, load.key_size, load.value_size
     warmup = load.warmup_seconds > 0
     match load.operation:
@@ -214,7 +214,7 @@ async def _drive(
     try:
         await asyncio.wait_for(run.finished.wait(), CALL_TIMEOUT)
     except TimeoutError:
-        run.errors[f"no answer within {CALL_TIMEOUT:g} s"] += run.in_flight
+        run.errors[f"no response within {CALL_TIMEOUT:g} s"] += run.in_flight
     for task in run.tasks:
         task.cancel()
     await asyncio.gather(*run.tasks, return_exceptions=True)

@@ -1,7 +1,7 @@
-"""Assembles the requests of a benchmark quickly, from parts that were encoded in advance.
+"""Assembles the requests of a benchmark cheaply from pre-encoded parts.
 
-All requests of one benchmark are the same except for the key. Inserting the key into bytes that were encoded
-before takes much less time than building and encoding a message for each request.
+All requests of one benchmark are the same except for the key. Splicing the key into pre-encoded bytes is much
+faster than building and encoding a message per request.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ def key_of(number: int, size: int) -> bytes:
 def put_requests(
     random: Random, keys: int, key_size: int, value_size: int, prefix: bytes = b""
 ) -> Callable[[], bytes]:
-    """Return a source of PutRequests: each call returns the next, for a random one of `keys` keys."""
+    """Return a factory of PutRequests, each for a random one of `keys` keys."""
     value = _value(random, value_size)
     return _with_keys(random, keys, key_size, lambda key: rpc_pb2.PutRequest(key=prefix + key, value=value))
 
 
 def range_requests(random: Random, keys: int, key_size: int, linearizable: bool) -> Callable[[], bytes]:
-    """Return a source of RangeRequests for single keys."""
+    """Return a factory of RangeRequests for single keys."""
     return _with_keys(
         random, keys, key_size, lambda key: rpc_pb2.RangeRequest(key=key, serializable=not linearizable)
     )
 
 
 def txn_requests(random: Random, keys: int, key_size: int, value_size: int) -> Callable[[], bytes]:
-    """Return a source of TxnRequests that set a key, and also read it if it existed."""
+    """Return a factory of TxnRequests that set a key, and also read it if it existed."""
     value = _value(random, value_size)
 
     def build(key: bytes) -> Message:
@@ -57,7 +57,7 @@ def txn_requests(random: Random, keys: int, key_size: int, value_size: int) -> C
 
 
 def txn_put_requests(random: Random, keys: int, key_size: int, value_size: int) -> Callable[[], bytes]:
-    """Return a source of TxnRequests that only put a key."""
+    """Return a factory of TxnRequests that only put a key."""
     value = _value(random, value_size)
 
     def build(key: bytes) -> Message:
@@ -68,7 +68,7 @@ def txn_put_requests(random: Random, keys: int, key_size: int, value_size: int) 
 
 
 def stm_reads(random: Random, keys: int, key_size: int) -> Callable[[], bytes]:
-    """Return a source of TxnRequests that read a key, to be followed by `stm_write`."""
+    """Return a factory of TxnRequests that read a key, to be followed by `stm_write`."""
 
     def build(key: bytes) -> Message:
         get = rpc_pb2.RangeRequest(key=key, serializable=True)
@@ -81,7 +81,7 @@ def stm_write(read: bytes, answer: bytes, value: bytes) -> bytes:
     """Return the TxnRequest that writes the key of a request from `stm_reads`, unless it has changed.
 
     Args:
-        answer: the server's answer to `read`.
+        answer: the server's response to `read`.
     """
     key = rpc_pb2.TxnRequest.FromString(read).success[0].request_range.key
     found = rpc_pb2.TxnResponse.FromString(answer).responses[0].response_range.kvs
@@ -100,7 +100,7 @@ def _value(random: Random, size: int) -> bytes:
 def _with_keys(
     random: Random, keys: int, key_size: int, build: Callable[[bytes], Message]
 ) -> Callable[[], bytes]:
-    """Return a source of requests for random keys; `build` encodes two examples, the rest is assembled."""
+    """Return a factory of requests for random keys; `build` is called only twice, to derive a template."""
     low, high = KEY_BYTES_RANGE
     if not low <= key_size <= high:
         raise UsageError(f"key size must be in {low} … {high} bytes, not {key_size}")

@@ -1,8 +1,7 @@
 """The protobuf descriptor pool in which Oarlock registers its message types.
 
-protobuf has one default pool per process, which refuses a second definition of the same name. Other Python
-clients for etcd register `etcdserverpb.…` there, and a program may import one of them together with Oarlock.
-So Oarlock has its own pool.
+protobuf's default pool is global and rejects duplicate names. Other Python etcd clients register
+`etcdserverpb.…` there, so a private pool lets a program import them alongside Oarlock.
 """
 
 from google.protobuf.descriptor_pool import DescriptorPool

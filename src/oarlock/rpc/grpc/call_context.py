@@ -1,4 +1,4 @@
-"""The parts of a gRPC server that a call uses: `CallContext` and a cached `Route`."""
+"""Server state that gRPC calls depend on: `CallContext` and a cached `Route`."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ from oarlock.rpc.http2.stream import Stream
 _log = logging.getLogger("oarlock.grpc")
 
 AnyHandler = Callable[..., Any]
-_NO_REFUSAL = RpcError(StatusCode.UNIMPLEMENTED)
+_NO_REJECTION = RpcError(StatusCode.UNIMPLEMENTED)
 
 
 class ServedStream(ServerStream, Protocol):
-    """A streaming call, as the gRPC server sees it: the server can end the call or wake its handler."""
+    """The server's interface to a streaming call, for ending the call or waking its handler."""
 
     @property
     def over(self) -> bool:
-        """Whether nothing more can be sent."""
+        """Whether the call has ended."""
 
     def finish(self) -> None:
         """End the call with status OK."""
@@ -36,11 +36,11 @@ class ServedStream(ServerStream, Protocol):
         """End the call with an error."""
 
     def look_up(self) -> None:
-        """Wake a handler that waits for its client, so that it sees what has changed."""
+        """Wake a handler that is waiting for the client, so that it rechecks the call's state."""
 
 
 class CallContext:
-    """The part of a gRPC server that its calls use: their deadlines, tasks and limits.
+    """Server state shared by all gRPC calls: deadlines, tasks and limits.
 
     Attributes:
         closing: whether the server is shutting down.
@@ -98,24 +98,24 @@ def status_of_failure(error: Exception, method: str) -> tuple[StatusCode, str]:
 
 @dataclass(slots=True, eq=False)
 class Route:
-    """How a gRPC server handles all requests with the same headers: by which handler, with which timeout.
+    """The handler, timeout and encoding for all gRPC requests with the same headers.
 
-    It is stored in `HeaderBlock.memo`, so equal headers are interpreted only once.
+    A route is cached in `HeaderBlock.memo`, so identical headers are interpreted only once.
 
     Attributes:
-        opens: creates the object that handles one request, such as a `UnaryCall` or a `Refusal`.
+        opens: creates the object that handles one request, such as a `UnaryCall` or a `RejectedCall`.
         calls: counts the calls of `method` from clients of one version.
-        refusal: the error for these requests, if they are refused because of their headers.
-        early: may answer messages of a streaming call without a task: see `Server.add_stream`.
+        rejection: the error to return if the requests are rejected because of their headers.
+        early: may respond to messages of a streaming call without a task: see `Server.add_stream`.
     """
 
     host: CallContext
     method: str
     opens: Callable[[Connection, int, HeaderBlock], Stream]
     handler: AnyHandler
-    tally: CallCounter = field(default_factory=CallCounter)
+    counter: CallCounter = field(default_factory=CallCounter)
     calls: CallCount = field(default_factory=CallCount)
     timeout: float | None = None
     encoding: bytes = b""
-    refusal: RpcError = _NO_REFUSAL
+    rejection: RpcError = _NO_REJECTION
     early: EarlyHandler | None = None

@@ -1,10 +1,10 @@
-"""Counts the gRPC calls of each method and their results, and times some of them, for metrics.
+"""Per-method gRPC metrics: call counts, status codes and sampled latencies.
 
 Each call is counted when it starts, and again only if it fails. This keeps successful calls cheap.
 Messages are only counted for streams, because a unary call has one in each direction.
 
-At most one call per method is timed in each period of `PAUSE_SECONDS`. It is chosen at random, so that the
-timed calls of a busy method are representative.
+At most one call per method is timed in each period of `SAMPLE_SECONDS`. The call is chosen at random, so that
+the sample is representative for a busy method.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from math import inf
 
 from oarlock.rpc.grpc.status import StatusCode
 
-PAUSE_SECONDS = 0.05
-"""At most one call is timed in this period: 6,000 in the five minutes that alerts usually cover."""
+SAMPLE_SECONDS = 0.05
+"""The sampling period. It allows 6,000 samples in the five minutes that alerts usually cover."""
 
 
 class CallCount:
@@ -36,11 +36,11 @@ class CallCounter:
     Attributes:
         by_version: number of calls that have started, by the API version that the client reports.
         failed: number of failed calls, by status code.
-        under_way: number of open calls, as of the last `Server.count`.
-        elsewhere: number of open calls that arrived through the JSON gateway.
+        under_way: number of in-flight calls, as of the last `Server.count`.
+        elsewhere: number of in-flight calls that arrived through the JSON gateway.
         received, sent: number of messages on streams.
         observe: called with the duration of each timed call, in seconds.
-        to_skip: number of calls until the next one that may be timed. The server reduces it with each call.
+        to_skip: number of calls to skip before the next sample. The server decrements it on each call.
     """
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class CallCounter:
         self.to_skip = inf
         self._new_period = False
         self._before = 0
-        """Number of calls at the beginning of this period."""
+        """Value of `started` at the start of the sampling period."""
 
     def calls(self, version: str) -> CallCount:
         """Return the counter for calls of clients that report this version."""
@@ -61,25 +61,25 @@ class CallCounter:
 
     @property
     def started(self) -> int:
-        """Number of all calls."""
+        """Total number of calls started."""
         return sum([calls.count for calls in self.by_version.values()])
 
     @property
     def handled(self) -> dict[StatusCode, int]:
-        """Number of ended calls by status code. OK is always included."""
+        """Number of completed calls by status code. OK is always included."""
         succeeded = self.started - self.under_way - self.failed.total()
         return {StatusCode.OK: succeeded, **self.failed}
 
     def begin_period(self) -> None:
-        """Choose another call to time. The period begins with the next call."""
+        """Start a new sampling period with the next call."""
         self._new_period = True
         self.to_skip = 0
 
     def is_timed(self) -> bool:
-        """Whether to time the current call, after `to_skip` others."""
+        """Return whether to time the current call. Called once `to_skip` has run out."""
         if self._new_period:
             self._new_period = False
-            asyncio.get_running_loop().call_later(PAUSE_SECONDS, self.begin_period)
+            asyncio.get_running_loop().call_later(SAMPLE_SECONDS, self.begin_period)
             # Assume that as many calls arrive as in the previous period.
             started, before = self.started, self._before
             self._before = started

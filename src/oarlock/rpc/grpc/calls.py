@@ -1,4 +1,4 @@
-"""The interface through which handlers see gRPC calls.
+"""The interface that gRPC calls present to their handlers.
 
 There are two implementations: `oarlock.rpc.grpc.server_calls` for calls that arrived as gRPC, and
 `oarlock.server.api.gateway.calls` for calls that arrived as JSON over plain HTTP.
@@ -13,7 +13,7 @@ from oarlock.rpc.grpc.status import StatusCode
 
 
 class ServerCall(Protocol):
-    """The common part of unary and streaming gRPC calls, as their handlers see them."""
+    """The interface shared by unary and streaming gRPC calls."""
 
     @property
     def method(self) -> str:
@@ -21,17 +21,17 @@ class ServerCall(Protocol):
 
     @property
     def metadata(self) -> Sequence[tuple[str, str | bytes]]:
-        """Metadata that the client sent. Names that end in ``-bin`` have bytes as their value."""
+        """Metadata that the client sent. Names that end in ``-bin`` have bytes values."""
 
     def header(self, name: str) -> str | None:
-        """Return the first value that the client sent for a name in lower case, or None."""
+        """Return the first value of the header with this lowercase name, or None."""
 
     @property
     def certificate_name(self) -> str:
         """The common name in the client's certificate.
 
-        It is "" if the client has no certificate, or if its certificate does not identify it on this
-        listener: see `Server.listen`."""
+        Empty if the client has no certificate, or if the listener does not use certificates for identity: see
+        `Server.listen`."""
 
     @property
     def peer(self) -> str:
@@ -39,15 +39,15 @@ class ServerCall(Protocol):
 
     @property
     def deadline(self) -> float | None:
-        """When the client stops waiting, in `loop.time()`; None if it never does."""
+        """The call's deadline in `loop.time()`, or None."""
 
     @property
     def cancelled(self) -> bool:
-        """Whether the client no longer waits: it cancelled, its deadline passed, or it disconnected."""
+        """Whether the client cancelled the call or disconnected, or the deadline passed."""
 
     @property
     def writable(self) -> bool:
-        """Whether more can be sent now without waiting: the client has read most of what it was sent."""
+        """Whether more can be sent without waiting for the client to read."""
 
 
 class Call(ServerCall, Protocol):
@@ -56,7 +56,7 @@ class Call(ServerCall, Protocol):
     Both do nothing if the client has disconnected. A handler can check `cancelled` to avoid useless work."""
 
     def reply(self, message: bytes) -> None:
-        """Answer the call. The answer is sent together with all others of this event loop iteration."""
+        """Send the response, batched with all others from this event loop iteration."""
 
     def fail(self, code: StatusCode, message: str) -> None:
         """End the call with an error."""
@@ -68,13 +68,13 @@ class ServerStream(ServerCall, Protocol):
     The handler raises `RpcError` to end the call with an error. It is cancelled if the client disconnects.
 
     Attributes:
-        begun: what an `EarlyHandler` leaves for the handler.
+        begun: state that an `EarlyHandler` passes to the handler.
     """
 
     begun: Any
 
     def start(self) -> None:
-        """Start the handler, unless it has begun: an `EarlyHandler` needs it after all."""
+        """Start the handler if it is not running yet, for an `EarlyHandler` that needs it after all."""
 
     async def receive(self) -> bytes | None:
         """Return the next message, or None after the client's last one.
@@ -91,7 +91,7 @@ class ServerStream(ServerCall, Protocol):
     async def wait_closed(self) -> None:
         """Wait until the client cancels the call, which cancels the handler.
 
-        This is for calls that continue without further requests. Raises `RpcError` like `receive`."""
+        Use this for calls that expect no further requests. Raises `RpcError` like `receive`."""
 
     async def send(self, message: bytes) -> None:
         """Call `write`, then `drain`. Raises `RpcError` with CANCELLED if the client has disconnected."""
@@ -100,12 +100,12 @@ class ServerStream(ServerCall, Protocol):
         """Send a message without waiting. Check `writable` before, or call `drain` after it.
 
         Args:
-            shared: the end of the message, if it is the same for several clients. While it is queued, they
-                all share one copy in memory.
+            shared: a suffix of the message that is identical for several clients. Their queues share a single
+                copy.
         """
 
     async def drain(self) -> None:
-        """Wait while too much is queued for this client. Several tasks may wait at once.
+        """Wait while too much is queued for this client. Several tasks may wait concurrently.
 
         Raises:
             RpcError: CANCELLED, because the client has disconnected.
@@ -115,5 +115,7 @@ class ServerStream(ServerCall, Protocol):
 UnaryHandler = Callable[[Call, bytes], None]
 StreamHandler = Callable[[ServerStream], Awaitable[None]]
 EarlyHandler = Callable[[ServerStream, bytes], bool]
-"""Answers a message of a streaming call with one message, now or later, and sets `ServerStream.begun`. Or it
-returns False, and does nothing."""
+"""Fast path for a streaming call, which handles a message without starting the handler's task.
+
+It either responds with exactly one message, now or later, and sets `ServerStream.begun`, or returns False
+without side effects."""

@@ -1,8 +1,8 @@
 """The gRPC client: one connection to one server.
 
-A `Channel` is one HTTP/2 connection and never reconnects automatically. When the connection is gone, calls
-fail at once with UNAVAILABLE, and `RpcError.not_processed` says whether a retry is safe. The caller decides
-whether to wait, to call `connect` again, or to use another endpoint.
+A `Channel` is one HTTP/2 connection and never reconnects automatically. Once the connection is lost, calls
+fail immediately with UNAVAILABLE, and `RpcError.not_processed` says whether a retry is safe. The caller
+decides whether to wait, to call `connect` again, or to use another endpoint.
 
 `Channel.call` is the fastest way to make a call: it takes a callback and needs no task or future.
 `Channel.unary` and `Channel.stream` are more convenient."""
@@ -29,15 +29,15 @@ from oarlock.rpc.http2.limits import Limits
 from oarlock.tls import reason
 
 MAX_QUEUED: Final = 100_000
-"""Calls that may wait until the server permits another stream. Further calls fail with RESOURCE_EXHAUSTED."""
+"""Maximum number of calls queued for a stream. Further calls fail with RESOURCE_EXHAUSTED."""
 MAX_RESPONSE: Final = (1 << 31) - 1
-"""Largest response accepted by default: the most that etcd and Oarlock send."""
+"""Largest response accepted by default: the maximum that etcd and Oarlock send."""
 
 
 CLIENT_LIMITS: Final = Limits(keepalive_interval=math.inf)
 """The default limits of a channel. They disable keepalive PINGs, because gRPC servers close connections that
-send PINGs too often ("too many pings"; by default, more than one in five minutes). For a server that allows
-more, pass other limits."""
+send PINGs too often ("too many pings"; by default, more than one in five minutes). Pass other limits to
+enable them for a more tolerant server."""
 
 
 class Channel:
@@ -76,11 +76,11 @@ class Channel:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._gone: asyncio.Event = asyncio.Event()
         self._reason = "not connected"
-        # The reason in the server's GOAWAY explains more than the end of the connection that follows.
-        self._farewell = ""
+        # The reason in a GOAWAY is more informative than the disconnect that follows it.
+        self._goaway_reason = ""
         self._waiting: deque[OutgoingCall] = deque()
 
-    # Connecting
+    # ---- Connecting
 
     @property
     def connected(self) -> bool:
@@ -88,7 +88,7 @@ class Channel:
         return self._connection is not None and not self._connection.draining and not self._connection.closed
 
     async def connect(self, timeout: float = 5.0) -> None:
-        """Connect, and wait until the server has shown that it speaks HTTP/2. Do nothing if connected.
+        """Connect and wait for the server's SETTINGS. Does nothing if already connected.
 
         Raises:
             RpcError: UNAVAILABLE, with the reason.
@@ -99,41 +99,43 @@ class Channel:
         self._loop = loop = asyncio.get_running_loop()
         connection = ClientConnection(self._limits)
         settled: asyncio.Future[str | None] = loop.create_future()
-        shell = ClientProtocol(connection, loop, lambda reason: self._lost(connection, reason, settled))
-        connection.on_settled = functools.partial(_settle, settled)
-        connection.room = self._start_waiting
+        protocol = ClientProtocol(connection, loop, lambda reason: self._lost(connection, reason, settled))
+        connection.on_first_settings = functools.partial(_settle, settled)
+        connection.on_capacity = self._start_waiting
         connection.going_away = self._going_away
         self._gone = asyncio.Event()
-        self._farewell = ""
+        self._goaway_reason = ""
         try:
             async with asyncio.timeout(timeout):
-                await self._open_socket(shell)
+                await self._open_socket(protocol)
                 problem = await settled
         except TimeoutError:
-            problem = f"no HTTP/2 answer within {timeout:g} s"
+            problem = f"no HTTP/2 response within {timeout:g} s"
         except OSError as error:
-            problem = _plainly(error)
+            problem = _error_text(error)
         except asyncio.CancelledError:
-            shell.abort()
+            protocol.abort()
             raise
         if problem is not None:
-            shell.abort()
+            protocol.abort()
             raise RpcError(
                 StatusCode.UNAVAILABLE, f"cannot connect to {self._target}: {problem}", not_processed=True
             )
-        self._connection, self._shell = connection, shell
+        self._connection, self._shell = connection, protocol
         scheme = b"https" if self._ssl else b"http"
         self._headers = RequestHeaders(connection.encoder, scheme, self._authority)
 
-    async def _open_socket(self, shell: ClientProtocol) -> None:
+    async def _open_socket(self, protocol: ClientProtocol) -> None:
         loop = asyncio.get_running_loop()
         if self._path:
             name = server_name(self._path) if self._ssl else None
-            await loop.create_unix_connection(lambda: shell, self._path, ssl=self._ssl, server_hostname=name)
+            await loop.create_unix_connection(
+                lambda: protocol, self._path, ssl=self._ssl, server_hostname=name
+            )
         else:
             name = self._host if self._ssl else None
             await loop.create_connection(
-                lambda: shell, self._host, self._port, ssl=self._ssl, server_hostname=name
+                lambda: protocol, self._host, self._port, ssl=self._ssl, server_hostname=name
             )
 
     def _lost(self, connection: ClientConnection, reason: str, settled: asyncio.Future[str | None]) -> None:
@@ -141,12 +143,12 @@ class Channel:
             settled.set_result(reason)
         if connection is self._connection or self._connection is None:
             self._connection = self._shell = None
-            self._reason = self._farewell or reason
+            self._reason = self._goaway_reason or reason
             self._gone.set()
             self._fail_waiting(self._reason)
 
     def _going_away(self, reason: str) -> None:
-        self._reason = self._farewell = reason
+        self._reason = self._goaway_reason = reason
         self._fail_waiting(reason)
 
     def _fail_waiting(self, reason: str) -> None:
@@ -155,13 +157,13 @@ class Channel:
             call.end(RpcError(StatusCode.UNAVAILABLE, f"{self._target}: {reason}", not_processed=True))
 
     async def wait_closed(self) -> str:
-        """Wait until the connection is gone. Return the reason."""
+        """Wait until the connection closes, and return the reason."""
         if self._connection is not None:
             await self._gone.wait()
         return self._reason
 
     async def close(self) -> None:
-        """Close the connection at once. Calls in progress fail with UNAVAILABLE."""
+        """Close the connection immediately. In-flight calls fail with UNAVAILABLE."""
         self._fail_waiting("the channel was closed")
         await self._drop()
         self._reason = "the channel was closed"
@@ -174,7 +176,7 @@ class Channel:
             self._shell.flush()
             await gone.wait()
 
-    # Calls
+    # ---- Calls
 
     def call(
         self,
@@ -190,7 +192,7 @@ class Channel:
         ``on_done(response, error)`` is called exactly once, and never from within this method.
 
         Returns:
-            A handle whose `cancel()` ends the call at once.
+            A handle whose `cancel()` cancels the call immediately.
 
         Raises:
             UsageError: the metadata is invalid.
@@ -243,7 +245,7 @@ class Channel:
         return call
 
     def _submit(self, call: OutgoingCall, timeout: float | None) -> None:
-        """Start a call in the general case: with a deadline, with a queue, or without a connection."""
+        """Start a call on the slow path, which handles deadlines, queueing and a missing connection."""
         loop = self._loop = self._loop or asyncio.get_running_loop()
         encode_metadata(call.metadata)  # raises in the caller if the metadata is invalid
         connection = self._connection
@@ -253,27 +255,27 @@ class Channel:
             text = f"{self._target}: {self._reason}"
             loop.call_soon(call.end, RpcError(StatusCode.UNAVAILABLE, text, not_processed=True))
         elif len(self._waiting) >= MAX_QUEUED:
-            text = f"more than {MAX_QUEUED} calls wait for {self._target}"
+            text = f"more than {MAX_QUEUED} calls are queued for {self._target}"
             loop.call_soon(call.end, RpcError(StatusCode.RESOURCE_EXHAUSTED, text, not_processed=True))
         else:
             self._waiting.append(call)
             self._start_waiting()
 
     def _start_waiting(self) -> None:
-        """Start as many waiting calls as the server permits."""
+        """Start as many queued calls as the server permits."""
         connection = self._connection
         if connection is None:
             return
         while self._waiting and len(connection.streams) < connection.open_limit:
             call = self._waiting.popleft()
-            if not call.done:  # it was not cancelled and did not expire while it waited
+            if not call.done:  # skip calls that were cancelled or expired in the queue
                 connection.open(call)
                 call.start(self._headers)
         connection.notify_closed = bool(self._waiting)
 
 
-def _plainly(error: OSError) -> str:
-    """Return the reason of an error without asyncio's additions, such as "Connection refused"."""
+def _error_text(error: OSError) -> str:
+    """Return the bare cause of an error, such as "Connection refused", without asyncio's additions."""
     if isinstance(error, tls.SSLError):
         return reason(error)
     if error.errno is None or error.errno <= 0:
@@ -282,6 +284,6 @@ def _plainly(error: OSError) -> str:
 
 
 def _settle(settled: asyncio.Future[str | None]) -> None:
-    """Report that the server has sent its SETTINGS, so it speaks HTTP/2."""
+    """Signal that the server's SETTINGS have arrived."""
     if not settled.done():
         settled.set_result(None)

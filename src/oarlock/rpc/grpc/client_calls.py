@@ -1,4 +1,4 @@
-"""gRPC calls of a client: unary ones with a callback, streaming ones with coroutines."""
+"""Client-side gRPC calls: unary calls use a callback, streaming calls use coroutines."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ _log = logging.getLogger("oarlock.grpc")
 OnDone = Callable[[bytes | None, RpcError | None], None]
 """Called once, with either the response or the error."""
 _NOT_CONNECTED: Any = None
-"""The connection of a call until `ClientConnection.open` gives it one."""
+"""Placeholder for a call's connection until `ClientConnection.open` assigns one."""
 
 
 class Outcome:
     """The result of a gRPC call, as read from one block of response headers.
 
-    It is stored in `HeaderBlock.memo`, so equal blocks are interpreted only once.
+    An outcome is cached in `HeaderBlock.memo`, so identical blocks are interpreted only once.
 
     Attributes:
         code: the gRPC status, if the block has one.
@@ -55,26 +55,18 @@ class Outcome:
             if self.code is not StatusCode.OK:
                 self.error = (self.code, self.message)
         elif http_status is not None and http_status != b"200":
-            text = f"the server answered with HTTP status {http_status.decode('latin-1')}"
+            text = f"the server responded with HTTP status {http_status.decode('latin-1')}"
             self.error = (status_from_http(int(http_status)), text)
         elif http_status is not None and not (block.get(b"content-type") or b"").startswith(
             b"application/grpc"
         ):
-            self.error = (StatusCode.UNKNOWN, "the server's answer is not gRPC")
-
-
-def outcome(block: HeaderBlock) -> Outcome:
-    """Return the outcome of a header block, from its memo if possible."""
-    memo: Outcome | None = block.memo
-    if memo is None:
-        memo = block.memo = Outcome(block)
-    return memo
+            self.error = (StatusCode.UNKNOWN, "the server's response is not gRPC")
 
 
 class OutgoingCall(Stream):
-    """The common part of a client's unary and streaming gRPC calls.
+    """Base class of client-side unary and streaming gRPC calls.
 
-    `id` is the ID of the call's HTTP/2 stream. It is 0 while the call still waits for a stream.
+    `id` is the ID of the call's HTTP/2 stream. It is 0 while the call is queued.
     """
 
     _wheel: TimerWheel
@@ -89,13 +81,13 @@ class OutgoingCall(Stream):
         self._max_message_bytes = max_message_bytes
 
     def arm(self, deadline: float, wheel: TimerWheel, loop: asyncio.AbstractEventLoop) -> None:
-        """End the call at ``deadline``, in the loop's time."""
+        """Expire the call at ``deadline``, in the loop's time."""
         self.deadline = deadline
         self._wheel = wheel
         self._bucket = wheel.add(self, deadline, loop)
 
     def start(self, headers: RequestHeaders) -> None:
-        """Send the request. The call has a connection and an ID now."""
+        """Send the request, now that the call has a connection and a stream ID."""
         raise NotImplementedError
 
     def finish(self, error: RpcError | None) -> None:
@@ -113,14 +105,14 @@ class OutgoingCall(Stream):
         )
 
     def abandon(self, error: RpcError) -> None:
-        """End the call from our side, and tell the server."""
+        """Abort the call and reset its stream."""
         if not self.done:
             if self.id:
                 self.reset(ErrorCode.CANCEL)
             self.end(error)
 
     def end(self, error: RpcError | None) -> None:
-        """Settle the call for whatever reason it ended."""
+        """Finish the call, successfully or with ``error``. Idempotent."""
         if self.done:
             return
         self.done = True
@@ -132,7 +124,9 @@ class OutgoingCall(Stream):
         self.finish(error)
 
     def on_headers(self, block: HeaderBlock, end: bool) -> None:
-        verdict: Outcome = block.memo or outcome(block)
+        verdict: Outcome | None = block.memo
+        if verdict is None:
+            verdict = block.memo = Outcome(block)
         if verdict.error is not None:
             self.end(RpcError(*verdict.error))
         elif end:
@@ -150,7 +144,7 @@ class OutgoingCall(Stream):
 
 
 class ClientCall(OutgoingCall):
-    """One unary gRPC call of a client, as returned by `Channel.call`. It can be cancelled."""
+    """A cancellable unary gRPC call, as returned by `Channel.call`."""
 
     def __init__(
         self, method: str, metadata: CallMetadata, max_message_bytes: int, request: bytes, on_done: OnDone
@@ -213,16 +207,16 @@ class ClientCall(OutgoingCall):
     def finish(self, error: RpcError | None) -> None:
         try:
             self._on_done(self._message if error is None else None, error)
-        except Exception:  # a bug in the caller must not end the connection
-            _log.exception("%s: the callback of a call failed", self.method)
+        except Exception:  # a bug in the caller must not close the connection
+            _log.exception("%s: the call's callback raised an exception", self.method)
 
 
 class ClientStream(OutgoingCall):
-    """One streaming gRPC call of a client, which can send and receive any number of messages.
+    """A client-side streaming gRPC call, which can send and receive any number of messages.
 
     Attributes:
-        on_message: if set, it gets each message at once, and `receive` only reports the end of the call. It
-            must not raise.
+        on_message: an optional callback that receives each message on arrival and must not raise. If it is
+            set, `receive` reports only the end of the call.
     """
 
     def __init__(self, method: str, metadata: CallMetadata, max_message_bytes: int) -> None:
@@ -251,12 +245,12 @@ class ClientStream(OutgoingCall):
             await self._wait_writing()
 
     def write(self, message: bytes) -> None:
-        """Send one message without waiting. The call must be open: an earlier message was sent."""
+        """Send one message without waiting. The stream must already have been opened by `send`."""
         if not self.closed and not self.local_closed:
             self.connection.output.part(self, frame_message(message))
 
     async def end_sending(self) -> None:
-        """Tell the server that there are no more messages from this side."""
+        """Half-close the stream: the client sends no more messages."""
         if not self.done:
             await self._until_open()
             self.send_data(b"", end=True)

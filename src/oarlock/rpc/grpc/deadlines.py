@@ -1,8 +1,8 @@
-"""Ends gRPC calls at their deadlines, with few timers for many calls.
+"""A timer wheel for gRPC deadlines.
 
-A timer per call would cost more than the call itself. So calls are grouped into buckets by their deadline,
-rounded up. Each bucket has one timer of the event loop. A call that ends in time is removed from its bucket,
-so buckets only hold open calls. If many calls have the same timeout, they share a few buckets.
+A timer per call would cost more than the call itself, so calls are grouped into buckets by deadline, rounded
+up, with one event loop timer per bucket. A call that completes in time leaves its bucket, so buckets hold
+only in-flight calls. Calls with the same timeout share a few buckets.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ _FAR: Final = 86_400.0 * 30  # a month: later deadlines are ignored
 
 
 class Expiring(Protocol):
-    """A call that `TimerWheel` ends at its deadline."""
+    """A call that `TimerWheel` expires at its deadline."""
 
     def expire(self) -> None:
         """End the call because its deadline has passed."""
 
 
 class TimerWheel:
-    """Ends the calls of one event loop at their deadlines."""
+    """Expires the calls of one event loop at their deadlines."""
 
     def __init__(self) -> None:
         self._buckets: dict[int, dict[Expiring, None]] = {}
         self._timers: dict[int, asyncio.TimerHandle] = {}
 
     def add(self, call: Expiring, deadline: float, loop: asyncio.AbstractEventLoop) -> int:
-        """Schedule a call of `expire` at ``deadline``, in the loop's time.
+        """Schedule ``call.expire()`` at ``deadline``, in the loop's time.
 
         Returns:
             The bucket, for `discard`; 0 if the deadline is too far away to matter.
@@ -45,7 +45,7 @@ class TimerWheel:
         return key
 
     def discard(self, call: Expiring, key: int) -> None:
-        """Remove a call that ended in time."""
+        """Remove a call that completed in time."""
         bucket = self._buckets.get(key)
         if bucket is not None:
             bucket.pop(call, None)
@@ -59,7 +59,7 @@ class TimerWheel:
             call.expire()
 
     def close(self) -> None:
-        """Cancel all timers and forget all calls."""
+        """Cancel all timers and drop all calls."""
         for timer in self._timers.values():
             timer.cancel()
         self._timers.clear()

@@ -16,7 +16,7 @@ PREFIX_SIZE: Final = 5
 PREFIX: Final = struct.Struct(">BI")
 
 DEFAULT_MAX_MESSAGE: Final = 2 * 1024 * 1024
-"""Largest message accepted: etcd's default of 1.5 MiB for a request, plus 512 KiB of overhead."""
+"""Maximum message size: etcd's default of 1.5 MiB for a request, plus 512 KiB of overhead."""
 
 
 def frame_message(message: bytes) -> bytes:
@@ -25,13 +25,13 @@ def frame_message(message: bytes) -> bytes:
 
 
 ACCEPTED_ENCODINGS: Final = b"identity,gzip"
-"""The compressions accepted in requests, for ``grpc-accept-encoding``. Answers are never compressed."""
+"""Request encodings advertised in ``grpc-accept-encoding``. Responses are never compressed."""
 _GZIP: Final = 31
 """zlib's ``wbits`` for the largest window with a gzip header and checksum."""
 
 
 def check_prefix(flags: int, size: int, max_message: int, encoding: bytes = b"") -> None:
-    """Refuse a message that we cannot read.
+    """Reject a message with an unsupported encoding or size.
 
     Raises:
         RpcError: UNIMPLEMENTED for a compression other than gzip, RESOURCE_EXHAUSTED for a message that is
@@ -68,7 +68,7 @@ def inflate(data: bytes, max_message: int) -> bytes:
         text = f"grpc: received message after decompression larger than max {max_message}"
         raise RpcError(StatusCode.RESOURCE_EXHAUSTED, text)
     if not decompressor.eof or decompressor.unused_data:
-        text = "grpc: failed to decompress the received message: it is not one whole gzip stream"
+        text = "grpc: failed to decompress the received message: not a single complete gzip stream"
         raise RpcError(StatusCode.INTERNAL, text)
     return message
 
@@ -83,7 +83,7 @@ class MessageReader:
         encoding: the ``grpc-encoding`` of the stream.
 
     Attributes:
-        held: number of bytes held of the unfinished message.
+        held: bytes buffered for the partial message.
         inflated: total size of the messages decompressed since the caller last set this to 0.
     """
 
@@ -105,7 +105,7 @@ class MessageReader:
         if not buffer and len(data) >= PREFIX_SIZE:
             flags, size = PREFIX.unpack_from(data)
             if not flags and size == len(data) - PREFIX_SIZE and size <= self._max_message:
-                return [data[PREFIX_SIZE:]]  # as usual: one whole message
+                return [data[PREFIX_SIZE:]]  # common case: exactly one message
         buffer += data
         messages = []
         pos = 0
@@ -128,5 +128,5 @@ class MessageReader:
 
     @property
     def expected(self) -> int:
-        """Size of the unfinished message with its prefix; 0 if it is unknown or there is no such message."""
+        """Total size of the partial message including its prefix, or 0 if no prefix is buffered."""
         return PREFIX_SIZE + PREFIX.unpack_from(self._buffer)[1] if len(self._buffer) >= PREFIX_SIZE else 0

@@ -1,4 +1,4 @@
-"""Answers HTTP/2 requests that are not gRPC, such as a browser's, in the same way as HTTP/1.1 requests."""
+"""Serves plain (non-gRPC) HTTP/2 requests through the same `Exchange` interface as HTTP/1.1."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from oarlock.rpc.http2.stream import Stream
 
 _TOO_LARGE: Final = b"the request body is too large\n"
 _CONTINUE: Final = encode_stateless([(b":status", b"100")])
-_OF_HTTP1: Final = frozenset(("connection", "transfer-encoding", "keep-alive"))
+_HOP_BY_HOP: Final = frozenset(("connection", "transfer-encoding", "keep-alive"))
 
 
 class PlainStream(Stream):
-    """One HTTP/2 request that is not gRPC. Its handler is called when the whole request has arrived."""
+    """A plain HTTP/2 request, passed to its handler once it is complete."""
 
     def __init__(self, connection: Connection, stream_id: int, block: HeaderBlock) -> None:
         super().__init__(connection, stream_id)
@@ -39,7 +39,7 @@ class PlainStream(Stream):
         if length <= self.connection.stream_window // 2 or length > self.connection.limits.max_http_body:
             self.consume(len(data))
         elif not self._size and not end and not self.local_closed:
-            self.connection.intake.enter(self, length)
+            self.connection.receive_budget.enter(self, length)
         if self.local_closed:
             return
         if data:
@@ -66,19 +66,19 @@ class PlainStream(Stream):
         if self._exchange is not None:
             self._exchange.on_writable()
 
-    def answered(self) -> None:
-        """Let other streams send large requests now."""
-        self.connection.intake.leave(self)
+    def release_budget(self) -> None:
+        """Release this request's share of the receive budget."""
+        self.connection.receive_budget.leave(self)
 
     def on_closed(self, code: int, reason: str, *, processed: bool) -> None:
         self._release()
-        self.answered()
+        self.release_budget()
         if self._exchange is not None:
             self._exchange.leave()
 
 
 class _Http2Exchange(Exchange):
-    """One HTTP/2 request that is not gRPC, and its response."""
+    """A plain HTTP/2 request and its response."""
 
     def __init__(self, stream: PlainStream, block: HeaderBlock, body: bytes) -> None:
         text = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in block.fields]
@@ -93,7 +93,7 @@ class _Http2Exchange(Exchange):
 
     @property
     def writable(self) -> bool:
-        return self._stream.writable and self._stream.connection.output.takes_more(self._stream)
+        return self._stream.writable and self._stream.connection.output.may_queue(self._stream)
 
     def ask_for_room(self) -> None:
         self._stream.connection.output.waiting[self._stream] = None
@@ -101,7 +101,7 @@ class _Http2Exchange(Exchange):
     def _finish(self) -> None:
         super()._finish()
         self._stream.connection.output.waiting.pop(self._stream, None)
-        self._stream.answered()
+        self._stream.release_budget()
 
     @property
     def crowded(self) -> bool:
@@ -115,9 +115,9 @@ class _Http2Exchange(Exchange):
         fields += [
             (name.lower().encode("latin-1"), value.encode("latin-1"))
             for name, value in headers
-            if name.lower() not in _OF_HTTP1
+            if name.lower() not in _HOP_BY_HOP
         ]
-        self._stream.send_headers(encode_stateless(fields), end=self.bodiless or length == 0)
+        self._stream.send_headers(encode_stateless(fields), end=self.is_head or length == 0)
 
     def _send(self, data: bytes, *, end: bool) -> None:
         self._stream.send_data(data, end=end)
@@ -126,5 +126,5 @@ class _Http2Exchange(Exchange):
         self._stream.reset(ErrorCode.INTERNAL_ERROR)
 
     def hold(self, change: int) -> None:
-        # Not with `buffered`, which could refuse the request: it is too late for that.
+        # Bypass `buffered`: it is too late to reject the request.
         self._stream.connection.receive_buffered += change

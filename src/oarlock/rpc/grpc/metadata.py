@@ -25,7 +25,7 @@ def parse_timeout(value: bytes) -> float:
     """Return the seconds of a ``grpc-timeout``, which has up to eight digits and a unit.
 
     Raises:
-        RpcError: INTERNAL, which is grpc-go's answer to an invalid timeout.
+        RpcError: INTERNAL, for an invalid timeout, as in grpc-go.
     """
     digits, unit = value[:-1], _UNITS.get(value[-1:])
     if unit is None or not digits.isdigit() or len(digits) > 8:
@@ -70,7 +70,7 @@ def encode_metadata(metadata: Metadata) -> list[tuple[bytes, bytes]]:
         else:
             if not isinstance(value, str) or not _TEXT.fullmatch(value) or value != value.strip(" "):
                 raise UsageError(
-                    f"value of metadata {name!r} is not printable ASCII; names that end in -bin take bytes"
+                    f"value of metadata {name!r} is not printable ASCII; use a name ending in -bin for bytes"
                 )
             fields.append((name.encode(), value.encode()))
     return fields
@@ -87,7 +87,7 @@ def decode_metadata(fields: Sequence[tuple[bytes, bytes]]) -> list[tuple[str, st
         if name[-4:] != b"-bin":
             metadata.append((name.decode("latin-1"), value.decode("latin-1")))
             continue
-        for part in value.split(b","):  # a proxy may have joined the values of equal names
+        for part in value.split(b","):  # a proxy may have joined the values of a repeated header
             try:
                 raw = base64.b64decode(part.strip() + b"=" * (-len(part.strip()) % 4), validate=True)
             except (binascii.Error, ValueError):

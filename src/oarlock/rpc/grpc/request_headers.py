@@ -1,4 +1,4 @@
-"""Encodes the headers of a client's gRPC requests, and caches them by method and metadata."""
+"""Encodes gRPC request headers and caches them by method and metadata."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CallMetadata = tuple[tuple[str, str | bytes], ...]
 class RequestHeaders:
     """Encodes request headers for one gRPC connection.
 
-    They must be sent in the order of encoding, because HPACK refers to headers that were sent before.
+    Blocks must be sent in the order they were encoded, because HPACK refers back to earlier headers.
     """
 
     def __init__(self, encoder: Encoder, scheme: bytes, authority: bytes) -> None:
@@ -30,8 +30,8 @@ class RequestHeaders:
         self._version = -1
 
     def template(self, method: str, metadata: CallMetadata) -> FrameTemplate:
-        """Return the prepared headers of a request. Raises `UsageError` if the metadata is invalid."""
-        if self._encoder.table.version != self._version:  # encoded blocks have another meaning now
+        """Return the frame template for a request. Raises `UsageError` if the metadata is invalid."""
+        if self._encoder.table.version != self._version:  # cached blocks are stale
             self._templates.clear()
             self._version = self._encoder.table.version
         key = (method, metadata) if metadata else method
@@ -54,7 +54,7 @@ class RequestHeaders:
         return template
 
     def block(self, method: str, metadata: CallMetadata, deadline: float | None) -> bytes:
-        """Encode the headers of a request with a deadline, in the event loop's time."""
+        """Encode request headers, with a ``grpc-timeout`` for a deadline in `loop.time()`."""
         block = self.template(method, metadata).block
         if deadline is None:
             return block

@@ -1,8 +1,8 @@
-"""The gRPC server: its methods, listening sockets and graceful shutdown.
+"""The gRPC server: method registry, listeners and graceful shutdown.
 
-Requests with equal headers share one `HeaderBlock` (`oarlock.rpc.http2.hpack`). For the first of these
-requests, `Server._resolve` finds the method and stores it in the `HeaderBlock`. The others reuse it. Requests
-that are not gRPC get the same answer over HTTP/2 as over HTTP/1.1."""
+Requests with equal headers share one `HeaderBlock` (`oarlock.rpc.http2.hpack`). `Server._resolve` routes the
+first such request and caches the route in the block for later ones. Plain HTTP requests get the same response
+over HTTP/2 and HTTP/1.1."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ VERSION_HEADER: Final = b"client-api-version"
 UNKNOWN_VERSION: Final = "unknown"
 _VERSION: Final = re.compile(r"[0-9A-Za-z.+-]{1,32}")
 _VERSIONS_MAX: Final = 20
-"""Number of client versions that are counted separately, because each one is a time series in the metrics."""
+"""Maximum number of client versions counted separately. Each adds a time series to the metrics."""
 
 
 class Server(CallContext):
@@ -50,11 +50,11 @@ class Server(CallContext):
         max_message_bytes: size of the largest request accepted. Larger ones fail with RESOURCE_EXHAUSTED.
 
     Attributes:
-        http: handles requests that are not gRPC, over HTTP/1.1 and HTTP/2. It may be replaced at any time.
+        http: the handler for plain requests over HTTP/1.1 and HTTP/2, which may be replaced at any time.
         admit: called before a large JSON body is decoded, with the call and a function that decodes the body.
             `admit` either calls this function or fails the call.
-        unavailable: if it is not empty, all gRPC calls fail with UNAVAILABLE and this text.
-        tallies: the counts of each method's calls. Read them with `count`, which brings them up to date.
+        unavailable: if not empty, all gRPC calls fail with UNAVAILABLE and this message.
+        tallies: per-method call counters. Read them through `count`, which updates them first.
     """
 
     def __init__(self, *, limits: Limits | None = None, max_message_bytes: int = DEFAULT_MAX_MESSAGE) -> None:
@@ -62,7 +62,7 @@ class Server(CallContext):
         self.tallies: dict[str, CallCounter] = {}
         self.admit: Callable[[Call, Callable[[], None]], None] = lambda call, proceed: proceed()
         self._versions: set[str] = set()
-        self._some: tuple[bytes, bytes, Callable[..., Any], Callable[..., Any]] | None = None
+        self._conditional_wrapper: tuple[bytes, bytes, Callable[..., Any], Callable[..., Any]] | None = None
         self._methods: dict[str, tuple[type[GrpcCall], AnyHandler]] = {}
         self._early: dict[str, EarlyHandler] = {}
         self.http: Handler = not_found
@@ -74,8 +74,8 @@ class Server(CallContext):
     def add_unary(self, method: str, handler: UnaryHandler) -> None:
         """Register a unary method. ``handler(call, message)`` is called for each request.
 
-        The handler answers with `Call.reply` or `Call.fail`, at once or later. ``method`` is the full name,
-        like ``/etcdserverpb.KV/Put``.
+        The handler responds with `Call.reply` or `Call.fail`, immediately or later. ``method`` is the full
+        name, like ``/etcdserverpb.KV/Put``.
         """
         self._add(method, UnaryCall, handler)
 
@@ -83,8 +83,9 @@ class Server(CallContext):
         """Register a streaming method. ``await handler(stream)`` serves one call: see `ServerStream`.
 
         Args:
-            early: may answer messages before the handler begins, which needs a task. The handler begins when
-                this function refuses a message, or when the client does not wait for its answer.
+            early: a fast path that responds to messages without starting the handler's task. The handler
+                starts when `early` declines a message, or when the client sends another before receiving the
+                response.
         """
         self._add(method, StreamingCall, handler)
         if early is not None:
@@ -103,7 +104,7 @@ class Server(CallContext):
         unary: Callable[[str, UnaryHandler], UnaryHandler],
         stream: Callable[[str, StreamHandler], StreamHandler],
     ) -> None:
-        """Replace the handler of every method added so far by the result of `unary` or `stream`."""
+        """Wrap the handler of every method added so far with `unary` or `stream`."""
         for method, (kind, handler) in self._methods.items():
             self._methods[method] = kind, (unary if kind is UnaryCall else stream)(method, handler)
 
@@ -114,17 +115,17 @@ class Server(CallContext):
         unary: Callable[[str, UnaryHandler], UnaryHandler],
         stream: Callable[[str, StreamHandler], StreamHandler],
     ) -> None:
-        """Replace handlers like `put_in_front`, but only for calls with this metadata."""
-        self._some = name.encode(), value.encode(), unary, stream
+        """Wrap handlers like `put_in_front`, but only for calls with this metadata entry."""
+        self._conditional_wrapper = name.encode(), value.encode(), unary, stream
 
     def handler(
-        self, method: str, said: Callable[[bytes], bytes | None]
+        self, method: str, lookup: Callable[[bytes], bytes | None]
     ) -> tuple[type[GrpcCall], AnyHandler]:
-        """Return the kind and handler of an existing method, for a call whose metadata `said` looks up."""
+        """Return the call type and handler of a registered method. `lookup` looks up the call's metadata."""
         kind, handler = self._methods[method]
-        if self._some is not None:
-            name, value, unary, stream = self._some
-            if said(name) == value:
+        if self._conditional_wrapper is not None:
+            name, value, unary, stream = self._conditional_wrapper
+            if lookup(name) == value:
                 handler = (unary if kind is UnaryCall else stream)(method, handler)
         return kind, handler
 
@@ -140,18 +141,18 @@ class Server(CallContext):
 
     def count(self) -> dict[str, CallCounter]:
         """Return the current counts of all methods, by method name."""
-        for tally in self.tallies.values():
-            tally.under_way = tally.elsewhere
+        for counter in self.tallies.values():
+            counter.under_way = counter.elsewhere
         for connection in self._listener.http2_connections():
             for stream in connection.streams.values():
                 if isinstance(stream, GrpcCall) and not stream.local_closed:
-                    stream.route.tally.under_way += 1
+                    stream.route.counter.under_way += 1
         return self.tallies
 
     def time_calls(self, observer: Callable[[str, float], None]) -> None:
-        """Time some calls of each unary method added so far, evenly spread over time.
+        """Sample the latency of each unary method added so far, evenly over time.
 
-        `observer` gets the method and the seconds."""
+        `observer` is called with the method name and the duration in seconds."""
         for method, (kind, _) in self._methods.items():
             if kind is UnaryCall:
                 self.tallies[method].observe = partial(observer, method)
@@ -177,9 +178,9 @@ class Server(CallContext):
         return await self._listener.listen(host, port, ssl=ssl, identify=identify)
 
     async def close(self, grace: float = 5.0) -> None:
-        """Shut down: refuse new calls, give open calls ``grace`` seconds to finish, then cut connections.
+        """Shut down: reject new calls, wait up to ``grace`` seconds for the rest, then abort connections.
 
-        Clients are told to use another server. Streams that only wait for their client end at once."""
+        Clients receive GOAWAY. Streams that are only waiting for their client end immediately."""
         self.closing = True
         for stream in list(self.early):
             stream.start()
@@ -192,7 +193,7 @@ class Server(CallContext):
         await asyncio.gather(*tasks, return_exceptions=True)
         self.wheel.close()
 
-    # Requests
+    # ---- Requests
 
     def _accept(self, connection: ServerConnection, stream_id: int, block: HeaderBlock) -> Stream:
         route: Route | None = block.memo
@@ -200,9 +201,9 @@ class Server(CallContext):
             route = block.memo = self._resolve(block)
         route.calls.count += 1
         stream = route.opens(connection, stream_id, block)
-        tally = route.tally
-        tally.to_skip -= 1
-        if tally.to_skip < 0 and tally.is_timed() and isinstance(stream, UnaryCall):
+        counter = route.counter
+        counter.to_skip -= 1
+        if counter.to_skip < 0 and counter.is_timed() and isinstance(stream, UnaryCall):
             stream.began = time.monotonic()
         if route.timeout is not None and isinstance(stream, GrpcCall):
             deadline = self.loop.time() + route.timeout
@@ -223,23 +224,25 @@ class Server(CallContext):
             given = block.get(b"grpc-timeout")
             timeout = None if given is None else parse_timeout(given)
         except RpcError as error:
-            return Route(self, path, RejectedCall, self._plain, refusal=error)
+            return Route(self, path, RejectedCall, self._plain, rejection=error)
         version = self.version((block.get(VERSION_HEADER) or b"").decode("latin-1"))
         encoding = block.get(b"grpc-encoding") or b""
         kind, handler = self.handler(path, block.get)
-        tally = self.tallies[path]
-        # A handler that `put_in_front_of_some` has wrapped for these calls has to see all of them.
+        counter = self.tallies[path]
+        # A handler that `put_in_front_of_some` has wrapped must see every message.
         early = self._early.get(path) if handler is self._methods[path][1] else None
-        return Route(self, path, kind, handler, tally, tally.calls(version), timeout, encoding, early=early)
+        return Route(
+            self, path, kind, handler, counter, counter.calls(version), timeout, encoding, early=early
+        )
 
-    def version(self, said: str) -> str:
-        """Return the version under which to count a client's calls: what it says, or `UNKNOWN_VERSION`."""
-        if said in self._versions:
-            return said
-        if not _VERSION.fullmatch(said) or len(self._versions) >= _VERSIONS_MAX:
+    def version(self, reported: str) -> str:
+        """Return the metrics label for a client's reported version: the version, or `UNKNOWN_VERSION`."""
+        if reported in self._versions:
+            return reported
+        if not _VERSION.fullmatch(reported) or len(self._versions) >= _VERSIONS_MAX:
             return UNKNOWN_VERSION
-        self._versions.add(said)
-        return said
+        self._versions.add(reported)
+        return reported
 
     def _plain(self, exchange: Exchange) -> None:
         try:

@@ -1,9 +1,9 @@
-"""Calls that a gRPC server receives: unary ones with callbacks, streaming ones with a task each.
+"""Server-side gRPC calls: unary calls use callbacks, streaming calls use one task each.
 
 `oarlock.rpc.grpc.calls` describes the interface for their handlers.
 
 Unary calls are frequent, and cheap because they need no task or future. The handler of a streaming call runs
-in a task, so that it can wait for messages or for room to send. An `EarlyHandler` may spare it that task."""
+in a task, so that it can await messages and backpressure. An `EarlyHandler` can avoid that task."""
 
 from __future__ import annotations
 
@@ -35,19 +35,19 @@ _HEADERS: Final = encode_stateless(
 _OK_TRAILERS: Final = encode_stateless([(b"grpc-status", b"0")])
 _OK: Final = FrameTemplate(_HEADERS, _OK_TRAILERS)
 _MAX_STATUS_MESSAGE: Final = 4096  # characters of grpc-message; clients limit their header lists to 8 KiB
-WORTH_SHARING: Final = 16 * 1024  # bytes: the size of a frame. Less is copied and sent in one piece
+WORTH_SHARING: Final = 16 * 1024  # bytes (one frame); a smaller shared suffix is simply copied
 _INFLATED_PER_STRIKE: Final = 64 * 1024  # bytes whose decompression costs as much as one useless frame
-_IN_A_ROW: Final = 64  # messages that a stream may handle in one iteration of the event loop
-_MESSAGE_OVERHEAD: Final = 100  # memory of one queued message without its bytes, for the receive budget
+_YIELD_EVERY: Final = 64  # messages that a stream may handle in one iteration of the event loop
+_MESSAGE_OVERHEAD: Final = 100  # bytes charged per queued message, on top of its payload
 
 
 class GrpcCall(Stream):
-    """The common part of unary and streaming calls that a gRPC server receives.
+    """Base class of server-side unary and streaming calls. Implements `ServerCall`.
 
     Attributes:
-        deadline: when the client stops waiting, in `loop.time()`; None if it never does.
-        cancelled: whether the client no longer waits: it cancelled, its deadline passed, or it disconnected.
-        route: how to handle the call. It is resolved once per header block.
+        deadline: the call's deadline in `loop.time()`, or None.
+        cancelled: whether the client cancelled the call or disconnected, or the deadline passed.
+        route: the call's handler and settings, resolved once per header block.
         began: when the call arrived, in `time.monotonic()`; 0 if the server does not time this call.
     """
 
@@ -65,38 +65,29 @@ class GrpcCall(Stream):
 
     @property
     def method(self) -> str:
-        """Full name, like ``/etcdserverpb.KV/Put``."""
         return self.route.method
 
     @property
     def metadata(self) -> Sequence[tuple[str, str | bytes]]:
-        """Metadata that the client sent. Names that end in ``-bin`` have bytes as their value."""
         return decode_metadata(self.block.fields)
 
     def header(self, name: str) -> str | None:
-        """Return the first value that the client sent for a name in lower case, or None."""
         value = self.block.get(name.encode())
         return None if value is None else value.decode("latin-1")
 
     @property
     def peer(self) -> str:
-        """Address of the client, like ``ipv4:127.0.0.1:50000``."""
         return self.connection.peer
 
     @property
     def certificate_name(self) -> str:
-        """The common name in the client's certificate.
-
-        It is "" if the client has no certificate, or if its certificate does not identify it on this
-        listener: see `Server.listen`."""
         return self.connection.certificate_name
 
     def fail(self, code: StatusCode, message: str) -> None:
-        """End the call with an error."""
         if self.closed or self.local_closed:
             return
         self.release()
-        self.route.tally.failed[code] += 1
+        self.route.counter.failed[code] += 1
         trailers = [
             (b"grpc-status", b"%d" % code),
             (b"grpc-message", encode_message(message[:_MAX_STATUS_MESSAGE])),
@@ -122,7 +113,7 @@ class GrpcCall(Stream):
         self.cancelled = True
 
     def hold(self, change: int) -> None:
-        """Change the number of received bytes that this call holds: see `Connection.buffered`."""
+        """Adjust the count of received bytes that this call holds: see `Connection.buffered`."""
         self._held += change
         code = ErrorCode.ENHANCE_YOUR_CALM if self.long_lived else ErrorCode.REFUSED_STREAM  # safe to retry
         self.connection.buffered(change, code)
@@ -130,7 +121,7 @@ class GrpcCall(Stream):
     def read(self, reader: MessageReader, data: bytes) -> list[bytes]:
         """Return the messages that ``data`` completes. Raises `RpcError`.
 
-        Decompression costs the client little and the server much, so it counts as strikes, like a flood."""
+        Decompression is cheap to request and expensive to perform, so it is charged to the flood budget."""
         messages = reader.feed(data)
         if reader.inflated:
             self.connection.strike(reader.inflated // _INFLATED_PER_STRIKE)
@@ -138,7 +129,7 @@ class GrpcCall(Stream):
         return messages
 
     def release(self) -> None:
-        """Release what the call holds, because it has ended."""
+        """Release the resources of a finished call."""
         if self._bucket:
             self.route.host.wheel.discard(self, self._bucket)
             self._bucket = 0
@@ -152,7 +143,7 @@ class GrpcCall(Stream):
         self.cancelled = True
         self.release()
         if not self.local_closed:
-            self.route.tally.failed[StatusCode.CANCELLED] += 1
+            self.route.counter.failed[StatusCode.CANCELLED] += 1
 
 
 class UnaryCall(GrpcCall):
@@ -161,44 +152,43 @@ class UnaryCall(GrpcCall):
     _reader: MessageReader | None = None
     _message: bytes | None = None  # a complete message whose END_STREAM has not arrived yet
     _large: bool = False  # see `oarlock.rpc.http2.receive_budget`
-    _room: asyncio.Event | None = None  # for `reply_in_parts`
+    _drained: asyncio.Event | None = None  # for `reply_in_parts`
 
     @property
     def writable(self) -> bool:
         return not self.connection.output.crowded
 
     def reply(self, message: bytes) -> None:
-        """Answer the call. The answer is sent together with all others of this event loop iteration."""
         if self.closed or self.local_closed:
             return
         if self._bucket or self._kept or self.began:
             self.release()
         output = self.connection.output
         output.message(self, _OK, PREFIX.pack(0, len(message)), message)
-        if output.queued and output.overflowing:  # check now: one iteration may answer thousands of calls
-            self.connection.fail(ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "answers are not being read"))
+        if output.queued and output.overflowing:  # check now: one iteration may complete thousands of calls
+            self.connection.fail(ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read"))
 
     async def reply_in_parts(self, size: int, parts: Iterable[bytes], held: int) -> None:
-        """Answer with one message of `size` bytes. Each part is taken when the client has room for it.
+        """Send one response of `size` bytes, pulling each part only as the client drains the queue.
 
         Args:
-            held: the memory that `parts` takes meanwhile, which counts towards the connection's limits.
+            held: memory that `parts` holds in the meantime, which counts towards the connection's limits.
         """
         if self.closed or self.local_closed:
             return
         self._kept += held
         self.connection.kept += held
-        self._room = room = asyncio.Event()
+        self._drained = drained = asyncio.Event()
         self._headers_sent = True
         self.send_headers(_HEADERS)
         self.send_data(PREFIX.pack(0, size))
         for part in parts:
             self.send_data(part)
             size -= len(part)
-            await asyncio.sleep(0)  # a fast reader must not keep the event loop to itself
+            await asyncio.sleep(0)  # a fast reader must not starve the event loop
             while self.full and not (self.closed or self.local_closed):
-                room.clear()
-                await room.wait()
+                drained.clear()
+                await drained.wait()
             if self.closed or self.local_closed:
                 return
         invariant(not size, "the parts of a response do not have the announced size")
@@ -206,8 +196,8 @@ class UnaryCall(GrpcCall):
         self.send_headers(_OK_TRAILERS, end=True)
 
     def on_writable(self) -> None:
-        if self._room is not None:
-            self._room.set()
+        if self._drained is not None:
+            self._drained.set()
 
     def on_data(self, data: bytes, end: bool) -> None:
         route = self.route
@@ -224,7 +214,7 @@ class UnaryCall(GrpcCall):
     def _gather(self, route: Route, data: bytes, end: bool) -> None:
         """Handle a request that is compressed or arrives in several pieces."""
         if self.local_closed:
-            return  # already answered, so the rest of the request is not needed
+            return  # the response is complete, so the rest of the request is not needed
         if self._reader is None:
             self._reader = MessageReader(route.host.max_message_bytes, route.encoding)
         try:
@@ -240,14 +230,14 @@ class UnaryCall(GrpcCall):
             self._dispatch(route, messages[0])
         else:
             self._message = messages[0] if messages else None
-            # More than was received if it was compressed.
+            # Exceeds the bytes received if the message was compressed.
             kept = self._reader.held + len(self._message or b"")
             self.hold(kept - self._held)
             expected = self._reader.expected
             # The other half of the window is reserved for padding, which counts too.
             if 2 * expected > self.connection.stream_window and not self._large:
                 self._large = True
-                self.connection.intake.enter(self, expected)
+                self.connection.receive_budget.enter(self, expected)
 
     def _dispatch(self, route: Route, message: bytes) -> None:
         if self._held:
@@ -264,14 +254,14 @@ class UnaryCall(GrpcCall):
 
     def release(self) -> None:
         super().release()
-        if self._room is not None:
-            self._room.set()
+        if self._drained is not None:
+            self._drained.set()
         if self.began:
-            self.route.tally.observe(time.monotonic() - self.began)
+            self.route.counter.observe(time.monotonic() - self.began)
             self.began = 0.0
         if self._large:
             self._large = False
-            self.connection.intake.leave(self)
+            self.connection.receive_budget.leave(self)
 
 
 class StreamingCall(StreamBase, GrpcCall):
@@ -283,11 +273,11 @@ class StreamingCall(StreamBase, GrpcCall):
         super().__init__(connection, stream_id, block)
         self._reader = MessageReader(self.host.max_message_bytes, self.route.encoding)
         self._inbox: deque[tuple[bytes, int]] = deque()
-        """Each message with the bytes of flow-control window to return when it is read."""
+        """Unread messages, each with the flow-control credit to return when it is read."""
         self._task: asyncio.Task[None] | None = None
-        """The task of the handler; None: the handler has not begun."""
-        self._awaits_answer = False
-        """Whether the `EarlyHandler` has taken a message, and not answered it yet."""
+        """The handler's task, or None until it starts."""
+        self._response_pending = False
+        """Whether the `EarlyHandler` has accepted a message and not yet responded."""
         if self.route.early is None or self.host.closing:
             self.start()
         else:
@@ -304,7 +294,7 @@ class StreamingCall(StreamBase, GrpcCall):
     @property
     def writable(self) -> bool:
         output = self.connection.output
-        return not self.full and (not output.busy or output.takes_more(self))
+        return not self.full and (not output.busy or output.may_queue(self))
 
     def ask_for_room(self) -> None:
         self.connection.output.waiting[self] = None
@@ -317,7 +307,7 @@ class StreamingCall(StreamBase, GrpcCall):
     def release(self) -> None:
         super().release()
         self.host.early.pop(self, None)
-        self.begun = None  # it refers back to this call
+        self.begun = None  # break the reference cycle
         if self in self.connection.output.waiting:
             del self.connection.output.waiting[self]
             self.on_writable()  # wakes the senders, which then see that the call has ended
@@ -328,15 +318,15 @@ class StreamingCall(StreamBase, GrpcCall):
         self.release()
         self.send_headers(_OK_TRAILERS, end=True)
 
-    # Receiving
+    # ---- Receiving
 
     async def receive(self) -> bytes | None:
         while not self._inbox:
             if self.remote_closed or self.closed:
                 return None
             await self.wait_for_client()
-        if not len(self._inbox) % _IN_A_ROW:
-            await asyncio.sleep(0)  # a client may send thousands of messages at once; let others run
+        if not len(self._inbox) % _YIELD_EVERY:
+            await asyncio.sleep(0)  # a client may send thousands of messages in a burst; yield to the loop
         message, window = self._inbox.popleft()
         if not self.closed:
             self.hold(-len(message) - _MESSAGE_OVERHEAD)
@@ -345,17 +335,17 @@ class StreamingCall(StreamBase, GrpcCall):
 
     def on_data(self, data: bytes, end: bool) -> None:
         route = self.route
-        # Without a task, no message is unfinished: `_gather` would have started one.
-        idle = self._task is None and not self._awaits_answer and not self.local_closed
+        # No task implies no partial message, because `_gather` would have started the task.
+        idle = self._task is None and not self._response_pending and not self.local_closed
         if idle and route.early is not None and not end and len(data) >= PREFIX_SIZE and self.writable:
             flags, size = PREFIX.unpack_from(data)
             if not flags and size == len(data) - PREFIX_SIZE and size <= route.host.max_message_bytes:
-                self._awaits_answer = True  # the answer may be sent within this call
+                self._response_pending = True  # `early` may respond synchronously
                 if route.early(self, data[PREFIX_SIZE:]):
-                    route.tally.received += 1
+                    route.counter.received += 1
                     self.consume(len(data))
                     return
-                self._awaits_answer = False
+                self._response_pending = False
         self._gather(data, end)
 
     def _gather(self, data: bytes, end: bool) -> None:
@@ -372,9 +362,9 @@ class StreamingCall(StreamBase, GrpcCall):
             self.fail(error.code, error.message)
             self._cancel()
             return
-        self.route.tally.received += len(messages)
+        self.route.counter.received += len(messages)
         if self._task is None:
-            if end and self._headers_sent and not messages and not self._awaits_answer:
+            if end and self._headers_sent and not messages and not self._response_pending:
                 self.finish()
                 return
             self.start()
@@ -389,15 +379,15 @@ class StreamingCall(StreamBase, GrpcCall):
         self.look_up()
         self.hold(kept)
 
-    # Sending
+    # ---- Sending
 
     def write(self, message: bytes, shared: bytes = b"") -> None:
         if self.closed or self.local_closed:
             return
         if not self._headers_sent:
             self._send_initial_headers()
-        self._awaits_answer = False
-        self.route.tally.sent += 1
+        self._response_pending = False
+        self.route.counter.sent += 1
         head = PREFIX.pack(0, len(message) + len(shared)) + message
         if len(shared) < WORTH_SHARING:
             self.connection.output.part(self, head + shared)
@@ -409,12 +399,12 @@ class StreamingCall(StreamBase, GrpcCall):
         self._headers_sent = True
         self.send_headers(_HEADERS)
 
-    # Ends
+    # ---- Closing
 
     def on_closed(self, code: int, reason: str, *, processed: bool) -> None:
         super().on_closed(code, reason, processed=processed)
         self._cancel()
-        self.on_writable()  # wakes the senders, which need not wait any more
+        self.on_writable()  # wakes the senders, which then see that the call has ended
 
     def expire(self) -> None:
         super().expire()
@@ -426,9 +416,9 @@ class StreamingCall(StreamBase, GrpcCall):
 
 
 class RejectedCall(GrpcCall):
-    """A gRPC call that the server refuses because of its headers, before it reads the body."""
+    """A gRPC call rejected because of its headers, before the body is read."""
 
     def __init__(self, connection: Connection, stream_id: int, block: HeaderBlock) -> None:
         super().__init__(connection, stream_id, block)
-        error = self.route.refusal
+        error = self.route.rejection
         self.fail(error.code, error.message)

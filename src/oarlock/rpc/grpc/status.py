@@ -33,12 +33,12 @@ class StatusCode(IntEnum):
 
 
 class RpcError(OarlockError):
-    """A gRPC call failed, for the reason in `code`.
+    """A gRPC call failed with the status in `code`.
 
     Attributes:
-        code: the reason, as a `StatusCode`.
-        message: a description of the error: the server's, if it sent one.
-        not_processed: True if the server certainly did not process the call, so that a retry is safe.
+        code: the gRPC status.
+        message: the server's error message, or a local description if it sent none.
+        not_processed: True if the server is known not to have processed the call, so that a retry is safe.
     """
 
     def __init__(self, code: StatusCode, message: str = "", *, not_processed: bool = False) -> None:

@@ -1,4 +1,4 @@
-"""Lets the handler of a streaming call wait: for the client's messages, for room to send, or for the end."""
+"""Waiting and backpressure for the handlers of streaming calls."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from oarlock.rpc.grpc.status import RpcError, StatusCode
 
 
 class StreamBase:
-    """The common part of streaming calls that arrive as gRPC or as JSON: sending, receiving and waiting."""
+    """Base class of streaming calls that arrive as gRPC or through the JSON gateway."""
 
     begun: Any = None
     _reading: asyncio.Future[None] | None = None
-    _room: asyncio.Event | None = None  # created when a task first waits for room; most streams never fill up
+    _drained: asyncio.Event | None = None  # created lazily: most streams never fill up
 
     @property
     def host(self) -> CallContext:
@@ -25,12 +25,12 @@ class StreamBase:
 
     @property
     def over(self) -> bool:
-        """Whether nothing more can be sent."""
+        """Whether the call has ended."""
         raise NotImplementedError
 
     @property
     def writable(self) -> bool:
-        """Whether there is room to send."""
+        """Whether more can be sent without waiting."""
         raise NotImplementedError
 
     async def receive(self) -> bytes | None:
@@ -42,10 +42,10 @@ class StreamBase:
         raise NotImplementedError
 
     def start(self) -> None:
-        """Start the handler, unless it has begun."""
+        """Start the handler, if it is not running yet."""
 
     def ask_for_room(self) -> None:
-        """Request a call of `on_writable`, because a task starts to wait for room."""
+        """Request an `on_writable` callback, because a task is about to wait for it."""
 
     async def messages(self) -> AsyncIterator[bytes]:
         while (message := await self.receive()) is not None:
@@ -56,7 +56,7 @@ class StreamBase:
             await self.wait_for_client()
 
     async def wait_for_client(self) -> None:
-        """Wait until the client does something. Raises `RpcError`, UNAVAILABLE, if the server shuts down."""
+        """Wait for activity from the client. Raises `RpcError` (UNAVAILABLE) during shutdown."""
         if self.host.closing:
             raise RpcError(StatusCode.UNAVAILABLE, "the server is shutting down")
         invariant(self._reading is None, "two tasks receive from one stream")
@@ -67,7 +67,7 @@ class StreamBase:
             self._reading = None
 
     def look_up(self) -> None:
-        """Wake a handler that waits for its client, so that it sees what has changed."""
+        """Wake a handler that is waiting for the client, so that it rechecks the call's state."""
         if self._reading is not None and not self._reading.done():
             self._reading.set_result(None)
 
@@ -77,15 +77,15 @@ class StreamBase:
 
     async def drain(self) -> None:
         while not self.writable and not self.over:
-            if self._room is None:
-                self._room = asyncio.Event()
-            self._room.clear()
+            if self._drained is None:
+                self._drained = asyncio.Event()
+            self._drained.clear()
             self.ask_for_room()
-            await self._room.wait()
+            await self._drained.wait()
         if self.over:
-            raise RpcError(StatusCode.CANCELLED, "the client has gone")
+            raise RpcError(StatusCode.CANCELLED, "the client has disconnected")
 
     def on_writable(self) -> None:
-        """Wake waiting senders: there is room again, or the call has ended."""
-        if self._room is not None:
-            self._room.set()
+        """Wake waiting senders: the queue has drained, or the call has ended."""
+        if self._drained is not None:
+            self._drained.set()

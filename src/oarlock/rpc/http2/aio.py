@@ -1,12 +1,12 @@
-"""Connects HTTP to asyncio: sockets, TLS and time. No other file of this package does I/O.
+"""The asyncio layer of HTTP: sockets, TLS and timers. No other module in this package does I/O.
 
-There is one `asyncio.Protocol` per connection, on the standard loop or uvloop. All data received in one call
-is processed at once and answered with one write. What the application sends later is collected, and written
-once per iteration of the event loop. Neither connections nor requests need a task or future.
+Each connection has one `asyncio.Protocol`, on the standard loop or uvloop. The responses to everything
+received in one `data_received` call are sent in a single write. Later output is batched and written once per
+event loop iteration. Neither connections nor requests need a task or future.
 
-The first bytes of a connection decide which protocol it uses: HTTP/2 starts with a preface that is no valid
-HTTP/1.1 request (RFC 9113, section 3.4). This is the same with TLS. The TLS context should still offer ``h2``
-and ``http/1.1`` by ALPN, because browsers use HTTP/2 only if the server offers it."""
+The protocol is detected from the first bytes, with or without TLS: the HTTP/2 preface is not a valid HTTP/1.1
+request (RFC 9113, section 3.4). A TLS context should still offer ``h2`` and ``http/1.1`` through ALPN, which
+browsers require for HTTP/2."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ import os
 import socket
 import ssl as tls
 from collections.abc import Callable
+from contextlib import suppress
 from email.utils import formatdate
 from math import inf, isinf
 from typing import cast
@@ -24,7 +25,7 @@ from oarlock.host import bind_socket, keep_connection_from_children, keep_from_c
 from oarlock.host.descriptors import is_in_reserve
 from oarlock.rpc.http2.client_connection import ClientConnection
 from oarlock.rpc.http2.connection import Connection
-from oarlock.rpc.http2.exchange import Handler, not_found
+from oarlock.rpc.http2.exchange import Handler, noop, not_found
 from oarlock.rpc.http2.frames import PREFACE
 from oarlock.rpc.http2.http1 import Http1Connection
 from oarlock.rpc.http2.limits import Limits
@@ -34,13 +35,13 @@ from oarlock.tls import Acceptor, common_name, reason, stop_listening
 _log = logging.getLogger("oarlock.http2")
 
 _PROBE_SECONDS_MAX = 3600
-"""The longest keepalive time that we set: the kernel accepts at most 32,767 seconds."""
+"""Upper bound on TCP keepalive times, which the kernel limits to 32,767 seconds."""
 _WARNING_SECONDS = 60.0
-"""Refused connections are logged at most once in this period."""
+"""Minimum interval between warnings about rejected connections."""
 
 
 class HttpProtocol(asyncio.Protocol):
-    """An HTTP connection on a socket: the common part for client and server, HTTP/1.1 and HTTP/2."""
+    """Base class that binds a client or server connection, HTTP/1.1 or HTTP/2, to a socket."""
 
     connection: Connection | Http1Connection | None = None
     sent = 0
@@ -57,7 +58,7 @@ class HttpProtocol(asyncio.Protocol):
         keep_connection_from_children(transport)
 
     def attach(self, connection: Connection | Http1Connection) -> None:
-        """Pass the transport's bytes to ``connection`` from now on."""
+        """Bind ``connection`` to the transport."""
         self.connection = connection
         connection.peer = self.peer
         connection.encrypted = (
@@ -78,7 +79,7 @@ class HttpProtocol(asyncio.Protocol):
 
     @property
     def held(self) -> int:
-        """Number of bytes that we hold in memory for the peer."""
+        """Bytes of memory held for the peer."""
         return self.connection.held if self.connection is not None else 0
 
     def _wake(self) -> None:
@@ -92,7 +93,7 @@ class HttpProtocol(asyncio.Protocol):
             self.flush()
 
     def flush(self) -> None:
-        """Write what is ready, and close if the connection is finished."""
+        """Write pending output, and close the transport if the connection is finished."""
         connection, transport = self.connection, self._transport
         if connection is None or transport is None or transport.is_closing():
             return
@@ -102,7 +103,9 @@ class HttpProtocol(asyncio.Protocol):
             self.sent += len(data)
             if output.paused:
                 if transport.get_write_buffer_size() > self._limits.max_unsent:
-                    _log.debug("%s: does not read its answers; connection closed", connection.peer)
+                    _log.debug(
+                        "%s: closing the connection: the peer is not reading responses", connection.peer
+                    )
                     self.abort()
                     return
                 break
@@ -119,19 +122,19 @@ class HttpProtocol(asyncio.Protocol):
             self.flush()
 
     def tick(self, now: float) -> None:
-        """Tell the connection the time."""
+        """Run the connection's timeout checks."""
         if self.connection is not None:
             self.connection.tick(now)
             self.flush()
 
     def close(self) -> None:
-        """Close after the peer has had a moment to read the last bytes."""
+        """Close the transport, allowing the peer `Limits.close_timeout` to read buffered output."""
         if self._transport is not None and self._aborter is None:
             self._transport.close()
             self._aborter = self._loop.call_later(self._limits.close_timeout, self.abort)
 
     def abort(self) -> None:
-        """Close at once, without sending what is buffered."""
+        """Close the transport immediately, discarding buffered output."""
         if self._transport is not None:
             self._transport.abort()
 
@@ -142,14 +145,14 @@ class HttpProtocol(asyncio.Protocol):
             self._aborter = None
         connection = self.connection
         if connection is not None:
-            connection.output.wake = _ignore
+            connection.output.wake = noop
             connection.connection_lost(f"connection lost: {exc}" if exc else "connection closed by the peer")
             if connection.fault is not None and connection.is_server:
                 _log.debug("%s: %s", connection.peer, connection.fault)
 
 
 class _ServerProtocol(HttpProtocol):
-    """An accepted connection. The client's first bytes show whether it speaks HTTP/2 or HTTP/1.1."""
+    """An accepted connection, detected as HTTP/2 or HTTP/1.1 from the client's first bytes."""
 
     def __init__(self, listener: Listener, loop: asyncio.AbstractEventLoop, identify: bool) -> None:
         super().__init__(listener.limits, loop)
@@ -174,7 +177,7 @@ class _ServerProtocol(HttpProtocol):
     def _detect(self) -> None:
         data = self._first_bytes
         if not PREFACE.startswith(data[: len(PREFACE)]):
-            self._probe_silence()
+            self._enable_tcp_keepalive()
             self.attach(Http1Connection(self._limits, self._listener.http, http_date))
         elif len(data) >= len(PREFACE):
             connection = self._listener.new_connection()
@@ -186,17 +189,17 @@ class _ServerProtocol(HttpProtocol):
         self._first_bytes = b""
         super().data_received(data)
 
-    def _probe_silence(self) -> None:
-        """Let the kernel check whether the reader of a long answer is alive, because HTTP/1.1 has no PING."""
+    def _enable_tcp_keepalive(self) -> None:
+        """Enable TCP keepalive to detect dead readers of streamed responses: HTTP/1.1 has no PING."""
         sock = self._transport.get_extra_info("socket") if self._transport is not None else None
         if sock is None or isinf(self._limits.keepalive_interval):
             return
-        silence = max(1, int(min(self._limits.keepalive_interval, _PROBE_SECONDS_MAX)))
-        patience = max(1, int(min(self._limits.keepalive_timeout, _PROBE_SECONDS_MAX) / 3))
+        idle = max(1, int(min(self._limits.keepalive_interval, _PROBE_SECONDS_MAX)))
+        interval = max(1, int(min(self._limits.keepalive_timeout, _PROBE_SECONDS_MAX) / 3))
         try:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, silence)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, patience)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
         except (OSError, AttributeError):
             pass  # not supported on every system, nor on Unix sockets
@@ -208,7 +211,7 @@ class _ServerProtocol(HttpProtocol):
             self.abort()
 
     def shutdown(self) -> None:
-        """Start a graceful shutdown: open requests are still answered, and HTTP/2 clients are told."""
+        """Start a graceful shutdown: in-flight requests complete, and HTTP/2 clients receive GOAWAY."""
         if isinstance(self.connection, ServerConnection | Http1Connection):
             self.connection.shutdown()
             self.flush()
@@ -224,7 +227,7 @@ class Listener:
     """Listening sockets for HTTP, and the connections that they have accepted.
 
     Attributes:
-        http: handles HTTP/1.1 requests. It may be replaced at any time, and must not raise.
+        http: the handler for HTTP/1.1 requests, which may be replaced at any time, and must not raise.
         received: bytes received on all connections so far.
     """
 
@@ -232,20 +235,20 @@ class Listener:
         self.limits = limits
         self.http: Handler = not_found
         self.received = 0
-        self._sent_before = 0  # bytes sent on connections that are gone
+        self._sent_before = 0  # bytes sent on connections that have closed
         self._accept = accept
         self._servers: list[asyncio.Server] = []
         self._unix: dict[str, int] = {}
         """The path of each Unix socket, and its inode."""
         self._acceptors: list[Acceptor] = []
-        self._shells: dict[_ServerProtocol, None] = {}
+        self._protocols: dict[_ServerProtocol, None] = {}
         self._ticker: asyncio.TimerHandle | None = None
         self._closing = False
         self._warned_at = -inf
         self._emptied: asyncio.Event = asyncio.Event()
 
     def new_connection(self) -> ServerConnection:
-        """Create the HTTP/2 part of an accepted connection."""
+        """Create the HTTP/2 state machine for an accepted connection."""
         return ServerConnection(self.limits, self._accept)
 
     async def listen(
@@ -253,11 +256,11 @@ class Listener:
     ) -> tuple[str, int]:
         """Listen on an address, and return the host and port in use. Port 0 selects a free port.
 
-        This may be called several times.
+        Call this once per address.
 
         Args:
             host: an absolute path means a Unix socket, for which the port is ignored.
-            identify: whether to store the names in clients' certificates.
+            identify: whether to record the common name of each client's certificate.
 
         Raises:
             OSError: the address is in use or does not belong to this machine.
@@ -268,7 +271,7 @@ class Listener:
             return _ServerProtocol(self, loop, identify)
 
         if ssl is not None:
-            accept = acceptor = Acceptor(ssl, accept, self.limits.handshake_timeout, _refusal)
+            accept = acceptor = Acceptor(ssl, accept, self.limits.handshake_timeout, _rejection)
             self._acceptors.append(acceptor)
         if host.startswith("/"):
             server = await loop.create_unix_server(accept, sock=bind_socket(host), backlog=1024)
@@ -289,63 +292,65 @@ class Listener:
     def _tick(self, loop: asyncio.AbstractEventLoop) -> None:
         self._schedule_tick(loop)
         now = loop.time()
-        for shell in list(self._shells):
-            shell.tick(now)
+        for protocol in list(self._protocols):
+            protocol.tick(now)
         self._bound_memory()
 
     def _bound_memory(self) -> None:
         """Close the connections that hold the most memory until the total is within the limit."""
-        holders = [(shell.held, number, shell) for number, shell in enumerate(self._shells)]
+        holders = [(protocol.held, number, protocol) for number, protocol in enumerate(self._protocols)]
         total = sum(held for held, _, _ in holders)
-        for held, _, shell in sorted(holders, reverse=True):
+        for held, _, protocol in sorted(holders, reverse=True):
             if total <= self.limits.max_held:
                 break
             _log.warning(
-                "%s: connection closed: it holds %d bytes, and the total is over the limit", shell.peer, held
+                "%s: closing the connection, which holds %d bytes: total memory limit exceeded",
+                protocol.peer,
+                held,
             )
-            shell.abort()
+            protocol.abort()
             total -= held
 
-    def register(self, shell: _ServerProtocol, transport: asyncio.BaseTransport) -> bool:
+    def register(self, protocol: _ServerProtocol, transport: asyncio.BaseTransport) -> bool:
         """Register a new connection. Return False if there are too many."""
-        self._shells[shell] = None
+        self._protocols[protocol] = None
         self._emptied.clear()
-        if len(self._shells) > self.limits.max_connections:
-            why = f"{self.limits.max_connections} are open, which is the limit"
+        if len(self._protocols) > self.limits.max_connections:
+            why = f"{self.limits.max_connections} connections are open, the maximum"
         elif is_in_reserve(transport):
-            why = "the process is near its limit of open files: raise that (ulimit -n, LimitNOFILE)"
+            why = "the process is near its open file limit: raise the limit (ulimit -n, LimitNOFILE)"
         else:
             return not self._closing
         now = asyncio.get_running_loop().time()
         if now - self._warned_at >= _WARNING_SECONDS:
             self._warned_at = now
-            _log.warning("refusing new connections, such as that of %s: %s", shell.peer, why)
+            _log.warning("rejecting new connections (latest from %s): %s", protocol.peer, why)
         return False
 
-    def unregister(self, shell: _ServerProtocol) -> None:
-        """Unregister a connection that is gone."""
-        self._sent_before += shell.sent
-        self._shells.pop(shell, None)
-        if not self._shells:
+    def unregister(self, protocol: _ServerProtocol) -> None:
+        """Unregister a closed connection."""
+        self._sent_before += protocol.sent
+        self._protocols.pop(protocol, None)
+        if not self._protocols:
             self._emptied.set()
 
     @property
     def connections(self) -> int:
         """Number of open connections."""
-        return len(self._shells)
+        return len(self._protocols)
 
     @property
     def traffic(self) -> tuple[int, int]:
         """Number of bytes received and sent on all connections so far."""
-        return self.received, self._sent_before + sum(shell.sent for shell in self._shells)
+        return self.received, self._sent_before + sum(protocol.sent for protocol in self._protocols)
 
     def http2_connections(self) -> list[Connection]:
         """Return the connections that speak HTTP/2."""
-        connections = (shell.connection for shell in self._shells)
+        connections = (protocol.connection for protocol in self._protocols)
         return [connection for connection in connections if isinstance(connection, Connection)]
 
     async def close(self, grace: float = 5.0) -> None:
-        """Stop listening, give open requests up to ``grace`` seconds to finish, then cut all connections."""
+        """Stop listening, wait up to ``grace`` seconds for in-flight requests, then abort connections."""
         self._closing = True
         await stop_listening(self._servers)
         for path, inode in self._unix.items():
@@ -353,16 +358,14 @@ class Listener:
         self._unix.clear()
         for acceptor in self._acceptors:
             await acceptor.close()
-        for shell in list(self._shells):
-            shell.shutdown()
-        if self._shells:
-            try:
+        for protocol in list(self._protocols):
+            protocol.shutdown()
+        if self._protocols:
+            with suppress(TimeoutError):
                 await asyncio.wait_for(self._emptied.wait(), grace)
-            except TimeoutError:
-                pass
-        for shell in list(self._shells):
-            shell.abort()
-        if self._shells:
+        for protocol in list(self._protocols):
+            protocol.abort()
+        if self._protocols:
             await self._emptied.wait()
         if self._ticker is not None:
             self._ticker.cancel()
@@ -376,7 +379,7 @@ class ClientProtocol(HttpProtocol):
     """A client's HTTP/2 connection on a socket.
 
     Args:
-        lost: called once with the reason, when the connection is gone.
+        lost: called once, with the reason, when the connection is lost.
     """
 
     def __init__(
@@ -412,11 +415,7 @@ def http_date() -> str:
     return formatdate(usegmt=True)
 
 
-def _refusal(why: str) -> bytes:
-    """Tell a client why it is refused. Every program can show a page in HTTP/1.0."""
+def _rejection(why: str) -> bytes:
+    """Build the response to a rejected TLS client, in HTTP/1.0, which any client can display."""
     head = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\n"
     return f"{head}This client is refused: {why}.\n".encode()
-
-
-def _ignore() -> None:
-    """Replace `wake` when the transport is gone."""

@@ -1,4 +1,4 @@
-"""The client's end of an HTTP/2 connection: it opens as many streams as the server permits."""
+"""The client side of an HTTP/2 connection: opens streams within the server's concurrency limit."""
 
 from __future__ import annotations
 
@@ -14,44 +14,33 @@ from oarlock.rpc.http2.stream import Stream
 
 
 class ClientConnection(Connection):
-    """The client's end of an HTTP/2 connection, without I/O.
+    """The client side of an HTTP/2 connection, without I/O.
 
     Attributes:
-        encoder: encodes request headers. They must be sent in the order of encoding (HPACK).
-        open_limit: how many streams may be open at the same time; 0 if no new ones are possible.
-        room: called when the server's new limit permits another stream. While `notify_closed` is set, it is
-            also called when the end of a stream permits another one.
-        on_settled: called once, when the server has sent its first SETTINGS.
-        going_away: called when the server has sent GOAWAY, with the reason that the server gave.
+        encoder: the HPACK encoder for requests. Blocks must be sent in the order they were encoded.
+        open_limit: maximum number of concurrent streams; 0 once no new streams can be opened.
+        on_capacity: called when another stream can be opened: after the server raises its limit and, while
+            `notify_closed` is set, after a stream closes.
+        on_first_settings: called once, when the server's first SETTINGS frame arrives.
+        going_away: called with the server's reason when GOAWAY arrives.
     """
 
     def __init__(self, limits: Limits) -> None:
         super().__init__(limits)
         self.encoder = Encoder()
-        self.room: Callable[[], None] | None = None
-        self.on_settled: Callable[[], None] | None = None
+        self.on_capacity: Callable[[], None] | None = None
+        self.on_first_settings: Callable[[], None] | None = None
         self.going_away: Callable[[str], None] | None = None
         self.settled = False
         """Whether the server's first SETTINGS have been processed."""
         self._next_id = 1
         # RFC 9113 6.5.2 recommends a limit of at least 100, which we assume until the server sends its own.
         self.open_limit = 100
-        self.output.write(
-            frames.PREFACE
-            + frames.settings(
-                {
-                    frames.SETTINGS_ENABLE_PUSH: 0,
-                    frames.SETTINGS_INITIAL_WINDOW_SIZE: self.stream_window,
-                    frames.SETTINGS_HEADER_TABLE_SIZE: limits.header_table,
-                    frames.SETTINGS_MAX_HEADER_LIST_SIZE: limits.max_header_list,
-                }
-            )
-        )
-        if limits.connection_window > frames.DEFAULT_WINDOW:
-            self.output.write(frames.window_update(0, limits.connection_window - frames.DEFAULT_WINDOW))
+        self.output.write(frames.PREFACE)
+        self._send_settings({frames.SETTINGS_ENABLE_PUSH: 0})
 
     def open(self, stream: Stream) -> None:
-        """Give ``stream`` its ID. Its HEADERS must be sent before those of any later stream.
+        """Assign an ID to ``stream``. Its HEADERS must be sent before those of any later stream.
 
         The caller must ensure that fewer than `open_limit` streams are open.
         """
@@ -60,7 +49,7 @@ class ClientConnection(Connection):
         self._next_id = stream_id + 2
         self.streams[stream_id] = stream
         if stream_id >= frames.MAX_STREAM_ID - 2:
-            self._drain()  # IDs are used up (5.1.1): after a billion calls, a new connection is needed
+            self._drain()  # stream IDs are exhausted (5.1.1) after a billion calls
 
     def _drain(self) -> None:
         self.draining = True
@@ -124,24 +113,24 @@ class ClientConnection(Connection):
         first = not self.settled and not flags & frames.ACK
         if first:
             self.settled = True
-            self.open_limit = frames.MAX_STREAM_ID  # no limit, unless these SETTINGS have one
+            self.open_limit = frames.MAX_STREAM_ID  # unlimited, unless this frame sets a limit
         super()._on_settings(flags, stream_id, payload)
-        if first and self.on_settled is not None:
-            self.on_settled()
+        if first and self.on_first_settings is not None:
+            self.on_first_settings()
 
     def stream_closed(self) -> None:
         if self.draining:
             if not self.streams:
-                self.closed = True  # the connection is of no more use
-        elif self.room is not None and len(self.streams) < self.open_limit:
-            self.room()
+                self.closed = True  # fully drained
+        elif self.on_capacity is not None and len(self.streams) < self.open_limit:
+            self.on_capacity()
 
     def connection_lost(self, reason: str) -> None:
         self.open_limit = 0
         super().connection_lost(reason)
 
     def goaway_received(self, last_stream: int, code: int, debug: str) -> None:
-        """Stop opening streams. Those above ``last_stream`` were not processed, so they can be retried."""
+        """Stop opening streams. Streams above ``last_stream`` were not processed and can be retried."""
         self._drain()
         reason = f"the server is going away ({code_name(code)}: {debug})"
         for stream in [s for s in self.streams.values() if s.id > last_stream]:

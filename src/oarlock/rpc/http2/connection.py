@@ -1,47 +1,48 @@
-"""One HTTP/2 connection without I/O: bytes in, bytes out, and callbacks to streams (RFC 9113).
+"""The sans-I/O HTTP/2 state machine: bytes in, bytes out, and callbacks to streams (RFC 9113).
 
-Its user (`oarlock.rpc.http2.aio`, or a test) has four duties: it passes received bytes to `receive_data`,
-writes what `output.take()` returns, calls `tick` with the time about once a second, and reports the end with
-`connection_lost`.
+The driver (`oarlock.rpc.http2.aio`, or a test) passes received bytes to `receive_data`, writes what
+`output.take()` returns, calls `tick` about once a second, and calls `connection_lost` when the transport
+closes.
 
 **Performance.** Nearly all traffic consists of two kinds of frames: HEADERS frames with a complete block, and
-DATA frames without padding. `receive_data` handles both inline, without an object per frame. Each type of
-frame also has its own method, for all other cases.
+DATA frames without padding. `receive_data` handles both inline, without an object per frame. All other cases
+go through one method per frame type.
 
-**Errors.** If the peer violates the protocol, this module raises `ConnectionFault` or `StreamFault`
-internally. `receive_data` catches both, so its caller sees no exception."""
+**Errors.** Protocol violations raise `ConnectionFault` or `StreamFault` internally. `receive_data` catches
+both."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final
 
-from oarlock.rpc.http2 import flood_budget, frames
+from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault, code_name
+from oarlock.rpc.http2.flood_budget import FloodBudget
 from oarlock.rpc.http2.flow_control import Output
 from oarlock.rpc.http2.frames import HEAD_SIZE, MAX_STREAM_ID, MAX_WINDOW
 from oarlock.rpc.http2.header_blocks import IncomingBlock, check_dependency, unpad
-from oarlock.rpc.http2.hpack import SHRINK_TO_NOTHING, Decoder, HeaderBlock
+from oarlock.rpc.http2.hpack import TABLE_SIZE_ZERO, Decoder, HeaderBlock
 from oarlock.rpc.http2.keepalive import Keepalive
 from oarlock.rpc.http2.limits import Limits
 from oarlock.rpc.http2.receive_budget import ReceiveBudget
 from oarlock.rpc.http2.stream import CONNECTION_LOST, Stream
 
-_STREAMS_PER_STRIKE: Final = 16  # streams that can be visited at the cost of one useless frame
+_STREAMS_PER_STRIKE: Final = 16  # visiting this many streams costs as much as one useless frame
 _STREAM_BYTES: Final = 4096  # memory of an open stream, including the task that serves it
 _SIMPLE_HEADERS: Final = frames.END_HEADERS | frames.PADDED | frames.HAS_PRIORITY
 
 
 class Connection:
-    """One end of an HTTP/2 connection, without I/O: the common part of client and server.
+    """Base class for the client and server sides of an HTTP/2 connection, without I/O.
 
     Attributes:
         streams: open streams by ID.
         output: the sending half of the connection.
-        closed: whether the connection is finished. The transport still has to write the rest of `output`
-            before it closes.
-        fault: the peer's error that ended the connection, if there was one.
-        draining: whether GOAWAY was sent or received, so that no new streams are possible.
+        closed: whether the connection is finished. The driver must still write the remaining `output` before
+            closing the transport.
+        fault: the protocol violation that closed the connection, if any.
+        draining: whether GOAWAY was sent or received, so that no new streams can be opened.
         peer, encrypted: the peer's address, and whether TLS is used. `oarlock.rpc.http2.aio` sets both.
         certificate_name: the common name in the client's certificate, if certificates identify clients.
             `oarlock.rpc.http2.aio` sets it.
@@ -59,17 +60,19 @@ class Connection:
         self.peer = self.certificate_name = ""
         self.stream_window = max(limits.stream_window, 0 if self.is_server else limits.response_window)
         self.window_batch = self.stream_window // 2
-        self.intake = ReceiveBudget(limits.large_requests, self.output)
+        self.receive_budget = ReceiveBudget(limits.large_requests, self.output)
         self.receive_buffered = 0
         self.kept = 0
-        """Bytes of large requests that have not been answered yet."""
+        """Total size of the large requests in flight."""
         self.last_peer_stream = 0
         self.ready = False
         """Whether the peer's preface and the start of its first SETTINGS have arrived."""
-        self.watch = Keepalive(limits)
-        self._strikes = flood_budget.strikes(limits)
-        self._resets = flood_budget.resets(limits)
-        self._settled = self._newest = 0  # the newest stream at the last tick but one, and at the last
+        self.keepalive = Keepalive(limits)
+        self._strikes = FloodBudget(
+            "useless frames", limits.max_strikes, limits.strikes_per_second, limits.strikes_per_stream
+        )
+        self._resets = FloodBudget("cancelled streams", limits.max_resets, limits.resets_per_second, 1)
+        self._settled = self._newest = 0  # highest stream ID two ticks ago and one tick ago
         self._tail = b""
         self._block = IncomingBlock(limits)
         self._received = 0  # flow-controlled bytes not yet returned to the peer's window
@@ -87,13 +90,25 @@ class Connection:
             frames.CONTINUATION: self._on_unexpected,
         }
 
-    # Input
+    def _send_settings(self, own: dict[int, int]) -> None:
+        """Send the initial SETTINGS, including `own`, and open the connection window."""
+        limits = self.limits
+        common = {
+            frames.SETTINGS_INITIAL_WINDOW_SIZE: self.stream_window,
+            frames.SETTINGS_HEADER_TABLE_SIZE: limits.header_table,
+            frames.SETTINGS_MAX_HEADER_LIST_SIZE: limits.max_header_list,
+        }
+        self.output.write(frames.settings(own | common))
+        if limits.connection_window > frames.DEFAULT_WINDOW:
+            self.output.write(frames.window_update(0, limits.connection_window - frames.DEFAULT_WINDOW))
+
+    # ---- Input
 
     def receive_data(self, data: bytes) -> None:
         """Process received bytes. Then write ``output.take()`` and check `closed`. Never raises."""
         if self.closed:
             return
-        self.watch.heard = True
+        self.keepalive.received = True
         if self._tail:
             data = self._tail + data
         pos = 0
@@ -104,21 +119,21 @@ class Connection:
                 pos = self._frames(data, pos)
             if self._received:
                 self._replenish_connection()
-            if self.is_server and self.output.overflowing:  # a client's requests are its own memory
-                raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "answers are not being read")
+            if self.is_server and self.output.overflowing:  # a client may queue any amount
+                raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read")
         except ConnectionFault as fault:
             self.fail(fault)
             pos = len(data)
         self._tail = data[pos:]
         if pos:
-            self.watch.completed = True
+            self.keepalive.completed = True
 
     def _frames(self, data: bytes, pos: int) -> int:
         """Process all complete frames from ``pos`` on. Return the position of the first incomplete one."""
         size = len(data)
         unpack = frames.HEAD.unpack_from
         streams = self.streams
-        remembered = self.decoder.remembered
+        cache = self.decoder.cache
         window = self.stream_window
         incoming = self._block
         while size - pos >= HEAD_SIZE:
@@ -133,7 +148,9 @@ class Connection:
             stream_id &= MAX_STREAM_ID  # the reserved bit is ignored
             try:
                 if incoming.stream_id:
-                    self._block_received(stream_id, incoming.go_on(kind, flags, stream_id, data[pos:end]))
+                    self._block_received(
+                        stream_id, incoming.add_continuation(kind, flags, stream_id, data[pos:end])
+                    )
                 elif kind == frames.DATA and flags <= frames.END_STREAM:
                     stream = streams.get(stream_id)
                     if stream is None or not stream.fast_data or not (length or flags):
@@ -154,7 +171,7 @@ class Connection:
                             stream.on_data(data[pos:end], False)
                 elif kind == frames.HEADERS and flags & _SIMPLE_HEADERS == frames.END_HEADERS:
                     raw = data[pos:end]
-                    block = remembered.get(raw)
+                    block = cache.get(raw)
                     if block is None:
                         if not stream_id:
                             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "HEADERS on stream 0")
@@ -174,11 +191,11 @@ class Connection:
         return pos
 
     def headers_received(self, stream_id: int, block: HeaderBlock, end: bool) -> None:
-        """Handle a complete header block. Client and server do this differently."""
+        """Handle a complete header block."""
         raise NotImplementedError
 
     def _begin(self, data: bytes) -> int:
-        """Check the peer's preface, and set `ready` when its SETTINGS frame starts. Return that position."""
+        """Check the peer's preface, and set `ready` once SETTINGS starts. Return that frame's offset."""
         start = len(frames.PREFACE) if self.is_server else 0
         if data[:start] != frames.PREFACE[: min(start, len(data))]:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "not an HTTP/2 connection preface")
@@ -186,14 +203,14 @@ class Connection:
             return 0
         kind, flags = data[start + 3], data[start + 4]
         if not self.is_server and data.startswith(b"HTTP/1."):
-            text = "it answers in HTTP/1: it may want https://, or serve something else"
+            text = "the server responded in HTTP/1: it may require https://, or not be a gRPC server"
             raise ConnectionFault(ErrorCode.HTTP_1_1_REQUIRED, text)
         if kind != frames.SETTINGS or flags & frames.ACK:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
         self.ready = True
         return start
 
-    # DATA
+    # ---- DATA
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
         if not stream_id:
@@ -223,7 +240,7 @@ class Connection:
                 stream.on_data(data, False)
 
     def end_received(self, stream: Stream, data: bytes = b"") -> None:
-        """Handle the end of the peer's side of ``stream``, with the last piece of the body."""
+        """Handle END_STREAM from the peer, with the last chunk of the body."""
         stream.fast_data = False
         stream.remote_closed = True
         stream.on_data(data, True)
@@ -231,7 +248,7 @@ class Connection:
             self._forget(stream)
 
     def _on_closed_stream(self, stream_id: int) -> None:
-        """Handle DATA on a closed stream, which is ignored after our reset, and on an idle one (5.1)."""
+        """Handle DATA on a closed or idle stream (5.1). It is ignored if we reset the stream."""
         if self.is_idle(stream_id):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"frame on idle stream {stream_id}")
         self.strike()
@@ -242,7 +259,7 @@ class Connection:
         """Return whether a stream with this ID was never opened."""
         raise NotImplementedError
 
-    # HEADERS, CONTINUATION, PRIORITY: see `oarlock.rpc.http2.header_blocks`
+    # ---- HEADERS, CONTINUATION, PRIORITY: see `oarlock.rpc.http2.header_blocks`
 
     def _on_headers(self, flags: int, stream_id: int, payload: bytes) -> None:
         if not stream_id:
@@ -251,11 +268,11 @@ class Connection:
 
     def _block_received(self, stream_id: int, raw: bytes | None) -> None:
         if raw is not None:  # None: the block is not complete yet
-            block = self.decoder.remembered.get(raw) or self.decoder.decode(raw)
+            block = self.decoder.cache.get(raw) or self.decoder.decode(raw)
             self.headers_received(stream_id, block, self._block.ends_stream)
 
     def _on_priority(self, flags: int, stream_id: int, payload: bytes) -> None:
-        """Check the frame and ignore it, because priorities are deprecated (5.3)."""
+        """Validate the frame and ignore it, because priorities are deprecated (5.3)."""
         if not stream_id:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
         self.strike()
@@ -266,7 +283,7 @@ class Connection:
     def _on_unexpected(self, flags: int, stream_id: int, payload: bytes) -> None:
         raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS, or PUSH_PROMISE")
 
-    # Control frames
+    # ---- Control frames
 
     def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
@@ -299,7 +316,7 @@ class Connection:
 
     def _setting(self, key: int, value: int) -> None:
         if key == frames.SETTINGS_INITIAL_WINDOW_SIZE:
-            # This is the only setting that makes us visit every stream, for a frame of six bytes.
+            # The only setting for which six bytes make us visit every stream.
             self.strike(len(self.streams) // _STREAMS_PER_STRIKE)
             self.output.set_initial_window(value, self.streams)
         elif key == frames.SETTINGS_MAX_FRAME_SIZE:
@@ -314,9 +331,9 @@ class Connection:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"SETTINGS_ENABLE_PUSH {value}")
 
     def header_table_setting(self, size: int) -> None:
-        """Handle the limit for our encoder's table. We use no table, and say so once (RFC 7541, 4.2)."""
+        """Handle the peer's limit on our HPACK table. We use none, and signal that once (RFC 7541, 4.2)."""
         if size < self.limits.header_table:
-            self.output.block_prefix = SHRINK_TO_NOTHING
+            self.output.block_prefix = TABLE_SIZE_ZERO
 
     def max_streams_setting(self, limit: int) -> None:
         """Handle the peer's limit for the streams that we open. A server opens none."""
@@ -328,12 +345,12 @@ class Connection:
             raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "PING is not eight bytes")
         self.strike()
         if flags & frames.ACK:
-            self.ping_answered(payload)
+            self.ping_acked(payload)
         else:
             self.output.write(frames.ping(payload, ack=True))
 
-    def ping_answered(self, payload: bytes) -> None:
-        """Handle the answer to our PING."""
+    def ping_acked(self, payload: bytes) -> None:
+        """Handle a PING acknowledgement."""
 
     def _on_goaway(self, flags: int, stream_id: int, payload: bytes) -> None:
         if stream_id:
@@ -344,7 +361,7 @@ class Connection:
         self.goaway_received(*frames.parse_goaway(payload))
 
     def goaway_received(self, last_stream: int, code: int, debug: str) -> None:
-        """Handle GOAWAY. It does not concern a server, which opens no streams."""
+        """Handle GOAWAY. A server opens no streams, so it ignores the frame."""
 
     def _on_window_update(self, flags: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
@@ -365,10 +382,10 @@ class Connection:
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0")
         self.output.grant_stream(stream, increment)
 
-    # Receive windows
+    # ---- Receive windows
 
     def _replenish_connection(self) -> None:
-        """Return used window to the peer in batches of half its size: see `Limits.connection_window`."""
+        """Send WINDOW_UPDATE once half the window is used: see `Limits.connection_window`."""
         if self._received > self.limits.connection_window:
             raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the connection window")
         if self._received * 2 >= self.limits.connection_window:
@@ -382,10 +399,11 @@ class Connection:
         stream.recv_unreported = 0
 
     def buffered(self, change: int, code: ErrorCode = ErrorCode.ENHANCE_YOUR_CALM) -> None:
-        """Change the number of received bytes that the application holds: unfinished or unread messages.
+        """Adjust the count of received bytes that the application holds in partial or unread messages.
 
         Raises:
-            StreamFault: the connection holds more than `Limits.max_receive_buffer`. Its code is ``code``.
+            StreamFault: the connection holds more than `Limits.max_receive_buffer`. The fault carries
+                ``code``.
         """
         self.receive_buffered += change
         if change > 0 and self.receive_buffered > self.limits.max_receive_buffer:
@@ -393,13 +411,13 @@ class Connection:
 
     @property
     def held(self) -> int:
-        """Memory held for the peer: unread output, input that is not consumed or answered, open streams."""
+        """Memory held for the peer: queued output, unconsumed input, requests in flight, open streams."""
         return self.output.queued + self.receive_buffered + self.kept + _STREAM_BYTES * len(self.streams)
 
-    # Ends of streams
+    # ---- Closing streams
 
     def _local_end(self, stream: Stream) -> None:
-        """Handle the end of our side of ``stream``: everything is sent."""
+        """Half-close ``stream`` now that all of its output has been sent."""
         if stream.remote_closed:
             if not stream.closed:
                 stream.closed = True
@@ -407,7 +425,7 @@ class Connection:
                 if self.notify_closed:
                     self.stream_closed()
         elif self.is_server and not stream.closed:
-            # The answer is complete, so the rest of the request is not needed (8.1).
+            # The response is complete, so the rest of the request is not needed (8.1).
             self.reset_stream(stream, ErrorCode.NO_ERROR)
 
     def _forget(self, stream: Stream) -> None:
@@ -420,27 +438,28 @@ class Connection:
                 self.stream_closed()
 
     def stream_closed(self) -> None:
-        """Handle the end of a stream. Only called while `notify_closed` is set."""
+        """Handle a stream having closed. Only called while `notify_closed` is set."""
 
     def reset_stream(self, stream: Stream, code: ErrorCode) -> None:
-        """End ``stream`` with RST_STREAM."""
+        """Close ``stream`` with RST_STREAM."""
         self._send_reset(stream.id, code)
         self._forget(stream)
 
     def _send_reset(self, stream_id: int, code: int) -> None:
         self.output.write(frames.reset(stream_id, code))
-        self._remember_reset(stream_id)
+        self._track_reset(stream_id)
 
-    def _remember_reset(self, stream_id: int) -> None:
+    def _track_reset(self, stream_id: int) -> None:
         self._our_resets[stream_id] = None
-        if len(self._our_resets) > self.limits.remembered_resets:
+        if len(self._our_resets) > self.limits.tracked_resets:
             del self._our_resets[next(iter(self._our_resets))]
 
     def _stream_fault(self, stream_id: int, fault: StreamFault) -> None:
-        """End a stream on which the peer made an error, or for which there is no room.
+        """Reset a stream after a stream error, or because the connection is at capacity.
 
-        A client can also use errors to cancel requests, so they count as resets ("MadeYouReset",
-        CVE-2025-8671). A lack of room does not, which can affect thousands of honest requests at once."""
+        A client can provoke errors to cancel requests, so errors count as resets ("MadeYouReset",
+        CVE-2025-8671). REFUSED_STREAM does not count, because it can hit thousands of legitimate requests in
+        one burst."""
         stream = self.streams.get(stream_id)
         self._send_reset(stream_id, fault.code)
         if stream is not None:
@@ -454,17 +473,17 @@ class Connection:
             self.fail(end)
 
     def strike(self, weight: int = 1) -> None:
-        """Count a frame that carried nothing useful.
+        """Charge a frame that did no useful work to the flood budget.
 
         Raises:
-            ConnectionFault: ENHANCE_YOUR_CALM, because there were too many of them.
+            ConnectionFault: ENHANCE_YOUR_CALM, if the budget is exhausted.
         """
         self._strikes.strike(self.output.whole_messages + self.output.full_frames, weight)
 
-    # Ends of connections
+    # ---- Closing the connection
 
     def fail(self, fault: ConnectionFault) -> None:
-        """Send GOAWAY and stop (5.4.1). The shell writes what is left and closes the transport."""
+        """Send GOAWAY and stop (5.4.1). The driver writes the remaining output and closes the transport."""
         if self.closed:
             return
         self.fault = fault
@@ -472,7 +491,7 @@ class Connection:
         self.connection_lost(f"connection closed: {fault}")
 
     def connection_lost(self, reason: str) -> None:
-        """End all open streams, because the connection is gone. May be called again."""
+        """Close all open streams after the connection is lost. Idempotent."""
         self.closed = True
         self._tail = b""
         self._block.forget()
@@ -481,20 +500,20 @@ class Connection:
             stream.on_closed(CONNECTION_LOST, reason, processed=True)
 
     def tick(self, now: float) -> None:
-        """Check whether the peer is alive and makes progress. Call this about once a second, then flush.
+        """Run the keepalive and timeout checks. Call this about once a second, then flush.
 
         Args:
-            now: seconds of any monotonic clock.
+            now: the time in seconds, from any monotonic clock.
         """
         if self.closed:
             return
-        elapsed = self.watch.advance(now)
+        elapsed = self.keepalive.advance(now)
         self._settled, self._newest = self._newest, self.last_peer_stream
         self._strikes.forgive(elapsed)
         self._resets.forgive(elapsed)
         try:
-            if self.is_server and self.output.overflowing:  # a client's requests are its own memory
-                raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "answers are not being read")
-            self.watch.check(self, now, partial=bool(self._tail or self._block.stream_id))
+            if self.is_server and self.output.overflowing:  # a client may queue any amount
+                raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read")
+            self.keepalive.check(self, now, partial=bool(self._tail or self._block.stream_id))
         except ConnectionFault as fault:
             self.fail(fault)

@@ -1,8 +1,7 @@
-"""HTTP/2's error codes, and exceptions for errors of the peer (RFC 9113, sections 5.4 and 7).
+"""HTTP/2 error codes, and exceptions for protocol violations by the peer (RFC 9113, sections 5.4 and 7).
 
-RFC 9113 defines two kinds of errors. A *connection error* ends the whole connection with GOAWAY; a *stream
-error* ends one stream with RST_STREAM and does not affect the others. The peer causes both. Bugs in our own
-code raise `oarlock.errors.InvariantViolated` instead."""
+A *connection error* closes the connection with GOAWAY. A *stream error* resets one stream with RST_STREAM and
+leaves other streams unaffected. Bugs in Oarlock raise `oarlock.errors.InvariantViolated` instead."""
 
 from __future__ import annotations
 
@@ -31,7 +30,7 @@ class ErrorCode(IntEnum):
 
 
 def code_name(code: int) -> str:
-    """Return the name of an error code. Unknown codes are allowed, and get a name with their number."""
+    """Return the name of an error code, or its number if the code is unknown."""
     try:
         return ErrorCode(code).name
     except ValueError:
@@ -52,8 +51,8 @@ class Http2Error(OarlockError):
 
 
 class ConnectionFault(Http2Error):
-    """An error that ends the whole HTTP/2 connection with GOAWAY (RFC 9113, section 5.4.1)."""
+    """An error that closes the HTTP/2 connection with GOAWAY (RFC 9113, section 5.4.1)."""
 
 
 class StreamFault(Http2Error):
-    """An error that ends only one HTTP/2 stream, with RST_STREAM (RFC 9113, section 5.4.2)."""
+    """An error that resets one HTTP/2 stream with RST_STREAM (RFC 9113, section 5.4.2)."""

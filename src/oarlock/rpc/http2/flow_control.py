@@ -1,11 +1,11 @@
 """Sends HTTP/2 frames within the limits of flow control (RFC 9113, sections 5.2 and 6.9).
 
-The frames of one event loop iteration form a *batch*, which is sent with a single write. Three things limit
-DATA: the peer's window for the stream, its window for the connection, and the room in the batch. Data that
-does not fit is queued per stream. The streams take turns, so that a large answer cannot block others. Other
-frames are not subject to flow control, and go into the batch at once.
+The frames of one event loop iteration form a *batch*, which is sent with a single write. DATA is limited by
+the peer's stream window, its connection window, and the space left in the batch. Data that does not fit is
+queued per stream. Streams are served round-robin, so a large response cannot block others. Other frames are
+not subject to flow control, and join the batch immediately.
 
-If a peer stops reading, the data for it stays in these queues, whose size is limited."""
+If a peer stops reading, its data stays in these queues, which are bounded."""
 
 from __future__ import annotations
 
@@ -15,53 +15,54 @@ from collections.abc import Callable
 from oarlock.errors import invariant
 from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault
+from oarlock.rpc.http2.exchange import noop
 from oarlock.rpc.http2.frames import DEFAULT_FRAME_SIZE, DEFAULT_WINDOW, MAX_WINDOW, FrameTemplate
 from oarlock.rpc.http2.limits import Limits
 from oarlock.rpc.http2.stream import Stream
 
 TURN_BYTES = 64 << 10
-"""Queued data of one stream that is sent before it is another stream's turn."""
+"""Bytes that one stream may send per round-robin turn."""
 
 
 class Output:
-    """The sending half of an HTTP/2 connection: queues data until the peer has room for it.
+    """The sending half of an HTTP/2 connection: queues data until the peer's windows allow it.
 
     Attributes:
         parts: bytes that are ready to be written, in order.
-        room: bytes of DATA that still fit the current batch; 0 or less while the transport is paused.
+        batch_space: bytes of DATA that still fit in the current batch; 0 or less while the transport is
+            paused.
         window: the peer's window for the whole connection.
         initial_window: the peer's SETTINGS_INITIAL_WINDOW_SIZE.
         queued: body bytes in the queues of all streams.
         streamed: the part of `queued` that belongs to long-lived streams, such as streaming gRPC calls.
         busy: whether `streamed` is so large that some long-lived streams have to wait.
-        waiting: the long-lived streams that have to wait before they can queue more data.
+        waiting: the long-lived streams that are blocked from queuing more data.
         scheduled: whether a flush is already scheduled, so that no other is needed.
-        whole_messages, full_frames: how many messages were sent completely so far, and how many full DATA
-            frames: see `flood_budget`.
+        whole_messages, full_frames: running totals of complete messages and of full DATA frames sent: see
+            `flood_budget`.
     """
 
     def __init__(self, limits: Limits, on_end: Callable[[Stream], None], *, end_matters: bool) -> None:
         self._limits = limits
-        self._end_matters = end_matters  # a server's answer ends the stream even if the request is incomplete
+        self._end_matters = end_matters  # a response ends the stream even if the request is incomplete
         self._on_end = on_end
-        self.wake: Callable[[], None] = _nobody_to_wake
+        self.wake: Callable[[], None] = noop
         self.parts: list[bytes | memoryview] = []
-        self.room = limits.output_batch
+        self.batch_space = limits.output_batch
         self.window = DEFAULT_WINDOW
         self.initial_window = DEFAULT_WINDOW
-        self.max_frame = DEFAULT_FRAME_SIZE
         self.block_prefix = b""
         self.queued = 0
         self.streamed = 0
         self.waiting: dict[Stream, None] = {}
-        self.busy = self._packed = False
+        self.busy = self._saturated = False
         self._largest = 0  # size of the largest piece queued since the queues were last empty
         self.whole_messages = self.full_frames = 0
         self.paused = False
         self.scheduled = False
         self._ready: dict[int, Stream] = {}
 
-    # Sending
+    # ---- Sending
 
     def write(self, data: bytes | memoryview) -> None:
         """Put a frame that is not subject to flow control into the batch."""
@@ -71,21 +72,21 @@ class Output:
             self.wake()
 
     def message(self, stream: Stream, template: FrameTemplate, lead: bytes, body: bytes) -> None:
-        """Send a whole message and end our side of the stream.
+        """Send a complete message and half-close the stream.
 
-        The message consists of headers, ``lead`` and ``body`` as DATA, and trailers. In the usual case, when
-        everything fits into one frame and nothing is queued, it is rendered at once without further calls.
+        The message consists of headers, ``lead`` and ``body`` as DATA, and trailers. In the common case,
+        where the body fits in one frame and nothing is queued, the frames are rendered inline.
         """
         size = len(lead) + len(body)
         if (
             size <= self.window
-            and size <= self.room
+            and size <= self.batch_space
             and size <= self.initial_window + stream.window_delta
             and size <= DEFAULT_FRAME_SIZE
             and not self.block_prefix
         ):
             self.window -= size
-            self.room -= size + template.overhead
+            self.batch_space -= size + template.overhead
             template.render(self.parts, stream.id, lead, body)
             if not self.scheduled:
                 self.scheduled = True
@@ -105,18 +106,18 @@ class Output:
             self.headers(stream, template.trailers, True)
 
     def part(self, stream: Stream, data: bytes) -> None:
-        """Send body bytes like `data`, without ending the stream. One small frame takes no further calls."""
+        """Send body bytes like `data`, without ending the stream. A single small frame is inlined."""
         size = len(data)
         if (
             size <= self.window
-            and size <= self.room
+            and size <= self.batch_space
             and size <= self.initial_window + stream.window_delta
             and size < DEFAULT_FRAME_SIZE
             and not stream.queued
         ):
             self.window -= size
             stream.window_delta -= size
-            self.room -= size + frames.HEAD_SIZE
+            self.batch_space -= size + frames.HEAD_SIZE
             self.parts += (frames.HEAD.pack(size >> 8, size & 0xFF, frames.DATA, 0, stream.id), data)
             if not self.scheduled:
                 self.scheduled = True
@@ -125,7 +126,7 @@ class Output:
             self.data(stream, data, False)
 
     def headers(self, stream: Stream, block: bytes, end: bool) -> None:
-        """Send a header block. If data is queued, it must be stateless trailers, which are sent after it."""
+        """Send a header block. Only stateless trailers may follow queued data, and they wait for it."""
         if stream.queued:
             invariant(end, "only trailers may follow a queued body")
             stream.queued_end = block
@@ -133,19 +134,20 @@ class Output:
             return
         if self.block_prefix:
             block, self.block_prefix = self.block_prefix + block, b""
-        self.write(frames.headers(stream.id, block, end_stream=end, max_frame=self.max_frame))
+        self.write(frames.headers(stream.id, block, end_stream=end))
         if end:
             self._finish(stream)
 
     def data(self, stream: Stream, data: bytes | memoryview, end: bool) -> None:
         """Send or queue body bytes.
 
-        This never raises, because applications call it and not the peer. `overflowing` detects a full queue.
+        Never raises, because the caller is the application and not the peer. `overflowing` reports a full
+        queue.
         """
         size = len(data)
         if not stream.queued:
             fits = size <= self.window and size <= self.initial_window + stream.window_delta
-            if (fits and size <= self.room) or not size:
+            if (fits and size <= self.batch_space) or not size:
                 self._emit(stream, data, end)
                 if end:
                     self._finish(stream)
@@ -169,19 +171,19 @@ class Output:
             stream.full = True
 
     def _emit(self, stream: Stream, data: bytes | memoryview, end: bool) -> None:
-        """Put DATA frames into the batch. The caller has checked that both windows have room."""
-        size, most = len(data), self.max_frame
+        """Put DATA frames into the batch. The caller has checked that the data fits both windows."""
+        size, max_frame = len(data), DEFAULT_FRAME_SIZE
         self.full_frames += size // DEFAULT_FRAME_SIZE
         self.window -= size
         stream.window_delta -= size
-        if size > most:
-            view, whole = memoryview(data), (size - 1) // most * most
-            head = frames.head(frames.DATA, 0, stream.id, most)
-            for start in range(0, whole, most):
-                self.parts += (head, view[start : start + most])
-            self.room -= whole + whole // most * frames.HEAD_SIZE
+        if size > max_frame:
+            view, whole = memoryview(data), (size - 1) // max_frame * max_frame
+            head = frames.head(frames.DATA, 0, stream.id, max_frame)
+            for start in range(0, whole, max_frame):
+                self.parts += (head, view[start : start + max_frame])
+            self.batch_space -= whole + whole // max_frame * frames.HEAD_SIZE
             data, size = view[whole:], size - whole
-        self.room -= size + frames.HEAD_SIZE
+        self.batch_space -= size + frames.HEAD_SIZE
         self.parts.append(frames.head(frames.DATA, frames.END_STREAM if end else 0, stream.id, size))
         self.write(data)
 
@@ -190,12 +192,12 @@ class Output:
         self.whole_messages += 1
         self._on_end(stream)
 
-    # Queues
+    # ---- Queues
 
     def drain(self) -> None:
-        """Send queued data as far as the windows and the batch permit. The streams take turns."""
+        """Send queued data round-robin, as far as the windows and the batch allow."""
         ready = self._ready
-        while ready and self.window > 0 and self.room > 0:
+        while ready and self.window > 0 and self.batch_space > 0:
             stream_id = next(iter(ready))
             stream = ready.pop(stream_id)
             if self._send_piece(stream):
@@ -204,7 +206,11 @@ class Output:
     def _send_piece(self, stream: Stream) -> bool:
         """Send up to `TURN_BYTES` from the queue of ``stream``. Return whether more is queued."""
         size = min(
-            self.window, self.initial_window + stream.window_delta, self.room, TURN_BYTES, stream.queued
+            self.window,
+            self.initial_window + stream.window_delta,
+            self.batch_space,
+            TURN_BYTES,
+            stream.queued,
         )
         if size <= 0:
             return False
@@ -213,7 +219,7 @@ class Output:
         stream.drained_since_sweep += len(piece)
         done = not stream.queued
         self._emit(stream, piece, done and stream.queued_end == b"")
-        if stream.long_lived:  # its sender may continue at once, so the piece must be sent first
+        if stream.long_lived:  # the sender may resume immediately, so emit the piece first
             self._count_streamed(-len(piece))
             if done and stream in self.waiting:
                 del self.waiting[stream]
@@ -241,37 +247,37 @@ class Output:
         self._ready.pop(stream.id, None)
 
     def _count_streamed(self, change: int) -> None:
-        """Change `streamed`, and update its limits. A limit only ends when `streamed` falls to 3/4 of it."""
+        """Adjust `streamed` and apply its limits. A limit is lifted once `streamed` falls to 3/4 of it."""
         self.streamed = streamed = self.streamed + change
         soft, hard = self._limits.soft_streamed, self._limits.max_streamed
-        before = self.busy, self._packed
+        before = self.busy, self._saturated
         self.busy = streamed > (soft * 3 // 4 if self.busy else soft)
-        self._packed = streamed > (hard * 3 // 4 if self._packed else hard)
-        if change < 0 and before != (self.busy, self._packed):
+        self._saturated = streamed > (hard * 3 // 4 if self._saturated else hard)
+        if change < 0 and before != (self.busy, self._saturated):
             waiting, self.waiting = self.waiting, {}
             for stream in waiting:
                 stream.on_writable()
 
-    def takes_more(self, stream: Stream) -> bool:
+    def may_queue(self, stream: Stream) -> bool:
         """Return whether a long-lived stream may queue more. Paused readers must not block the others."""
-        return not self.busy or not (self._packed or stream.queued)
+        return not self.busy or not (self._saturated or stream.queued)
 
     @property
     def crowded(self) -> bool:
-        """Whether so much output is unread that new large answers should wait."""
+        """Whether so much output is unread that new large responses should wait."""
         return self.queued - self.streamed > self._limits.soft_output
 
     @property
-    def swamped(self) -> bool:
-        """Whether so much output is unread that new requests are refused."""
+    def overloaded(self) -> bool:
+        """Whether so much output is unread that new requests are rejected."""
         return self.queued - self.streamed > 2 * self._limits.soft_output + self._largest
 
     @property
     def overflowing(self) -> bool:
-        """Whether more is queued than we hold for one peer. A single answer may have any size."""
+        """Whether the queue exceeds the hard limit for one peer. A single response may be of any size."""
         return self.queued - self.streamed > self._limits.max_output + self._largest
 
-    # The peer's windows
+    # ---- The peer's windows
 
     def grant_connection(self, increment: int) -> None:
         """Handle WINDOW_UPDATE for the connection.
@@ -298,7 +304,7 @@ class Output:
             self.drain()
 
     def set_initial_window(self, size: int, streams: dict[int, Stream]) -> None:
-        """Handle SETTINGS_INITIAL_WINDOW_SIZE, which moves the window of every open stream.
+        """Handle SETTINGS_INITIAL_WINDOW_SIZE, which adjusts the window of every open stream.
 
         A window may become negative (6.9.2). The caller acknowledges the SETTINGS first and then calls
         `drain`, because DATA that only fits the new window must not arrive before the acknowledgement.
@@ -317,37 +323,37 @@ class Output:
             if stream.queued:
                 self._ready[stream.id] = stream
 
-    # The transport
+    # ---- The transport
 
     def take(self) -> bytes:
-        """Return the current batch, which the caller writes now, and start a new one from the queues.
+        """Return the current batch for writing, and start the next one from the queues.
 
-        Call this again until it returns nothing, unless the transport has paused in between.
+        Call this again until it returns nothing, or until the transport pauses.
         """
         self.scheduled = True  # frames that are sent now are part of this batch, so no flush is needed
-        if self._ready and self.room > 0:
+        if self._ready and self.batch_space > 0:
             self.drain()
         data = b"".join(self.parts)
         self.parts.clear()
         self.scheduled = False
         if not self.paused:
-            self.room = self._limits.output_batch
+            self.batch_space = self._limits.output_batch
         return data
 
     def pause(self) -> None:
         """Keep DATA in the queues until `resume`, because the transport's buffer is full."""
         self.paused = True
-        self.room = 0
+        self.batch_space = 0
 
     def resume(self) -> None:
-        """Send DATA again, because the transport has room. The caller flushes next."""
+        """Resume sending DATA now that the transport has drained. The caller flushes next."""
         self.paused = False
-        self.room = self._limits.output_batch
+        self.batch_space = self._limits.output_batch
         self.drain()
 
 
 def _take(stream: Stream, limit: int) -> bytes | memoryview:
-    """Remove up to ``limit`` bytes from the front of the queue, from one piece only, so nothing is copied."""
+    """Remove up to ``limit`` bytes from the first buffer in the queue, without copying."""
     queue = stream.queue
     if queue is None:  # impossible while `queued` is positive, but the type checker cannot know that
         return b""
@@ -361,7 +367,3 @@ def _take(stream: Stream, limit: int) -> bytes | memoryview:
         stream.queue_offset = offset + len(piece)
     stream.queued -= len(piece)
     return piece
-
-
-def _nobody_to_wake() -> None:
-    """Do nothing. The default for a connection without a shell, whose user flushes it."""

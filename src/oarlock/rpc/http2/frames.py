@@ -1,9 +1,9 @@
-"""Builds HTTP/2 frames as bytes, and defines their constants (RFC 9113, sections 4 and 6).
+"""HTTP/2 frame constants and serialization (RFC 9113, sections 4 and 6).
 
 A frame has a header of nine bytes (24 bits of length, type, flags, a reserved bit and a 31-bit stream ID) and
-a payload. `oarlock.rpc.http2.connection` reads the header with one `struct` call. In this module, rare frames
-have one function each. The most frequent messages, whole unary requests and responses, are made from a
-prepared `FrameTemplate`."""
+a payload. `oarlock.rpc.http2.connection` reads the header with one `struct` call. Infrequent frame types each
+have a builder function here. Unary requests and responses, the most frequent messages, are rendered from a
+`FrameTemplate`."""
 
 from __future__ import annotations
 
@@ -46,16 +46,16 @@ SETTINGS_MAX_HEADER_LIST_SIZE: Final = 0x6
 HEAD: Final = struct.Struct(">HBBBI")
 _SETTING: Final = struct.Struct(">HI")
 _DEBUG_MAX: Final = 256
-"""Longest debug text of a GOAWAY that is sent or read, in bytes."""
+"""Maximum length in bytes of the GOAWAY debug data that is sent or read."""
 
 
 def head(kind: int, flags: int, stream_id: int, size: int) -> bytes:
-    """Build the start of a frame whose payload has ``size`` bytes."""
+    """Build the header of a frame whose payload has ``size`` bytes."""
     return HEAD.pack(size >> 8, size & 0xFF, kind, flags, stream_id)
 
 
 def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
-    """Build any frame."""
+    """Build a frame of any type."""
     return head(kind, flags, stream_id, len(payload)) + payload
 
 
@@ -78,13 +78,13 @@ def ping(payload: bytes, *, ack: bool = False) -> bytes:
 
 
 def goaway(last_stream_id: int, code: int, debug: str = "") -> bytes:
-    """Build a GOAWAY frame. ``debug`` is a text for people."""
+    """Build a GOAWAY frame. ``debug`` is a human-readable reason."""
     tail = debug.encode("utf-8", "replace")[:_DEBUG_MAX]
     return frame(GOAWAY, 0, 0, struct.pack(">II", last_stream_id, code) + tail)
 
 
 def parse_goaway(payload: bytes) -> tuple[int, int, str]:
-    """Return the last stream, the code and the text of a GOAWAY payload, which has at least eight bytes."""
+    """Return the last stream ID, error code and debug text of a GOAWAY payload of at least eight bytes."""
     last, code = struct.unpack_from(">II", payload)
     return last & MAX_STREAM_ID, code, payload[8 : 8 + _DEBUG_MAX].decode("utf-8", "replace")
 
@@ -99,9 +99,9 @@ def window_update(stream_id: int, increment: int) -> bytes:
     return frame(WINDOW_UPDATE, 0, stream_id, increment.to_bytes(4, "big"))
 
 
-def headers(stream_id: int, block: bytes, *, end_stream: bool, max_frame: int = DEFAULT_FRAME_SIZE) -> bytes:
+def headers(stream_id: int, block: bytes, *, end_stream: bool) -> bytes:
     """Build a HEADERS frame with an encoded block, and as many CONTINUATION frames as it needs."""
-    flags = END_STREAM if end_stream else 0
+    flags, max_frame = END_STREAM if end_stream else 0, DEFAULT_FRAME_SIZE
     if len(block) <= max_frame:
         return frame(HEADERS, flags | END_HEADERS, stream_id, block)
     parts = [frame(HEADERS, flags, stream_id, block[:max_frame])]
@@ -112,10 +112,10 @@ def headers(stream_id: int, block: bytes, *, end_stream: bool, max_frame: int = 
 
 
 class FrameTemplate:
-    """A prepared HTTP/2 message, which lacks only the stream ID and the body.
+    """A pre-encoded HTTP/2 message, complete except for the stream ID and the body.
 
-    It consists of HEADERS, one DATA frame and optional trailers. Rendering needs two `struct` calls and does
-    not copy the body, which is faster than building each frame.
+    The message consists of HEADERS, one DATA frame and optional trailers. Rendering needs two `struct` calls
+    and does not copy the body, which is faster than building each frame.
 
     Invariant: the headers fit into one frame of the default size, and so do the trailers. Neither changes an
     HPACK dynamic table.
@@ -134,9 +134,9 @@ class FrameTemplate:
         self.overhead = 3 * HEAD_SIZE + len(block) + len(trailers or b"")
 
     def render(self, parts: list[bytes | memoryview], stream_id: int, lead: bytes, body: bytes) -> None:
-        """Append the frames of one message to ``parts``. Its content is ``lead`` followed by ``body``.
+        """Append the frames of one message to ``parts``. The payload is ``lead`` followed by ``body``.
 
-        The caller has checked that the content fits into one DATA frame and both windows.
+        The caller has checked that the payload fits into one DATA frame and both windows.
         """
         size = len(lead) + len(body)
         head = self._head(

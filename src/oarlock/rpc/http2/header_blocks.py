@@ -1,8 +1,8 @@
 """Assembles incoming HTTP/2 header blocks, which may arrive in several frames.
 
 A block that does not fit into one HEADERS frame continues in CONTINUATION frames (RFC 9113, 6.2 and 6.10). No
-other frame may come in between, on any stream, so at most one block is incomplete. Most blocks fit into one
-frame: `Connection` handles those without this module.
+other frame may be interleaved, on any stream, so at most one block is incomplete at a time. Most blocks fit
+into one frame: `Connection` handles those without this module.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class IncomingBlock:
         self._size = len(payload)
         return None
 
-    def go_on(self, kind: int, flags: int, stream_id: int, payload: bytes) -> bytes | None:
+    def add_continuation(self, kind: int, flags: int, stream_id: int, payload: bytes) -> bytes | None:
         """Handle the next frame after an incomplete block. Return the block if it is complete now.
 
         Raises:
@@ -59,7 +59,7 @@ class IncomingBlock:
         self._size += len(payload)
         limits = self._limits
         if self._size > limits.max_header_block or len(self._pieces) > limits.max_header_frames:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "header block without end")
+            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "header block is too large or too fragmented")
         if not flags & frames.END_HEADERS:
             return None
         whole = b"".join(self._pieces)
@@ -83,7 +83,7 @@ def unpad(payload: bytes) -> bytes:
 
 
 def check_dependency(stream_id: int, priority: bytes) -> None:
-    """Refuse a stream that depends on itself. Other priorities are deprecated (5.3) and ignored."""
+    """Reject a stream that depends on itself. Priorities are otherwise ignored as deprecated (5.3)."""
     if int.from_bytes(priority[:4], "big") & frames.MAX_STREAM_ID == stream_id:
         # A stream error according to the RFC, but the following block would still have to be decoded.
         raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} depends on itself")

@@ -1,7 +1,7 @@
-"""Checks whether HTTP/2 header lists are well-formed (RFC 9113, sections 8.1 to 8.3).
+"""Validates HTTP/2 header lists (RFC 9113, sections 8.1 to 8.3).
 
-A malformed list is a stream error of type PROTOCOL_ERROR: the stream ends, and the connection continues. Each
-distinct block is checked once, not once per request, because the result is stored in the shared
+A malformed list is a stream error of type PROTOCOL_ERROR: the stream is reset, and the connection stays open.
+Each distinct block is checked once, not once per request, because the result is stored in the shared
 `HeaderBlock`."""
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ TRAILERS: Final = "trailers"
 # RFC 9113 8.2.1 forbids fewer characters than RFC 9110 does for tokens. We accept more, for interoperability.
 _BAD_NAME: Final = re.compile(rb"[\x00-\x20A-Z\x7f-\xff:]")
 _BAD_VALUE: Final = re.compile(rb"[\x00\r\n]|^[ \t]|[ \t]$")
-_REMEMBERED_SIZE: Final = 256  # bytes; results for longer fields are not cached: the cache has 1,024 entries
+_CACHED_SIZE: Final = 256  # bytes; longer fields bypass the 1,024-entry cache
 _CONNECTION_SPECIFIC: Final = frozenset(
     (b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade")
 )
@@ -32,7 +32,7 @@ _PSEUDO: Final = {
 
 
 def validate(block: HeaderBlock, role: str) -> None:
-    """Check ``block`` as a request, a response or trailers, and store the result in it.
+    """Check ``block`` as a request, a response or trailers, and record the result on the block.
 
     Raises:
         StreamFault: PROTOCOL_ERROR, with the reason.
@@ -65,7 +65,7 @@ def _check_fields(block: HeaderBlock, role: str) -> dict[bytes, bytes]:
             regular = True
             if name == b"content-length":
                 length = _content_length(value, length)
-        if len(name) + len(value) <= _REMEMBERED_SIZE:
+        if len(name) + len(value) <= _CACHED_SIZE:
             _check_field(name, value)
         else:
             _check_field.__wrapped__(name, value)
@@ -87,7 +87,7 @@ def _check_field(name: bytes, value: bytes) -> None:
 
 def _content_length(value: bytes, previous: int | None) -> int:
     if not value.isdigit() or len(value) > 15 or previous not in (None, int(value)):
-        raise _malformed("content-length is not one number")
+        raise _malformed("content-length is not a single number")
     return int(value)
 
 

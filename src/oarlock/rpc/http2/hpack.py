@@ -1,14 +1,14 @@
-"""Compresses and decompresses HTTP/2 headers, and caches the results for speed (RFC 7541).
+"""HPACK header compression, with caching (RFC 7541).
 
 The static table, the dynamic table and the Huffman code come from the `hpack` library. This module adds:
 
-**A cache of header blocks.** A client that repeats a call usually sends the same bytes again. Their meaning
-depends only on the dynamic table. So decoded blocks are cached by their bytes until the table changes.
-`HeaderBlock.memo` also caches what the application derived from the headers, such as the method's handler.
+**A cache of header blocks.** A client that repeats a call usually sends the same bytes again. The meaning of
+those bytes depends only on the dynamic table, so decoded blocks are cached by their bytes until the table
+changes. `HeaderBlock.memo` also caches what the application derived from the headers, such as the method's
+handler.
 
-**A faster decoder** for blocks that cannot be cached because they always contain something new. For example,
-Go's client sends a different ``grpc-timeout`` each time. The decoder also refuses integers that are encoded
-in too many bytes."""
+**A faster decoder** for blocks that cannot be cached because they differ on every call. For example, Go's
+client sends a different ``grpc-timeout`` each time. The decoder also rejects overlong integer encodings."""
 
 from __future__ import annotations
 
@@ -30,17 +30,17 @@ _ENTRY_OVERHEAD: Final = 32  # RFC 7541, section 4.1
 _STATIC: Final = HeaderTable.STATIC_TABLE
 _STATIC_SIZE: Final = HeaderTable.STATIC_TABLE_LENGTH
 _MAX_INTEGER_BYTES: Final = 5  # 35 bits, more than any valid length or index needs
-SHRINK_TO_NOTHING: Final = b"\x20"
+TABLE_SIZE_ZERO: Final = b"\x20"
 """A dynamic table size update to 0. An encoder without a dynamic table sends it when the peer lowers its
 limit."""
 
 
 class HeaderBlock:
-    """Decoded headers. Requests or responses with equal headers share one such object.
+    """Decoded headers. Requests or responses with equal headers share one instance.
 
     Attributes:
-        fields: names and values in order of arrival. They never change.
-        oversize: whether the list was longer than allowed; then ``fields`` is incomplete and must not be
+        fields: name-value pairs in order of arrival. Never modified.
+        oversize: whether the list exceeded the limit, in which case ``fields`` is incomplete and must not be
             used.
         memo: what the application derived from the fields; None until then.
         role: the kind of block, set by validation (`oarlock.rpc.http2.headers`): request, response or
@@ -66,7 +66,7 @@ class HeaderBlock:
 
 
 class VersionedTable(HeaderTable):
-    """HPACK's dynamic table of headers, from the library `hpack`, with a counter of its changes."""
+    """The `hpack` library's dynamic table, with a version that increases on every change."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -83,11 +83,11 @@ class VersionedTable(HeaderTable):
 
 
 class Decoder:
-    """Decodes the peer's header blocks. They must be decoded in the order in which they arrive.
+    """Decodes the peer's header blocks. Blocks must be decoded in order of arrival.
 
     Attributes:
-        remembered: maps the bytes of earlier blocks to their headers, until the compression table changes.
-            The connection looks here first, and only calls `decode` for other blocks.
+        cache: decoded blocks by their encoded bytes, valid until the dynamic table changes. The
+            connection calls `decode` only on a miss.
     """
 
     def __init__(self, limits: Limits) -> None:
@@ -95,15 +95,15 @@ class Decoder:
         self._limit = limits.max_header_list
         self._table_limit = limits.header_table
         self._table.maxsize = limits.header_table
-        self._room = limits.remembered_blocks
-        self._longest = limits.remembered_block_size
-        self.remembered: dict[bytes, HeaderBlock] = {}
+        self._capacity = limits.cached_blocks
+        self._longest = limits.cached_block_size
+        self.cache: dict[bytes, HeaderBlock] = {}
 
     def decode(self, data: bytes) -> HeaderBlock:
         """Decode one complete block, and cache it if that is safe.
 
         Raises:
-            ConnectionFault: COMPRESSION_ERROR, because the tables of both sides may differ from now on.
+            ConnectionFault: COMPRESSION_ERROR, because the two sides' tables may have diverged.
         """
         version = self._table.version
         try:
@@ -114,11 +114,11 @@ class Decoder:
             )
             raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, reason) from None
         if self._table.version != version:
-            self.remembered.clear()
+            self.cache.clear()
         elif len(data) <= self._longest:
-            if len(self.remembered) >= self._room:
-                self.remembered.clear()
-            self.remembered[data] = block
+            if len(self.cache) >= self._capacity:
+                self.cache.clear()
+            self.cache[data] = block
         return block
 
     def _decode(self, data: bytes) -> HeaderBlock:
@@ -193,7 +193,7 @@ def _string(data: bytes, pos: int) -> tuple[bytes, int]:
 
 
 class Encoder:
-    """Encodes the headers of a client's requests with the dynamic table.
+    """Encodes a client's request headers using the dynamic table.
 
     Blocks must be sent in the order in which they were encoded, because both sides update their tables in
     that order.
@@ -213,7 +213,7 @@ class Encoder:
         self._encoder.header_table_size = min(limit, HeaderTable.DEFAULT_SIZE)
 
     def encode(self, fields: Headers) -> tuple[bytes, bool]:
-        """Encode a block. Also return whether it may be sent again until `table.version` changes."""
+        """Encode a block. Also return whether it can be reused until `table.version` changes."""
         before = self.table.version
         resized = self.table.resized
         block = self._encoder.encode([HeaderTuple(name, value) for name, value in fields], huffman=False)
@@ -227,8 +227,8 @@ _FIELD_INDEX: Final = {field: index for index, field in reversed(list(enumerate(
 def encode_stateless(fields: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Encode a block without a dynamic table: static indices and literals without indexing (6.2.2).
 
-    Such a block has the same meaning on every connection at any time, so it can be prepared and queued
-    freely."""
+    Such a block has the same meaning on every connection at any time, so it can be pre-encoded and queued in
+    any order."""
     out = bytearray()
     for name, value in fields:
         index = _FIELD_INDEX.get((name, value))

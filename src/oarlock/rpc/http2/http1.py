@@ -1,11 +1,11 @@
-"""A small, strict HTTP/1.1 server for curl, browsers and health checks, on the port of HTTP/2 (RFC 9112).
+"""A small, strict HTTP/1.1 server for curl, browsers and health checks, sharing the HTTP/2 port (RFC 9112).
 
-A connection answers one request at a time, in order. The handler is called when a request is complete.
-Further requests that arrive meanwhile wait, and their size is limited. `http1_request` determines where a
-request ends.
+A connection serves one request at a time, in order, and calls the handler once the request is complete.
+Pipelined requests wait in a bounded buffer. `http1_request` does the parsing.
 
-Like the HTTP/2 connection, this module does no I/O. Both have the same interface for `oarlock.rpc.http2.aio`,
-which passes bytes to `receive_data`, writes the result of ``output.take()``, and calls `tick` with the time.
+Like the HTTP/2 connection, this module does no I/O. Both present the same interface to
+`oarlock.rpc.http2.aio`, which passes bytes to `receive_data`, writes the result of ``output.take()``, and
+calls `tick` with the time.
 """
 
 from __future__ import annotations
@@ -15,30 +15,29 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 
-from oarlock.rpc.http2.exchange import Exchange, Handler, Headers
-from oarlock.rpc.http2.http1_request import Chunks, Head, Refused, looks_like_a_request
+from oarlock.rpc.http2.exchange import Exchange, Handler, Headers, noop
+from oarlock.rpc.http2.http1_request import BadRequest, Chunks, Head, looks_like_a_request
 from oarlock.rpc.http2.limits import Limits
 
 _MAX_PIPELINED: Final = 64
-"""Requests that are answered without a pause. A client that sends more in one batch is refused."""
+"""Maximum number of requests served back to back. A client that pipelines more in one batch gets 429."""
 _WORTH_SHARING: Final = 16 * 1024
-"""In bytes. Larger pieces may wait in the queues of many connections, and are not copied for each of them."""
+"""Chunks of at least this many bytes are queued without copying, since many connections may share them."""
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 _LAST_CHUNK: Final = b"0\r\n\r\n"
 
 
 class Http1Connection:
-    """One HTTP/1.1 connection of a server, without I/O.
+    """The server side of an HTTP/1.1 connection, without I/O.
 
     Args:
-        date: returns the value of the Date header, or "" for answers without this header.
+        date: returns the value of the Date header, or "" to omit the header.
 
     Attributes:
         output: the bytes that still have to be sent.
-        closed: whether the connection is finished and all is sent, so that the transport can be closed.
-        peer: address of the client. `oarlock.rpc.http2.aio` sets it, and whether the connection is
-            `encrypted`.
-        kept: memory in bytes that the handler uses to build the answer.
+        closed: whether the connection is finished and flushed, so that the transport can be closed.
+        peer, encrypted: the client's address, and whether TLS is used. `oarlock.rpc.http2.aio` sets both.
+        kept: memory in bytes that the handler uses to build the response.
     """
 
     is_server = True
@@ -46,7 +45,7 @@ class Http1Connection:
     encrypted = False
 
     def __init__(self, limits: Limits, handler: Handler, date: Callable[[], str] = str) -> None:
-        self.output = Output(limits, self._on_room)
+        self.output = Output(limits, self._on_drained)
         self.peer = ""
         self.kept = 0
         self._limits = limits
@@ -54,17 +53,17 @@ class Http1Connection:
         self.date = date
         self._buffer = bytearray()
         self._head: Head | None = None
-        """Head of the request that is being received or answered."""
+        """Head of the request being received or served."""
         self._chunks: Chunks | None = None
         self._exchange: Exchange | None = None
-        """The request that is being answered."""
+        """The request being served."""
         self._receive: Callable[[bytes], None] | None = None
-        """Gets all further bytes if the connection has switched to another protocol."""
+        """Receives all further input after a protocol upgrade."""
         self._last = False
         """Whether no more requests are accepted."""
         self._advancing = False
         self._since: float | None = None
-        """When we started to wait for the client; None means that the next tick sets it."""
+        """When the current wait for the client started. If None, the next tick sets it."""
 
     @property
     def closed(self) -> bool:
@@ -76,7 +75,7 @@ class Http1Connection:
         body = 0 if self._chunks is None else self._chunks.held
         return self.output.queued + len(self._buffer) + body + self.kept
 
-    # Requests
+    # ---- Requests
 
     def receive_data(self, data: bytes) -> None:
         """Process received bytes. Never raises for invalid input."""
@@ -91,10 +90,10 @@ class Http1Connection:
         if self._exchange is None:
             self._advance()
         if len(self._buffer) > self._limits.max_http1_head + self._limits.max_http_body:
-            self.cut()  # no honest client sends that much without waiting for an answer
+            self.abort()  # no legitimate client pipelines this much
 
     def _advance(self) -> None:
-        """Answer the received requests in order, until we have to wait for something."""
+        """Serve buffered requests in order, until blocked on input, output or the handler."""
         if self._advancing:
             return
         self._advancing = True
@@ -102,9 +101,9 @@ class Http1Connection:
             for _ in range(_MAX_PIPELINED):
                 if self._last or self._exchange is not None or self.output.full or not self._request():
                     return
-            raise Refused(429, "too many pipelined requests")
-        except Refused as refused:
-            self._refuse(refused)
+            raise BadRequest(429, "too many pipelined requests")
+        except BadRequest as error:
+            self._reject(error)
         finally:
             self._advancing = False
 
@@ -117,9 +116,9 @@ class Http1Connection:
                 return False
         body = self._read_body(head)
         if body is None:
-            if head.expects and not self._buffer:
+            if head.expects_continue and not self._buffer:
                 self.output.write(_CONTINUE)
-            head.expects = False
+            head.expects_continue = False
             return False
         self._since = None
         self._exchange = exchange = _Http1Exchange(self, head, body)
@@ -133,11 +132,11 @@ class Http1Connection:
     def _read_head(self) -> Head | None:
         buffer, limit = self._buffer, self._limits.max_http1_head
         if not looks_like_a_request(buffer):
-            raise Refused(400, "this is neither HTTP/1.1 nor HTTP/2")
+            raise BadRequest(400, "this is neither HTTP/1.1 nor HTTP/2")
         end = buffer.find(b"\r\n\r\n", 0, limit)
         if end < 0:
             if len(buffer) >= limit:
-                raise Refused(431, "request head is too large")
+                raise BadRequest(431, "request head is too large")
             return None
         data = bytes(buffer[:end])
         del buffer[: end + 4]
@@ -145,7 +144,7 @@ class Http1Connection:
         if head.length is None:
             self._chunks = Chunks(self._limits.max_http_body, limit)
         elif head.length > self._limits.max_http_body:
-            raise Refused(413, "the request body is too large")
+            raise BadRequest(413, "the request body is too large")
         self._since = None
         return head
 
@@ -159,12 +158,12 @@ class Http1Connection:
         del self._buffer[:length]
         return body
 
-    def _refuse(self, refused: Refused) -> None:
-        body = f"{refused.reason}\n".encode()
+    def _reject(self, error: BadRequest) -> None:
+        body = f"{error.reason}\n".encode()
         self._last = True
-        self.output.write(_head(refused.status, self.dated(()), len(body), keep_alive=False) + body)
+        self.output.write(_head(error.status, self.dated(()), len(body), keep_alive=False) + body)
 
-    # Answers
+    # ---- Responses
 
     def dated(self, headers: Headers) -> Headers:
         """Return these headers with the date added."""
@@ -172,11 +171,11 @@ class Http1Connection:
         return [*headers, ("Date", date)] if date else headers
 
     def switch(self, receive: Callable[[bytes], None]) -> None:
-        """Pass all further bytes to another protocol."""
+        """Route all further input to another protocol."""
         self._receive = receive
 
-    def answered(self) -> None:
-        """Continue with the next request, because the current one is answered."""
+    def response_complete(self) -> None:
+        """Move on to the next request now that the response is complete."""
         self._receive = None
         head, self._head, self._chunks, self._exchange = self._head, None, None, None
         self._since = None
@@ -185,20 +184,20 @@ class Http1Connection:
         elif self._buffer:
             self._advance()
 
-    def _on_room(self) -> None:
-        """Continue after the client has read queued output."""
+    def _on_drained(self) -> None:
+        """Resume after the client has read queued output."""
         if self._exchange is not None:
             self._exchange.on_writable()
         elif self._buffer:
             self._advance()
 
-    # Time and ends
+    # ---- Timeouts and shutdown
 
     def tick(self, now: float) -> None:
-        """Close the connection if the client is silent for too long, or sends or reads too slowly.
+        """Close the connection if the client is idle for too long, or sends or reads too slowly.
 
         Args:
-            now: seconds of any monotonic clock.
+            now: the time in seconds, from any monotonic clock.
         """
         limits, output = self._limits, self.output
         answering = (self._exchange is not None or output.queued) and not self._switched_idle
@@ -208,7 +207,7 @@ class Http1Connection:
             return
         if answering:
             if self._exchange is not None and self._exchange.streaming:
-                self._since = now  # the reader of a watch may pause; the kernel checks that it is alive
+                self._since = now  # a watcher may pause; TCP keepalive detects a dead one
                 return
             bound = limits.stall_timeout
         elif self._head is not None:
@@ -216,25 +215,25 @@ class Http1Connection:
         else:
             bound = limits.handshake_timeout if self._buffer else limits.http1_idle_timeout
         if now - self._since > bound:
-            self.cut()
+            self.abort()
 
     @property
     def _switched_idle(self) -> bool:
-        """Whether the client has switched to another protocol, but not sent a request yet."""
+        """Whether the client has upgraded to another protocol but not yet sent a request."""
         return self._receive is not None and self._exchange is not None and not self._exchange.streaming
 
     def shutdown(self) -> None:
-        """Accept no more requests. `closed` becomes true when the current one is answered."""
+        """Accept no more requests. `closed` becomes true after the current response."""
         self._last = True
         if self._switched_idle:
-            self.cut()
+            self.abort()
 
-    def cut(self) -> None:
-        """End the connection at once, even in the middle of a request."""
+    def abort(self) -> None:
+        """Abort the connection, even in the middle of a request."""
         self.connection_lost("")
 
     def connection_lost(self, reason: str) -> None:
-        """End the current exchange, because the connection is gone. May be called again."""
+        """End the current exchange after the connection is lost. Idempotent."""
         exchange, self._exchange = self._exchange, None
         self._receive = None
         self._last = True
@@ -245,7 +244,7 @@ class Http1Connection:
 
 
 class _Http1Exchange(Exchange):
-    """One request over HTTP/1.1, and its answer, which is chunked if its length is unknown."""
+    """An HTTP/1.1 request and its response, which is chunked if its length is unknown."""
 
     def __init__(self, connection: Http1Connection, head: Head, body: bytes) -> None:
         super().__init__(head.method, head.target, head.headers, body, connection.peer)
@@ -259,7 +258,7 @@ class _Http1Exchange(Exchange):
         return not self._connection.output.full
 
     def _send_head(self, status: int, headers: Headers, length: int | None) -> None:
-        self._chunked = length is None and self._head.modern
+        self._chunked = length is None and self._head.is_http11
         self._head.keep_alive &= length is not None or self._chunked
         headers = self._connection.dated(headers)
         data = _head(status, headers, length, keep_alive=self._head.keep_alive, chunked=self._chunked)
@@ -277,12 +276,12 @@ class _Http1Exchange(Exchange):
                 output.write(data)
                 output.write(b"\r\n")
         if end:
-            if self._chunked and not self.bodiless:
+            if self._chunked and not self.is_head:
                 self._connection.output.write(_LAST_CHUNK)
-            self._connection.answered()
+            self._connection.response_complete()
 
     def _break_off(self) -> None:
-        self._connection.cut()
+        self._connection.abort()
 
     def switch(
         self, headers: Headers, receive: Callable[[bytes], None]
@@ -299,23 +298,23 @@ class _Http1Exchange(Exchange):
 
 
 class Output:
-    """The queue of bytes that an HTTP/1.1 connection still has to send.
+    """The output queue of an HTTP/1.1 connection.
 
     Attributes:
-        parts: the bytes, in order.
-        queued: number of these bytes.
+        parts: the queued buffers, in order.
+        queued: their total size in bytes.
         taken: bytes that the transport accepted since the caller last reset this to 0.
         full: whether the handler should wait. It becomes true when `Limits.stream_output` bytes are queued,
             and false when fewer than half as many are left.
         paused: whether the transport's own buffer is full.
-        scheduled: whether the queue will soon be written anyway.
+        scheduled: whether a flush is already scheduled.
         wake: called when there is something to write and `scheduled` is false.
     """
 
-    def __init__(self, limits: Limits, on_room: Callable[[], None]) -> None:
+    def __init__(self, limits: Limits, on_drained: Callable[[], None]) -> None:
         self._limits = limits
-        self._on_room = on_room
-        self.wake: Callable[[], None] = _nobody_to_wake
+        self._on_drained = on_drained
+        self.wake: Callable[[], None] = noop
         self.parts: deque[bytes | memoryview] = deque()
         self.queued = self.taken = 0
         self.full = self.paused = self.scheduled = False
@@ -348,7 +347,7 @@ class Output:
         self.taken += size
         if self.full and self.queued < self._limits.stream_output // 2:
             self.full = False
-            self._on_room()
+            self._on_drained()
         self.scheduled = False
         return b"".join(pieces)
 
@@ -357,12 +356,12 @@ class Output:
         self.paused = True
 
     def resume(self) -> None:
-        """Write again, because the transport has room. The caller flushes next."""
+        """Resume writing now that the transport has drained. The caller flushes next."""
         self.paused = False
 
     def close(self) -> None:
-        """Discard what is queued and the callback, because the client is gone."""
-        self._on_room = _nobody_to_wake
+        """Drop the queue and its callback after the client has disconnected."""
+        self._on_drained = noop
         self.parts.clear()
         self.queued = 0
         self.full = self.paused = False
@@ -384,7 +383,3 @@ def _head(
     if not keep_alive:
         lines.append("connection: close")
     return "\r\n".join(lines).encode("latin-1") + b"\r\n\r\n"
-
-
-def _nobody_to_wake() -> None:
-    """Do nothing. The default for a connection without a shell, whose user flushes it."""

@@ -1,12 +1,12 @@
-"""Checks whether the peer of an HTTP/2 connection is alive and makes progress.
+"""Keepalive and progress timeouts for an HTTP/2 connection.
 
-A peer that has disappeared, sends byte by byte or does not read could occupy the connection for ever. These
-rules prevent that (`Limits` has the times):
+Without these rules, a peer that vanishes, trickles bytes or stops reading could hold a connection forever.
+`Limits` defines the timeouts.
 
-- The handshake must be completed in time, and so must each frame and each header block.
-- After a silence, the peer gets a PING; if it stays silent, the connection ends.
-- A unary request must arrive, and its answer must be read, at a minimum speed. The reader of a long-lived
-  stream may pause for any time.
+- The handshake, each frame and each header block must complete in time.
+- A silent peer is sent a PING. If it stays silent, the connection is closed.
+- A unary request must arrive, and its response must be read, at a minimum rate. The reader of a long-lived
+  stream may pause indefinitely.
 - A connection that has no streams for an hour is closed gracefully.
 """
 
@@ -25,39 +25,39 @@ if TYPE_CHECKING:
 _SWEEPS_PER_PERIOD: Final = 4
 _KEEPALIVE: Final = b"oarlock?"
 _LATE: Final = 3
-"""A check that is late by this many ticks shows that our process was suspended, or its event loop blocked."""
+"""A check this many ticks late means that the process was suspended or its event loop was blocked."""
 
 
 class Keepalive:
     """Tracks the timeouts of one HTTP/2 connection.
 
-    The connection sets `heard` when bytes arrive, and `completed` when a frame is complete."""
+    The connection sets `received` when bytes arrive, and `completed` when a frame is complete."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self.heard = False
+        self.received = False
         self.completed = False
         self._now: float | None = None
-        self._begun = 0.0
-        self._last_heard = 0.0
+        self._opened = 0.0
+        self._last_received = 0.0
         self._ping_sent: float | None = None
         self._partial_since: float | None = None
         self._idle_since: float | None = None
         self._next_sweep = 0.0
-        self._stood_still = False
+        self._was_paused = False
 
     def advance(self, now: float) -> float:
         """Set the current time. Return the seconds since the last call."""
         if self._now is None:
-            self._begun = self._last_heard = now
+            self._opened = self._last_received = now
             self._next_sweep = now + self._limits.stall_timeout / _SWEEPS_PER_PERIOD
             self._now = now
         elapsed = now - self._now
         self._now = now
-        self._stood_still = elapsed > _LATE * self._limits.tick and not self._stood_still
-        if self.heard:
-            self.heard = False
-            self._last_heard = now
+        self._was_paused = elapsed > _LATE * self._limits.tick and not self._was_paused
+        if self.received:
+            self.received = False
+            self._last_received = now
             self._ping_sent = None
         return elapsed
 
@@ -67,13 +67,13 @@ class Keepalive:
         Raises:
             ConnectionFault: a limit for the whole connection is exceeded.
         """
-        if self._stood_still:
-            return  # our process stood still, not the peer: first read what the peer has sent meanwhile
+        if self._was_paused:
+            return  # we were paused, not the peer: first read what it has sent in the meantime
         limits = self._limits
         if not connection.ready:
             # Clients have their own timeout for connecting.
-            if connection.is_server and now - self._begun > limits.handshake_timeout:
-                raise ConnectionFault(ErrorCode.SETTINGS_TIMEOUT, "no complete preface in time")
+            if connection.is_server and now - self._opened > limits.handshake_timeout:
+                raise ConnectionFault(ErrorCode.SETTINGS_TIMEOUT, "timed out waiting for the preface")
             return
         self._check_partial(now, partial)
         self._check_silence(connection, now)
@@ -90,16 +90,18 @@ class Keepalive:
         elif self._partial_since is None:
             self._partial_since = now
         elif now - self._partial_since > self._limits.partial_timeout:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "frame or header block not completed in time")
+            raise ConnectionFault(
+                ErrorCode.PROTOCOL_ERROR, "timed out waiting for the rest of a frame or header block"
+            )
 
     def _check_silence(self, connection: Connection, now: float) -> None:
         if self._ping_sent is not None:
             if now - self._ping_sent > self._limits.keepalive_timeout:
-                raise ConnectionFault(ErrorCode.NO_ERROR, "no answer to a keepalive PING")
+                raise ConnectionFault(ErrorCode.NO_ERROR, "keepalive PING timed out")
         elif not connection.streams and not connection.is_server:
-            # gRPC servers reject PINGs while no stream is open, and then no call waits for an answer anyway.
-            self._last_heard = now
-        elif now - self._last_heard >= self._limits.keepalive_interval:
+            # gRPC servers reject PINGs while no stream is open, and no call depends on the connection then.
+            self._last_received = now
+        elif now - self._last_received >= self._limits.keepalive_interval:
             self._ping_sent = now
             connection.output.write(frames.ping(_KEEPALIVE))
 
@@ -112,7 +114,7 @@ class Keepalive:
             raise ConnectionFault(ErrorCode.NO_ERROR, "idle")
 
     def _sweep(self, connection: Connection, stream: Stream) -> None:
-        """Check whether a stream's reader reads fast enough, and whether its unary request has arrived."""
+        """Reset a stream whose reader has stalled or whose unary request has timed out."""
         limits = self._limits
         if (
             stream.queued
@@ -124,13 +126,13 @@ class Keepalive:
             stream.stalled_sweeps = 0
         stream.drained_since_sweep = 0
         if stream.stalled_sweeps >= _SWEEPS_PER_PERIOD:
-            _give_up(connection, stream, "the reader of this stream has stalled")
-        elif not (stream.long_lived or stream.remote_closed or stream in connection.intake.waiting):
+            _abort(connection, stream, "the reader of this stream has stalled")
+        elif not (stream.long_lived or stream.remote_closed or stream in connection.receive_budget.waiting):
             stream.age_sweeps += 1
             if stream.age_sweeps * limits.stall_timeout / _SWEEPS_PER_PERIOD > limits.request_timeout:
-                _give_up(connection, stream, "the request was not completed in time")
+                _abort(connection, stream, "timed out waiting for the rest of the request")
 
 
-def _give_up(connection: Connection, stream: Stream, reason: str) -> None:
+def _abort(connection: Connection, stream: Stream, reason: str) -> None:
     connection.reset_stream(stream, ErrorCode.ENHANCE_YOUR_CALM)
     stream.on_closed(ErrorCode.ENHANCE_YOUR_CALM, reason, processed=True)

@@ -1,8 +1,7 @@
-"""All limits for HTTP connections, with the reason for each value.
+"""Resource limits for HTTP connections, with the rationale for each default.
 
-A peer may send anything, but these limits bound how much memory and work it can cost. They leave room for
-healthy clients: if a client sends 1,000 requests of 2 MiB at once on one connection, some of them have to
-wait, but none is refused."""
+These limits bound the memory and CPU time that a peer can consume, without affecting well-behaved clients: of
+1,000 concurrent 2 MiB requests on one connection, some are delayed but none is rejected."""
 
 from __future__ import annotations
 
@@ -33,16 +32,16 @@ class Limits:
     for 1 Gbit/s with a round-trip time of 2 ms."""
 
     large_requests: int = 16 * 1024 * 1024
-    """Total size of the requests above half a `stream_window` that may be received or processed at once. Flow
-    control holds further ones back. There is room for eight of maximum size."""
+    """Total size of in-flight requests larger than half a `stream_window`. Flow control delays any more. The
+    default fits eight requests of maximum size."""
 
     connection_window: int = 16 * 1024 * 1024
-    """Receive window of the connection. It is returned as soon as bytes arrive, so that an unread stream
+    """Receive window of the connection. It is replenished as soon as bytes arrive, so that an unread stream
     cannot block others; `max_receive_buffer` limits the total."""
 
     max_receive_buffer: int = 96 * 1024 * 1024
-    """Received bytes of all streams that are not consumed yet: unfinished and unread messages. It covers the
-    first window of a thousand large requests, and `large_requests`. A stream that exceeds it is reset."""
+    """Unconsumed input across all streams: partial and unread messages. The default covers the initial window
+    of a thousand large requests, and `large_requests`. A stream that exceeds it is reset."""
 
     max_header_list: int = 32 * 1024
     """Decoded header list, counted as in RFC 9113 6.5.2 (name + value + 32 each) and sent to the peer as
@@ -50,61 +49,61 @@ class Limits:
 
     max_header_block: int = 64 * 1024
     """Encoded header block, with all its CONTINUATION frames. It is twice the decoded limit, which no
-    reasonable encoder exceeds. A larger block ends the connection, because skipping it would invalidate the
+    reasonable encoder exceeds. A larger block closes the connection, because skipping it would invalidate the
     HPACK state."""
 
     max_header_frames: int = 32
-    """Frames of one header block. 64 KiB need five frames of the default size; an attacker could send tiny
-    ones without end (CONTINUATION flood)."""
+    """Frames per header block. 64 KiB take five frames of the default size; an attacker could send tiny ones
+    indefinitely (CONTINUATION flood)."""
 
     header_table: int = 4096
     """HPACK dynamic table of the peer's encoder: the default of RFC 7541, several times what gRPC needs."""
 
-    remembered_blocks: int = 512
+    cached_blocks: int = 512
     """Header blocks whose decoded form is cached (see `oarlock.rpc.http2.hpack`). A client uses one block per
     method; our client and Go's use about ten."""
 
-    remembered_block_size: int = 1024
+    cached_block_size: int = 1024
     """Size of the largest cached block. It limits the cache's keys to 0.5 MiB per connection."""
 
     output_batch: int = 256 * 1024
-    """Bytes written to the transport at once. The rest is queued per stream, so that control frames and other
-    streams can overtake it."""
+    """Maximum size of one write to the transport. The rest is queued per stream, so that control frames and
+    other streams can overtake it."""
 
     soft_output: int = 16 * 1024 * 1024
-    """Queued answers of one connection above which answers of more than 1 KiB wait before they are created.
-    Above twice as much, new streams are refused (REFUSED_STREAM, which is safe to retry). Queued data of
-    long-lived streams is counted separately, because their readers may pause."""
+    """Queued responses per connection above which responses over 1 KiB are deferred. At twice this amount,
+    new streams get REFUSED_STREAM, which is safe to retry. Queued data of long-lived streams is counted
+    separately, because their readers may pause."""
 
     max_output: int = 512 * 1024 * 1024
-    """Queued answers above which the connection is closed. Accepted writes must be answered: this is 32 KiB
-    for each of 16,384 streams."""
+    """Queued responses above which the connection is closed. Accepted writes must get a response, so the
+    default allows 32 KiB for each of 16,384 streams."""
 
     soft_streamed: int = 16 * 1024 * 1024
-    """Total queued data of one connection's long-lived streams above which only streams without queued data
-    may send more. The other senders wait for as long as necessary."""
+    """Soft limit on the data queued by a connection's long-lived streams. Above it, only streams with an
+    empty queue may send, and the rest wait without a timeout."""
 
     max_streamed: int = 32 * 1024 * 1024
-    """Total queued data of one connection's long-lived streams above which none of them may send more."""
+    """Hard limit on the data queued by a connection's long-lived streams. Above it, all of them wait."""
 
     stream_output: int = 64 * 1024
-    """Queued output of one stream at which its sender waits: the default window of most clients."""
+    """Per-stream queue size at which the sender waits. It matches most clients' default window."""
 
     max_unsent: int = 4 * 1024 * 1024
-    """Bytes that a transport may hold unsent, for a peer that causes answers (PING, SETTINGS, refused
-    streams) but does not read them. This is one batch and many thousand control frames. Above it, the
-    connection is closed."""
+    """Size of the transport's write buffer above which the connection is closed. It stops a peer that
+    provokes replies (PING, SETTINGS, refused streams) without reading them. The default holds one batch and
+    many thousands of control frames."""
 
     max_strikes: int = 10_000
-    """Frames that cost us work and carry nothing (PING, SETTINGS, PRIORITY, empty DATA, window updates,
-    refused streams and others), minus what `strikes_per_second` and useful traffic pay off. A burst of ten
-    thousand costs about 20 ms."""
+    """Burst size for frames that do no useful work (PING, SETTINGS, PRIORITY, empty DATA, window updates,
+    refused streams and others), net of the credit from `strikes_per_second` and useful traffic. A burst of
+    ten thousand costs about 20 ms."""
 
     strikes_per_second: int = 1_000
-    """Strikes that are forgotten per second."""
+    """Strikes forgiven per second."""
 
     strikes_per_stream: int = 8
-    """Strikes that one properly completed stream pays off, and each full DATA frame that we send. gRPC
+    """Strikes forgiven for each completed stream and each full DATA frame sent. gRPC
     libraries send a PING and two window updates with nearly every batch, to measure the bandwidth-delay
     product."""
 
@@ -114,34 +113,34 @@ class Limits:
     once."""
 
     resets_per_second: int = 300
-    """Resets that are forgotten per second. A completed stream also pays one off."""
+    """Resets forgiven per second. Each completed stream also cancels out one reset."""
 
-    remembered_resets: int = 1_024
-    """Streams that we reset and whose late frames are ignored (RFC 9113 5.1). Frames on older ones are
-    answered with RST_STREAM."""
+    tracked_resets: int = 1_024
+    """Number of recently reset streams whose late frames are ignored (RFC 9113 5.1). Frames on older streams
+    get RST_STREAM."""
 
     handshake_timeout: float = 10.0
     """Time from accepting a connection to the end of its first HTTP/2 SETTINGS or HTTP/1.1 request head."""
 
     partial_timeout: float = 30.0
-    """Time in which a frame or header block must be completed once it has begun."""
+    """Time allowed to complete a partially received frame or header block."""
 
     request_timeout: float = 60.0
-    """Time in which a unary request must be received completely, regardless of its own deadline. Over
+    """Time allowed to receive a complete unary request, regardless of its own deadline. Over
     HTTP/1.1, it applies to the body."""
 
     stall_timeout: float = 60.0
-    """Period in which the reader of a queued answer must read `stall_bytes` or all of it; otherwise, its
-    stream is reset. Long-lived streams are exempt."""
+    """A stream is reset unless its reader consumes `stall_bytes`, or the whole queued response, within this
+    period. Long-lived streams are exempt."""
 
     stall_bytes: int = 16 * 1024
-    """See `stall_timeout`. It is too much for a reader that opens its window byte by byte."""
+    """See `stall_timeout`. The default defeats a reader that opens its window byte by byte."""
 
     keepalive_interval: float = 30.0
-    """Silence after which the server sends a PING to check whether the client is alive."""
+    """Idle time after which the server sends a PING to check whether the client is alive."""
 
     keepalive_timeout: float = 15.0
-    """Time in which any byte must arrive after that PING. A vanished client is thus detected after 45 s."""
+    """Time to wait for any data after a keepalive PING. By default, a dead client is detected in 45 s."""
 
     idle_timeout: float = 3600.0
     """Time after which a connection without streams is closed gracefully. Clients reconnect automatically."""
@@ -153,31 +152,31 @@ class Limits:
     """Size of an HTTP/1.1 request line with all headers. nginx and Apache allow 8 KiB per line."""
 
     max_http_body: int = 4 * 1024 * 1024
-    """Body of a request that is not gRPC. A gRPC server sets this to twice its largest message, because bytes
-    grow by a third in JSON."""
+    """Body size of a plain HTTP request. A gRPC server sets this to twice its maximum message size, because
+    base64 in JSON adds a third."""
 
     close_timeout: float = 5.0
     """Time for the peer to read the last bytes of a closed connection before it is aborted."""
 
     tick: float = 1.0
-    """Interval at which all these times are checked. Tests with short limits use a shorter one."""
+    """Interval at which the timeouts are checked. Tests with short limits use a shorter one."""
 
     max_held: int = 512 * 1024 * 1024
-    """Memory that all connections of a server may hold together, in queued output and unconsumed input. It is
-    checked at every tick; above the limit, the connections that hold the most are closed. It is enough for
-    one of the worst clients, or many slow readers."""
+    """Memory that all connections of a server may hold in total, as queued output and unconsumed input. It is
+    checked at every tick; above the limit, the connections that hold the most are closed. The default
+    accommodates one worst-case client or many slow readers."""
 
     max_connections: int = 10_000
-    """Connections of one server. Further ones are closed at once. Each costs about 10 KiB when idle, and 30
-    KiB more with TLS."""
+    """Connections per server. Excess connections are closed immediately. Each costs about 10 KiB when idle,
+    and 30 KiB more with TLS."""
 
     def __post_init__(self) -> None:
         if not DEFAULT_FRAME_SIZE <= self.stream_window <= MAX_WINDOW:
             raise UsageError(
-                f"stream_window must be {DEFAULT_FRAME_SIZE} to {MAX_WINDOW}, is {self.stream_window}"
+                f"stream_window must be {DEFAULT_FRAME_SIZE} to {MAX_WINDOW}, not {self.stream_window}"
             )
         if not 65_535 <= self.connection_window <= MAX_WINDOW:
-            raise UsageError(f"connection_window must be 65535 to {MAX_WINDOW}, is {self.connection_window}")
+            raise UsageError(f"connection_window must be 65535 to {MAX_WINDOW}, not {self.connection_window}")
         if self.max_header_block < self.max_header_list:
             raise UsageError("max_header_block must not be smaller than max_header_list")
         if self.soft_output > self.max_output:

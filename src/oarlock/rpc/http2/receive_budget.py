@@ -1,9 +1,8 @@
-"""Limits the memory for large requests on one HTTP/2 connection: those that do not fit have to wait.
+"""Bounds the memory that large requests use on one HTTP/2 connection, through flow control.
 
-A client can start to send two hundred requests of a megabyte at once. The server cannot hold them all, but
-all of them should succeed. So each stream starts with a small flow-control window. The window only grows when
-there is memory for the whole request. That memory becomes free when the request is answered, and the next
-request can arrive.
+A client may send two hundred 1 MB requests concurrently. The server cannot buffer them all, yet all should
+succeed. Each stream therefore starts with a small window, which grows only once memory is reserved for the
+whole request. Sending the response releases the memory to the next request.
 """
 
 from __future__ import annotations
@@ -14,42 +13,42 @@ from oarlock.rpc.http2.stream import Stream
 
 
 class ReceiveBudget:
-    """Lets the large requests of one HTTP/2 connection arrive when there is memory for them.
+    """Admits the large requests of one HTTP/2 connection as memory becomes available.
 
     Args:
-        room: total size of the large requests that may be received or processed at once. A single
-            request that is larger than `room` waits until no other is under way.
+        capacity: total size of the large requests in flight. A single request that exceeds the capacity waits
+            until no other is in flight.
 
     Attributes:
-        waiting: streams that are held back, in order, with the size of their requests.
+        waiting: streams awaiting admission, in order, with their request sizes.
     """
 
-    def __init__(self, room: int, output: Output) -> None:
-        self._room = room
+    def __init__(self, capacity: int, output: Output) -> None:
+        self._capacity = capacity
         self._output = output
         self._taken = 0
-        self._inside: dict[Stream, int] = {}
+        self._admitted: dict[Stream, int] = {}
         self.waiting: dict[Stream, int] = {}
 
     def enter(self, stream: Stream, size: int) -> None:
-        """Open the window of `stream` for a request of `size` bytes, now or when there is room."""
+        """Open the window of `stream` for a request of `size` bytes, as soon as memory is available."""
         self.waiting[stream] = size
         self._admit()
 
     def leave(self, stream: Stream) -> None:
-        """Release the room of a request that was answered or cancelled. Idempotent."""
+        """Release the memory of a completed or cancelled request. Idempotent."""
         if self.waiting.pop(stream, None) is None:
-            self._taken -= self._inside.pop(stream, 0)
+            self._taken -= self._admitted.pop(stream, 0)
         self._admit()
 
     def _admit(self) -> None:
         while self.waiting:
             stream, size = next(iter(self.waiting.items()))
-            if self._taken and self._taken + size > self._room:
+            if self._taken and self._taken + size > self._capacity:
                 return
             del self.waiting[stream]
-            self._inside[stream] = size
+            self._admitted[stream] = size
             self._taken += size
             stream.recv_used -= size
-            stream.age_sweeps = 0  # it was our window that delayed the request until now
+            stream.age_sweeps = 0  # the delay so far was ours, not the client's
             self._output.write(frames.window_update(stream.id, size))

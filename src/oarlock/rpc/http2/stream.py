@@ -1,16 +1,16 @@
 """One HTTP/2 stream, as the application sees it (RFC 9113, section 5.1).
 
-An application derives from `Stream` and overrides the ``on_...`` methods, which the connection calls when
-frames arrive. The application answers with the other methods. Each request is one such object.
+An application subclasses `Stream`, with one instance per request. The connection calls the ``on_...`` methods
+as frames arrive, and the application responds through the other methods.
 
 The state of a stream consists of three flags::
 
     remote_closed   the peer has sent END_STREAM (half-closed (remote))
     local_closed    the application has finished sending; data and END_STREAM may still be queued
-    closed          the connection has forgotten the stream; there are no more callbacks
+    closed          the connection has dropped the stream; no more callbacks are made
 
-Rarely used fields have their initial value in the class, which makes it cheap to create a stream. Those that
-every request uses do not, because Python reads and writes such attributes several times more slowly.
+Rarely used fields default to class attributes, which keeps streams cheap to create. Fields that every request
+uses are set in `__init__`, because attributes with a class default are several times slower to access.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ if TYPE_CHECKING:
     from oarlock.rpc.http2.connection import Connection
 
 CONNECTION_LOST: Final = -1
-"""The ``code`` of `Stream.on_closed` if the connection is gone, and not only the stream."""
+"""The ``code`` of `Stream.on_closed` when the whole connection was lost."""
 
 
 class Stream:
     """One HTTP/2 request and its response. On a closed stream, all methods do nothing."""
 
     responded: bool = False
-    """On the client: whether the final response headers have arrived, so that the next ones are trailers."""
+    """On the client: whether the final response headers have arrived, so that the next block is trailers."""
 
     fast_data: bool
     """Whether DATA may use the fast path: the peer's side is open, and no content-length must be checked."""
 
     length_left: int | None = None
-    """Bytes of the body that are missing according to content-length; None if that was not declared."""
+    """Body bytes still expected according to content-length; None if no length was declared."""
 
     recv_used: int
     """Used part of the receive window: bytes received and not yet returned to the peer."""
@@ -51,7 +51,7 @@ class Stream:
     window of every open stream without visiting it (section 6.9.2)."""
 
     queue: deque[bytes | memoryview] | None = None
-    """Body bytes that have to wait because of flow control or a slow transport."""
+    """Body bytes blocked by flow control or a slow transport."""
 
     queue_offset: int = 0
     """Number of bytes of the first queued piece that are already sent."""
@@ -72,7 +72,7 @@ class Stream:
     """Number of consecutive stall checks without enough progress."""
 
     long_lived: bool = False
-    """Whether the request may stay unfinished, and its reader may pause, for any time (streaming calls).
+    """Whether the request may stay open, and its reader may pause, indefinitely (streaming calls).
     Otherwise, `Limits.request_timeout` and `stall_timeout` apply. Only set this while nothing is queued."""
 
     age_sweeps: int = 0
@@ -93,24 +93,25 @@ class Stream:
         if self.length_left < 0 or (end and self.length_left):
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "body does not have the declared content-length")
 
-    # Events, which the application overrides.
+    # ---- Callbacks
 
     def on_headers(self, block: HeaderBlock, end: bool) -> None:
-        """Handle response headers or trailers. A server's constructor gets the request headers."""
+        """Handle response headers or trailers. On a server, request headers go to the constructor."""
 
     def on_data(self, data: bytes, end: bool) -> None:
-        """Handle body bytes. They use up the peer's window until `consume` returns them."""
+        """Handle body bytes. They count against the receive window until `consume` is called."""
 
     def on_closed(self, code: int, reason: str, *, processed: bool) -> None:
-        """Handle the early end of the stream: either side reset it, or the connection is gone.
+        """Handle an abnormal close: either side reset the stream, or the connection was lost.
 
-        ``processed`` is False if the peer has certainly not processed the request, so that a retry is safe.
+        ``processed`` is False if the peer is known not to have processed the request, so that a retry is
+        safe.
         """
 
     def on_writable(self) -> None:
-        """Handle the queue's fall below half of the limit at which `writable` became False."""
+        """Handle the queue draining below half of `Limits.stream_output`."""
 
-    # Actions, which the application calls.
+    # ---- Actions
 
     def send_headers(self, block: bytes, *, end: bool = False) -> None:
         """Send an encoded block after all queued data: headers, or trailers with ``end``."""
@@ -118,7 +119,7 @@ class Stream:
             self.connection.output.headers(self, block, end)
 
     def send_data(self, data: bytes, *, end: bool = False) -> None:
-        """Send body bytes as far as flow control permits, and queue the rest. The limits bound the queue."""
+        """Send body bytes as far as flow control permits, and queue the rest. `Limits` bounds the queue."""
         if not self.closed and not self.local_closed:
             self.connection.output.data(self, data, end)
 

@@ -1,6 +1,7 @@
-"""The frames of WebSockets, as a server reads and writes them, without I/O (RFC 6455).
+"""Server-side WebSocket framing, without I/O (RFC 6455).
 
-There are no extensions. A message may consist of several frames; it is returned when it is complete.
+Extensions are not supported. Fragmented messages are reassembled. ``docs/internals/http2.md`` explains why
+this module does not use wsproto.
 """
 
 from __future__ import annotations
@@ -23,20 +24,20 @@ NO_CODE: Final = 1005
 NOT_TEXT: Final = 1007
 TOO_OFTEN: Final = 1008
 TOO_LARGE: Final = 1009
-"""Codes that say why a connection is closed."""
+"""Close codes."""
 _SENDABLE: Final = (range(1000, 1004), range(1007, 1015), range(3000, 5000))
-"""The codes that a close frame may have (7.4, and IANA's registry)."""
+"""Codes allowed in a close frame (section 7.4 and the IANA registry)."""
 
 _CONTROL_MAX: Final = 125
 _FRAME_COST: Final = 64
-"""Smallest size that a part of a message counts for, in bytes: tiny parts cost more work than they say."""
+"""Minimum size charged per fragment, in bytes, because tiny fragments are disproportionately costly."""
 _FRAMES_MAX: Final = 10_000
-"""Frames that may arrive in one packet of the transport. That many take about 30 ms."""
+"""Maximum number of frames per read from the transport. Parsing that many takes 20 to 30 ms."""
 _KEY_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 
 class Violation(Exception):
-    """A client has broken the protocol or a limit. The connection is closed with this code."""
+    """The client violated the protocol or a limit. The connection is closed with `code`."""
 
     def __init__(self, code: int, reason: str) -> None:
         self.code = code
@@ -45,12 +46,12 @@ class Violation(Exception):
 
 
 def accept_key(key: str) -> str:
-    """Return the proof that the server has read the client's ``Sec-WebSocket-Key``."""
+    """Return the ``Sec-WebSocket-Accept`` value for a ``Sec-WebSocket-Key``."""
     return b64encode(sha1(key.encode("latin-1") + _KEY_SUFFIX, usedforsecurity=False).digest()).decode()
 
 
 def frame_head(kind: int, length: int) -> bytes:
-    """Return what precedes the payload of a message that a server sends in one frame."""
+    """Return the header of an unfragmented, unmasked frame."""
     first = 0x80 | kind
     if length <= _CONTROL_MAX:
         return bytes((first, length))
@@ -60,7 +61,7 @@ def frame_head(kind: int, length: int) -> bytes:
 
 
 def close_frame(code: int, reason: str = "") -> bytes:
-    """Return a close frame. It is empty for `NO_CODE`."""
+    """Return a close frame. The payload is empty for `NO_CODE`."""
     payload = b"" if code == NO_CODE else code.to_bytes(2) + reason.encode()[: _CONTROL_MAX - 2]
     return frame_head(CLOSE, len(payload)) + payload
 
@@ -77,7 +78,7 @@ def close_code(payload: bytes) -> int:
 
 
 class FrameReader:
-    """Assembles a client's messages from the bytes that it sends.
+    """Parses a client's frames and reassembles its messages.
 
     Attributes:
         max_message: size of the largest message accepted, in bytes.
@@ -88,7 +89,7 @@ class FrameReader:
         self._buffer = bytearray()
         self._message = bytearray()
         self._kind = 0
-        """The kind of the message whose first frames have arrived; 0: none."""
+        """Opcode of the partially received message, or 0."""
         self._cost = 0
 
     @property
@@ -97,7 +98,7 @@ class FrameReader:
         return len(self._buffer) + len(self._message)
 
     def read(self, data: bytes) -> Iterator[tuple[int, bytes]]:
-        """Yield the kind and the payload of each message that is complete with these bytes.
+        """Yield the opcode and payload of each message that `data` completes.
 
         Raises:
             Violation: the connection must be closed.
@@ -113,7 +114,7 @@ class FrameReader:
                 yield kind, payload
                 continue
             if (kind == _CONTINUATION) != bool(self._kind):
-                raise Violation(PROTOCOL_ERROR, "a message begins before the previous one has ended")
+                raise Violation(PROTOCOL_ERROR, "invalid sequence of message fragments")
             self._kind = self._kind or kind
             self._message += payload
             self._cost += max(len(payload), _FRAME_COST)
@@ -124,24 +125,24 @@ class FrameReader:
                 yield kind, _checked(kind, message)
 
     def _frame(self) -> tuple[bool, int, bytes] | None:
-        """Remove the next frame from the buffer: whether it is the last one of its message, kind, payload."""
+        """Consume the next frame, if it is complete, and return its FIN bit, opcode and payload."""
         buffer = self._buffer
         if len(buffer) < 2:
             return None
         final, kind, length = bool(buffer[0] & 0x80), buffer[0] & 0x0F, buffer[1] & 0x7F
         if buffer[0] & 0x70 or kind not in (_CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG):
-            raise Violation(PROTOCOL_ERROR, "unknown kind of frame")
+            raise Violation(PROTOCOL_ERROR, "unknown opcode or reserved bit")
         if not buffer[1] & 0x80:
-            raise Violation(PROTOCOL_ERROR, "a client has to mask its frames")
+            raise Violation(PROTOCOL_ERROR, "client frames must be masked")
         if kind >= CLOSE and (length > _CONTROL_MAX or not final):
-            raise Violation(PROTOCOL_ERROR, "a control frame is too long")
+            raise Violation(PROTOCOL_ERROR, "a control frame is too long or fragmented")
         start = {126: 4, 127: 10}.get(length, 2)
         if len(buffer) < start + 4:
             return None
         if start > 2:
             length = int.from_bytes(buffer[2:start])
         if kind < CLOSE and self._cost + length > self.max_message:
-            raise Violation(TOO_LARGE, f"a message may have at most {self.max_message} bytes")
+            raise Violation(TOO_LARGE, f"the message exceeds {self.max_message} bytes")
         end = start + 4 + length
         if len(buffer) < end:
             return None
@@ -161,5 +162,5 @@ def _checked(kind: int, message: bytes) -> bytes:
         try:
             message.decode()
         except UnicodeDecodeError:
-            raise Violation(NOT_TEXT, "a text is not in UTF-8") from None
+            raise Violation(NOT_TEXT, "text is not valid UTF-8") from None
     return message

@@ -19,19 +19,19 @@ def test_requests_are_admitted_in_order_when_they_fit_completely() -> None:
     server.greet()
     server.feed(b"".join(frames.headers(id, REQUEST_BLOCK, end_stream=False) for id in (1, 3, 5, 7, 9)))
     first, second, third, fourth, fifth = server.accepted
-    intake = ReceiveBudget(100, server.connection.output)
+    receive_budget = ReceiveBudget(100, server.connection.output)
     for stream, size in ((first, 60), (second, 60), (third, 10), (fourth, 500), (fifth, 1)):
-        intake.enter(stream, size)
+        receive_budget.enter(stream, size)
     assert windows(server) == [(1, 60)]
     assert first.recv_used == -60
-    intake.leave(first)
-    intake.leave(first)
+    receive_budget.leave(first)
+    receive_budget.leave(first)
     assert windows(server) == [(3, 60), (5, 10)]
-    intake.leave(second)
+    receive_budget.leave(second)
     assert windows(server) == [], "a request that is larger than the limit waits until no other is open"
-    intake.leave(third)
+    receive_budget.leave(third)
     assert windows(server) == [(7, 500)]
-    intake.leave(fifth)  # its client has cancelled it
-    intake.leave(fourth)
+    receive_budget.leave(fifth)  # its client has cancelled it
+    receive_budget.leave(fourth)
     assert windows(server) == []
-    assert intake.waiting == {}
+    assert receive_budget.waiting == {}

@@ -30,7 +30,7 @@ class Clock:
         self.server = server
         self.now = 1000.0
         self.said = b""
-        server.connection.watch.advance(self.now)
+        server.connection.keepalive.advance(self.now)
 
     def run(self, seconds: int, *, answer_pings: bool = True) -> bytes:
         said = b""
