@@ -81,9 +81,7 @@ def imports(path: Path) -> Iterator[tuple[int, str]]:
         elif isinstance(node, ast.ImportFrom):
             base = package[: len(package) - node.level + 1] if node.level else []
             name = ".".join([*base, *([node.module] if node.module else [])])
-            yield node.lineno, name
-            if name == "oarlock":
-                yield from ((node.lineno, f"oarlock.{alias.name}") for alias in node.names)
+            yield from ((node.lineno, f"{name}.{alias.name}") for alias in node.names)
 
 
 def allowed(package: str) -> set[str]:
