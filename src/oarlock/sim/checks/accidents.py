@@ -13,10 +13,12 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
 
+from oarlock.errors import StorageError
 from oarlock.machine import Command, Machine, encode_call
 from oarlock.raft import Index, Message, trace
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
@@ -144,6 +146,7 @@ class AccidentChecker(Checkers):
                     f"an acknowledged key is missing: {member.name} of {lineage} lacks {missing[0].decode()}"
                 )
 
+        process.enter(lambda: _remove_compacted(_state(member)))
         if writes:
             process.enter(lambda: runtime.propose(_command(member, key), on_done))
         else:
@@ -167,6 +170,13 @@ def _kind(message: Message) -> tuple[object, ...]:
 def _state(member: SimMember) -> Any:
     watched: Any = member.machine
     return watched.machine
+
+
+def _remove_compacted(store: Any) -> None:
+    """Do the work of `SpaceReclaimer`, for which the consistency check of a store waits."""
+    if isinstance(store, Store):
+        with suppress(StorageError):  # the store reports corruption itself
+            store.remove_compacted()
 
 
 def _command(member: SimMember, key: bytes) -> bytes:
