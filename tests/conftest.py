@@ -13,11 +13,19 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-# The same examples in every run, without a time limit: a change never fails because of a new example or a
-# busy machine. `--hypothesis-profile=new` draws new examples.
-settings.register_profile("new", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+from tests.settings import SEED
+
+# The same examples in every run, without a deadline: a change never fails because of a new example or a
+# busy machine. `SEED` or `--hypothesis-profile=new` draws new examples.
+settings.register_profile(
+    "new", deadline=None, derandomize=False, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.register_profile("same", settings.get_profile("new"), derandomize=True)
-settings.load_profile("same")
+settings.load_profile("same" if SEED is None else "new")
+
+SLOW = ("batteries/test_storm.py", "deployments", "examples", "integration", "lab/browser", "model", "sim")
+"""Directories and files that `make quick` leaves out, in addition to the tests marked `processes`."""
+_SLOW_PATHS = {Path(__file__).parent / each for each in SLOW}
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts background jobs with Ctrl-C ignored, and processes that tests start would inherit it.
@@ -53,6 +61,20 @@ def etcd_release(etcd_binary: str) -> tuple[int, ...]:
 def etcdctl_binary() -> str:
     """The path of etcdctl, of the same release."""
     return _etcd_program("etcdctl")
+
+
+def _is_slow(path: Path) -> bool:
+    return not _SLOW_PATHS.isdisjoint((path, *path.parents))
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Save `make quick` the time to import tests that it would deselect."""
+    return True if config.option.markexpr == "not slow" and _is_slow(collection_path) else None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.get_closest_marker("processes") or _is_slow(item.path):
+        item.add_marker(pytest.mark.slow)
 
 
 def pytest_collection_finish() -> None:

@@ -1,4 +1,4 @@
-"""Poll for conditions of other processes and members, and measure on a busy machine.
+"""Poll for conditions of other processes and members, and check time limits.
 
 The limits only end tests that would never end. They are long because a successful test does not wait for
 them, and on a busy machine everything may take seconds.
@@ -10,6 +10,8 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
+
+from tests.settings import TIMED
 
 Result = TypeVar("Result")
 PATIENCE = 60.0
@@ -52,11 +54,12 @@ def insist(claims: Callable[[], None]) -> None:
 
 
 async def comes_below(limit: float, measure: Callable[[], Awaitable[float]], attempts: int = 5) -> None:
-    """Return once `measure` gives less than `limit`.
+    """Run `measure` once. With `TIMED=1`, repeat it until its result is below `limit`.
 
-    Other work on the machine only makes a figure worse, so the best of a few measurements counts.
+    Timings depend on the machine, so only `make timings` enforces the limit. Other load only makes a result
+    worse, so the best of `attempts` counts.
     """
-    figures: list[float] = []
-    while not figures or figures[-1] >= limit:
+    figures = [await measure()]
+    while TIMED and figures[-1] >= limit:
         assert len(figures) < attempts, f"never below {limit:g}: {figures}"
         figures.append(await measure())

@@ -13,14 +13,13 @@ import pytest
 
 from oarlock.server.processes import ProcessCluster
 from tests.compat.conftest import OURS
+from tests.settings import download_failed
 
 PACKAGE = "etcd3@1.1.2"
 PROGRAM = Path(__file__).with_name("node_client.js")
 
 PASSING = re.compile("UNAVAILABLE|no leader|leader changed|timed out")
 """Errors after which the program is run again: it does not retry when leadership changes."""
-UNREACHABLE = re.compile(r"\bE(NOTFOUND|AI_AGAIN|CONNREFUSED|CONNRESET|HOSTUNREACH|NETUNREACH|TIMEDOUT)\b")
-"""What npm says if it cannot reach its registry."""
 ATTEMPTS = 3
 
 pytestmark = [
@@ -37,12 +36,16 @@ def node_modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
     options = ["--no-audit", "--no-fund", "--prefer-offline", "--fetch-retries=1", "--prefix", str(directory)]
     command = ["npm", "install", *options, PACKAGE]
     for _ in range(ATTEMPTS):  # the network may fail for a moment
-        done = subprocess.run(command, capture_output=True, text=True, timeout=240)
-        if done.returncode == 0:
+        try:
+            subprocess.run(command, capture_output=True, text=True, timeout=120, check=True)
+        except subprocess.CalledProcessError as error:
+            reason = " ".join(error.stderr.split())[:300]
+        except subprocess.TimeoutExpired:
+            reason = "timed out"
+            break
+        else:
             return directory / "node_modules"
-    if code := UNREACHABLE.search(done.stderr):
-        pytest.skip(f"npm cannot fetch {PACKAGE} here ({code[0]}); CI can")
-    raise AssertionError(done.stderr)
+    download_failed(f"npm cannot install {PACKAGE}: {reason}")
 
 
 async def said(directory: Path, modules: Path, program: tuple[str, ...], size: int) -> list[str]:

@@ -1,7 +1,7 @@
 """Random sequences of operations are answered as by etcd 3.5, and so are requests at its limits.
 
-`ETCD` names a directory with another etcd than 3.5.1. `OARLOCK_SEQUENCES` sets the number of sequences (300),
-`OARLOCK_FIRST_SEQUENCE` the first seed (0).
+`ETCD` names a directory with another etcd than 3.5.1. `OARLOCK_SEQUENCES` sets the number of sequences,
+`OARLOCK_FIRST_SEQUENCE` the first seed.
 """
 
 from __future__ import annotations
@@ -22,13 +22,14 @@ from tests.compat.sequences.every import draw
 from tests.compat.sequences.kinds import Step
 from tests.compat.sequences.running import Pair
 from tests.compat.sequences.server import Server
+from tests.settings import scaled, seed_or
 
-SEQUENCES = int(os.environ.get("OARLOCK_SEQUENCES", "300"))
-FIRST = int(os.environ.get("OARLOCK_FIRST_SEQUENCE", "0"))
+SEQUENCES = int(os.environ.get("OARLOCK_SEQUENCES", scaled(100, nightly=2000)))
+FIRST = int(os.environ.get("OARLOCK_FIRST_SEQUENCE", seed_or(0)))
 PARTS = 2
 """Number of tests among which the sequences are divided, for parallel runs."""
 
-SECURE_SHARE = 20
+SECURE_SHARE = 10
 """One further sequence runs over TLS for this many without."""
 CHEAP_PASSWORDS = ("--bcrypt-cost", "4")
 

@@ -1,13 +1,12 @@
 """A cluster grows from one member to five and shrinks to three, under load and with kills.
 
-A joining member knows the address of one other member. The environment variable `SEED` repeats a run's
+A joining member knows the address of one other member. The environment variable `SEED` makes other
 choices.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import time
 from collections.abc import Awaitable, Callable
@@ -21,6 +20,7 @@ from oarlock.server.processes import MemberProcess, ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import Traffic, agreed_hash, leader_of, status_of
 from tests.polling import PATIENCE, comes_below, comes_true
+from tests.settings import TIMED, seed_or
 
 pytestmark = pytest.mark.processes
 
@@ -79,7 +79,7 @@ class Growth:
     ) -> None:
         """Change the membership without a kill, which must not interrupt writes.
 
-        If writes were interrupted, perhaps because the machine was busy, undo the change and try again.
+        If they were interrupted in a timed run, the change is undone and tried again.
         """
 
         async def gap() -> float:
@@ -89,7 +89,7 @@ class Growth:
             await self.traffic.progress(self.cluster.members)
             found = self.traffic.longest_gap(began, time.monotonic())
             print(f"{change.__name__} to {len(self.members)}: no write for {found * 1000:.0f} ms")
-            if found >= GAP_MAX:
+            if TIMED and found >= GAP_MAX:
                 await undo()
             return found
 
@@ -135,7 +135,7 @@ class Growth:
 async def test_nothing_is_lost_while_a_cluster_grows_from_one_to_five_and_shrinks_to_three(
     tmp_path: Path,
 ) -> None:
-    seed = int(os.environ.get("SEED", random.SystemRandom().randrange(1 << 32)))
+    seed = seed_or(1)
     print(f"SEED={seed}")
     async with ProcessCluster(tmp_path, size=1, flags=UNSYNCED) as cluster:
         growth = Growth(cluster, seed)

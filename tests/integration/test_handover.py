@@ -12,11 +12,13 @@ import pytest
 from oarlock.server.processes import MemberProcess, ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import Traffic, leader_of
+from tests.settings import TIMED, scaled
 
 pytestmark = pytest.mark.processes
 
-ELECTION_TIMEOUT = 1.0
-"""The default, in seconds. A member waits for one to two election timeouts (dissertation 3.4)."""
+ELECTION_TIMEOUT = 1.0 if TIMED else 50.0
+"""Seconds: the default in a timed run, otherwise so long that the machine's speed does not matter."""
+FLAGS = (*UNSYNCED, "--election-timeout", f"{ELECTION_TIMEOUT * 1000:.0f}")
 
 
 async def check_interruptions(
@@ -55,8 +57,8 @@ async def test_a_stopped_leader_is_replaced_without_an_election_timeout(tmp_path
         assert leader.terminate() == 0, leader.log_tail()
         return b"transferred leadership to" in leader.log_file.read_bytes()[before:]
 
-    async with ProcessCluster(tmp_path, flags=UNSYNCED) as cluster:
-        await check_interruptions(cluster, stop, ELECTION_TIMEOUT / 2, successes=4)
+    async with ProcessCluster(tmp_path, flags=FLAGS) as cluster:
+        await check_interruptions(cluster, stop, ELECTION_TIMEOUT / 2, successes=scaled(2, nightly=4))
 
 
 async def test_a_killed_leader_is_replaced_without_an_election_timeout(tmp_path: Path) -> None:
@@ -66,5 +68,5 @@ async def test_a_killed_leader_is_replaced_without_an_election_timeout(tmp_path:
         leader.kill()
         return True
 
-    async with ProcessCluster(tmp_path, flags=UNSYNCED) as cluster:
-        await check_interruptions(cluster, kill, ELECTION_TIMEOUT, successes=3)
+    async with ProcessCluster(tmp_path, flags=FLAGS) as cluster:
+        await check_interruptions(cluster, kill, ELECTION_TIMEOUT, successes=scaled(2, nightly=3))

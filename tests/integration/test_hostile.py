@@ -22,6 +22,7 @@ from oarlock.server.processes import HOST, MemberProcess, ProcessCluster
 from tests.integration.memory import Memory
 from tests.polling import PATIENCE, comes_true, eventually
 from tests.rpc.http2 import hostile
+from tests.settings import TIMED
 
 pytestmark = pytest.mark.processes
 
@@ -30,7 +31,7 @@ GROWTH_MIB_MAX = 150
 USELESS_MIB_MAX = 50
 """The same if no valid request arrives: then the member has no reason to keep what it receives."""
 SLOWEST_PUT = 15.0
-"""Seconds in which requests have to be answered during an attack. Half of them are for an election."""
+"""CPU seconds that a member may spend before it answers during an attack; with `TIMED`, real seconds too."""
 PEER_CONNECTIONS = 4
 """Connections with the other members, which may have been closed when an attack began."""
 
@@ -57,10 +58,12 @@ async def serving(member: MemberProcess, growth_mib_max: float = GROWTH_MIB_MAX)
         nonlocal done
         async with Client(member.endpoint, ssl=member.ssl, timeout=PATIENCE) as client:
             while not stop or not done:
-                began = time.monotonic()
+                began, worked = time.monotonic(), hostile.worked_seconds(member.pid)
                 await client.put("served", str(done))
                 assert (await client.get("served")).kvs[0].value == b"%d" % done
-                assert time.monotonic() - began < SLOWEST_PUT
+                assert hostile.worked_seconds(member.pid) - worked < SLOWEST_PUT
+                if TIMED:
+                    assert time.monotonic() - began < SLOWEST_PUT
                 done += 1
                 await asyncio.sleep(0.005)
 

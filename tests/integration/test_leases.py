@@ -1,6 +1,6 @@
 """While leaders are killed and frozen, renewed leases do not expire, and all others expire in time.
 
-Clients renew half of 4,000 leases like etcd's clients: three times per TTL, and at another member if one
+Clients renew half of the leases like etcd's clients: three times per TTL, and at another member if one
 does not answer. The other half are granted continuously, so that some expire at any time.
 """
 
@@ -23,16 +23,17 @@ from oarlock.server.processes import ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import leader_of
 from tests.polling import comes_below, eventually
+from tests.settings import TIMED, scaled
 
 pytestmark = pytest.mark.processes
 
-LEASES = 4_000
+LEASES = scaled(2_000, nightly=4_000)
 TTL = 5
 MAY_BE_LATE = 2.0
 KEEPERS = 50
-KILLS = 4
+KILLS = scaled(2, nightly=4)
 FROZEN_SECONDS = TTL + MAY_BE_LATE
-GRANTING_SECONDS = 15.0
+GRANTING_SECONDS = scaled(9.0, nightly=15.0)
 """Seconds for which leases are granted that nobody keeps alive."""
 ANSWER_SECONDS = 1.0
 """Seconds for which a client waits for an answer before it tries another member."""
@@ -204,4 +205,5 @@ async def test_leases_are_kept_and_expire_in_time_while_leaders_change(tmp_path:
                 task.cancel()
     late = sum(keeper.late for keeper in keepers)
     print(f"{LEASES} leases of {TTL} s; the clients were late {late} times")
-    assert late <= KEEPERS
+    if TIMED:
+        assert late <= KEEPERS

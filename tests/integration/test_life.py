@@ -7,6 +7,7 @@ import json
 import os
 import resource
 import signal
+import sys
 import time
 from pathlib import Path
 
@@ -21,13 +22,19 @@ from tests.integration.conftest import UNSYNCED
 from tests.polling import PATIENCE, comes_below, eventually
 
 PAGE = 4096
+SLOW_TO_DRAIN = (
+    *(sys.executable, "-c"),
+    "from oarlock import cli; from oarlock.server import server; server.DRAIN_SECONDS *= 1000; cli.main()",
+    "serve",
+)
+"""`oarlock serve` with a drain timeout so long that a test fails if the shutdown waits for it."""
 
 pytestmark = pytest.mark.processes
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 async def test_a_signal_causes_a_clean_shutdown_with_exit_code_0(tmp_path: Path, number: int) -> None:
-    async with ProcessCluster(tmp_path, size=1) as cluster:
+    async with ProcessCluster(tmp_path, size=1, program=SLOW_TO_DRAIN) as cluster:
         member = cluster.members[0]
 
         async def end() -> float:

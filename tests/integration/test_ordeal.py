@@ -1,4 +1,4 @@
-"""A short ordeal. `ordeal` explains it, and can run for longer."""
+"""A short run of the soak test, which `soak` describes."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+from tests.settings import seed_or
+
 pytestmark = pytest.mark.processes
 
 FAULTS = ("copy", "directory", "log", "disk", "kill")
@@ -14,6 +16,7 @@ FAULTS = ("copy", "directory", "log", "disk", "kill")
 
 def test_a_cluster_heals_without_help() -> None:
     command = [sys.executable, "-m", "tests.integration.soak", "--members", "3", "--interval", "1"]
+    command += ["--seed", str(seed_or(1))]
     done = subprocess.run(
         [*command, "--seconds", f"{len(FAULTS)}", "--faults", *FAULTS], capture_output=True, text=True
     )

@@ -1,12 +1,11 @@
 """Random members are killed, frozen and restarted under load, and then all data is checked.
 
-`traffic` describes the checks. The environment variable `SEED` repeats a run's choice of faults.
+`traffic` describes the checks. The environment variable `SEED` chooses other faults.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 from itertools import product
 from pathlib import Path
@@ -16,10 +15,11 @@ import pytest
 from oarlock.server.processes import ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import Traffic, leader_of
+from tests.settings import scaled, seed_or
 
 pytestmark = pytest.mark.processes
 
-ROUNDS = 2 * tuple(product(("kill", "freeze", "restart"), ("leader", "any member")))
+ROUNDS = scaled(1, nightly=5) * tuple(product(("kill", "freeze", "restart"), ("leader", "any member")))
 """Each round's fault and its target; the seed determines their order."""
 QUICK = ("--heartbeat-interval", "50", "--election-timeout", "500")
 """Flags that replace a leader sooner, so that short faults are enough."""
@@ -48,7 +48,7 @@ async def disturb(cluster: ProcessCluster, traffic: Traffic, chance: random.Rand
 
 @pytest.mark.timeout(600)
 async def test_nothing_acknowledged_is_lost_and_reads_are_linearizable(tmp_path: Path) -> None:
-    seed = int(os.environ.get("SEED", random.SystemRandom().randrange(1 << 32)))
+    seed = seed_or(1)
     print(f"SEED={seed}")
     async with ProcessCluster(tmp_path, flags=(*UNSYNCED, *QUICK)) as cluster:
         traffic = Traffic(cluster.endpoints, seed=seed)

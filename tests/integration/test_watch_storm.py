@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import random
 from functools import partial
 from pathlib import Path
@@ -19,11 +18,12 @@ from oarlock.server.processes import HOST, ProcessCluster
 from tests.integration.conftest import UNSYNCED
 from tests.integration.traffic import leader_of, status_of, write_keys
 from tests.polling import PATIENCE, eventually
+from tests.settings import scaled, seed_or
 
 pytestmark = pytest.mark.processes
 
 WATCHES = 200
-KILLS = 8
+KILLS = scaled(4, nightly=20)
 PREFIX, LAST = "k/", "k/last"
 
 
@@ -64,7 +64,7 @@ async def revision(client: Client) -> int:
 
 @pytest.mark.timeout(600)
 async def test_watches_receive_every_revision_although_members_are_killed(tmp_path: Path) -> None:
-    seed = int(os.environ.get("SEED", random.SystemRandom().randrange(1 << 32)))
+    seed = seed_or(1)
     print(f"SEED={seed}")
     chance = random.Random(seed)
     async with ProcessCluster(tmp_path, flags=UNSYNCED) as cluster:

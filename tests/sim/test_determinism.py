@@ -9,14 +9,15 @@ from itertools import count, islice
 from pathlib import Path
 
 import msgspec
-import pytest
 
 from oarlock.sim.engine.event_log import LEGEND, EventLog, Line
 from oarlock.sim.plan import Plan, draw
 from oarlock.sim.simulation import Simulation
+from tests.settings import scaled, seed_or
+from tests.sim.test_seeds import WORKLOADS
 
-SEEDS = 8
-PARTS = 2
+SEEDS = scaled((4, 8, 11), nightly=(4, 8, 11, *range(seed_or(12), seed_or(12) + 8)))
+"""At least one seed for each workload."""
 SAFETY_SECONDS = 2.0
 """The plans end early, because differences between runs appear soon."""
 
@@ -69,11 +70,9 @@ def first_difference(one: Path, other: Path) -> str:
     )
 
 
-@pytest.mark.parametrize("part", range(PARTS))
-def test_a_seed_gives_the_same_bytes_in_processes_with_different_hash_seeds(
-    tmp_path: Path, part: int
-) -> None:
-    seeds = list(range(1 + part, 1 + SEEDS, PARTS))
+def test_a_seed_gives_the_same_bytes_in_processes_with_different_hash_seeds(tmp_path: Path) -> None:
+    seeds = list(SEEDS)
+    assert {plan_of(seed).parameters.workload for seed in seeds} == set(WORKLOADS)
     one = in_a_process(seeds, tmp_path / "one", "1")
     other = in_a_process(seeds, tmp_path / "other", "4242")
     for seed in seeds:
@@ -86,7 +85,8 @@ def test_a_seed_gives_the_same_bytes_in_processes_with_different_hash_seeds(
 
 def test_a_seed_gives_the_same_bytes_twice_in_one_process() -> None:
     """What one run leaves in the process does not affect the next."""
-    plans = list(islice((plan for plan in map(plan_of, count(30)) if plan.parameters.members == 3), 3))
+    small = (plan for plan in map(plan_of, count(32)) if plan.parameters.members == 3)
+    plans = list(islice(small, scaled(2, nightly=4)))
     runs: list[list[str]] = []
     for order in (plans, plans[::-1]):
         logs = {}

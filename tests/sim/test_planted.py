@@ -1,7 +1,8 @@
 """The simulator finds bugs that were planted in production code.
 
-Each test runs the stored plan that found the bug before. If that becomes slow because the plans are too old,
-`python -m tests.sim.mutations --measure` stores new ones.
+Each test runs the stored plan that found the bug before. If that plan no longer finds it, other plans
+are tried, which is slow: `--rewrite` then stores the one that did. `python -m tests.sim.mutations --measure`
+searches further.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import pytest
 
 from tests.raft.mutations import MUTATIONS
 from tests.sim.mutations import PLANTED
-from tests.sim.planting import Planted, caught
+from tests.sim.planting import Planted, caught, store, stored
 
 SEEDS = 3
 """Number of seeds with which each stored plan is tried."""
@@ -64,9 +65,11 @@ ASKED_FOR = (
 
 
 @pytest.mark.parametrize("planted", FOUND, ids=lambda planted: planted.name)
-def test_a_planted_bug_is_caught(planted: Planted) -> None:
+def test_a_planted_bug_is_caught(planted: Planted, rewrite: bool) -> None:
     report = caught(planted, SEEDS, DRAWS)
     assert report is not None, f"no checker notices that {planted.mutation.rule!r} is broken"
+    if rewrite and report.plan != stored(planted):
+        store(planted, report.plan)
 
 
 def test_each_planted_bug_has_a_plan_or_is_an_expected_miss() -> None:

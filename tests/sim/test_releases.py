@@ -1,12 +1,8 @@
-"""Clusters whose members run the previous release and this one in turn, under every fault.
-
-The environment variable `SEEDS` tries more seeds: `SEEDS=100 pytest --timeout=0 tests/sim/test_releases.py`.
-"""
+"""Clusters whose members run the previous release and this one in turn, under every fault."""
 
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Iterator
 from itertools import count, islice
 from pathlib import Path
@@ -22,12 +18,13 @@ from oarlock.sim.engine.event_log import EventLog
 from oarlock.sim.plan import Plan, draw
 from oarlock.sim.simulation import Simulation
 from tests.older_release import extract
+from tests.settings import scaled, seed_or
 from tests.sim.releases.member import MixedMember
 from tests.sim.releases.package import before, install, uninstall
 from tests.sim.releases.translation import View, equal
-from tests.sim.test_seeds import FIRST, SAFETY_SECONDS, first_seed
+from tests.sim.test_seeds import FIRST_SEED, SAFETY_SECONDS
 
-SEEDS = int(os.environ.get("SEEDS", "1"))
+SEEDS = scaled(1, nightly=20)
 """Number of seeds for each state machine."""
 
 
@@ -57,7 +54,7 @@ def without_old_copies(plan: Plan) -> Plan:
 
 def plans(workload: str) -> Iterator[Plan]:
     """Yield plans from the tests' first seed on, without the longest ones."""
-    for plan in (draw(seed, workload=workload) for seed in count(first_seed())):
+    for plan in (draw(seed, workload=workload) for seed in count(seed_or(FIRST_SEED))):
         if plan.parameters.safety_seconds <= SAFETY_SECONDS:
             yield without_old_copies(plan)
 
@@ -68,7 +65,7 @@ def test_members_of_both_releases_form_one_cluster(mixed: None, workload: str) -
         outcome = run_plan(plan)
         if not (outcome.passed or outcome.undecided):
             tail = "\n".join(outcome.lines[-30:])
-            pytest.fail(f"{outcome.failure}\n{tail}\n\nrepeat it with {FIRST}={plan.seed}", pytrace=False)
+            pytest.fail(f"{outcome.failure}\n{tail}\n\nrepeat it with SEED={plan.seed}", pytrace=False)
 
 
 @pytest.mark.parametrize("seed", [22500154, 22500337])
