@@ -3,12 +3,19 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
+# More workers than two cores can run, because tests with real processes spend much of their time waiting.
+JOBS ?= 4
+PYTEST := $(BIN)/python -m pytest --dist worksteal -q -rsfE
+TESTS ?=
+
+# Cached bytecode halves the time in which a member starts.
+unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test check package bench sim proto clean
+.PHONY: help setup demo lint quick test coverage timings check package bench sim proto clean
 
 help: ## Show the targets.
-	@awk -F ':.*## ' '/^[a-z]+:.*## /{printf "  make %-8s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: $(READY) ## Create .venv with the pinned development environment.
 
@@ -23,15 +30,26 @@ demo: $(READY) ## Start three members, kill them under load, verify that nothing
 	@echo
 	@echo "To keep a cluster running and try it yourself:  $(BIN)/oarlock demo"
 
-# Compiled modules halve the time in which a member starts, also where PYTHONDONTWRITEBYTECODE is set.
-test: $(READY) ## Run all tests.
-	@$(BIN)/python -m compileall -q src tests
-	$(BIN)/python -m pytest -n 3 --dist worksteal -q -rs
-
-check: $(READY) ## Lint, types, layering.
+lint: $(READY) ## Lint, spelling and types.
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/codespell *.md benchmarks deploy docs examples scripts src tests
 	$(BIN)/mypy
+
+quick: lint ## Lint, types and the fast tests: about a minute.
+	$(PYTEST) -n 2 -m "not slow"
+
+test: $(READY) ## Run all tests, with fixed seeds.
+	@$(BIN)/python -m compileall -q -j 0 src
+	$(PYTEST) -n $(JOBS) $(TESTS)
+
+coverage: $(READY) ## Measure branch coverage, and write htmlcov/. TESTS=tests/raft runs a part.
+	$(PYTEST) -n $(JOBS) --timeout 1800 --cov --cov-report=term --cov-report=html $(TESTS)
+
+timings: $(READY) ## Check the time limits that depend on the machine. It has to be idle.
+	TIMED=1 $(PYTEST) $$(grep -rlE --include='test_*.py' 'comes_below|TIMED' tests | sort)
+
+check: lint ## Lint, types, layering.
 	$(BIN)/python -m pytest -q tests/test_architecture.py
 
 package: $(READY) ## Build the package, install it elsewhere, and try it.
@@ -47,4 +65,4 @@ proto: $(READY) ## Regenerate the protobuf modules from the .proto files.
 	$(BIN)/python scripts/generate_protobuf.py
 
 clean: ## Remove the virtual environment and caches.
-	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .hypothesis build dist src/*.egg-info
+	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .hypothesis .coverage htmlcov build dist src/*.egg-info

@@ -1,0 +1,20 @@
+# Install with `make setup && .venv/bin/pre-commit install`.
+# The hooks run the tools in .venv, so their versions are pinned in one place: requirements/dev.txt.
+repos:
+  - repo: local
+    hooks:
+      - id: ruff-check
+        name: ruff check
+        entry: .venv/bin/ruff check --fix --force-exclude
+        language: system
+        types: [python]
+      - id: ruff-format
+        name: ruff format
+        entry: .venv/bin/ruff format --force-exclude
+        language: system
+        types: [python]
+      - id: codespell
+        name: codespell
+        entry: .venv/bin/codespell
+        language: system
+        types: [text]
