@@ -33,8 +33,8 @@ from oarlock.server.kv.protobuf import field
 from oarlock.server.kv.results import LazyPairs
 
 READ_THREADS = 2
-"""With one thread, a slow read would block all others. More threads would only contend for the GIL, and
-hold more partial responses in memory."""
+"""With one thread, a slow read would block all others. More threads would only contend for the GIL, and hold
+more partial responses in memory."""
 LOADED_BYTES = 16 << 20
 """Bytes of a response that are loaded eagerly. A connection's next large read waits for them to be sent."""
 RESPONSE_BYTES = (2 << 30) - (1 << 20)

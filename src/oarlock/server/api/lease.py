@@ -65,8 +65,8 @@ _REQUEST_BYTES = 11
 
 Result = TypeVar("Result")
 OnRenewed = Callable[[int, int, LeaseResult | BaseException], None]
-"""Receives the lease ID, its TTL in seconds (0 if it does not exist), and the result or error of the
-whole command."""
+"""Receives the lease ID, its TTL in seconds (0 if it does not exist), and the result or error of the whole
+command."""
 
 
 class LeaseService(Service):

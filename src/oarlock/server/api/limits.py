@@ -15,15 +15,13 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     quota_bytes: int
     """Size in bytes that a store may reach before puts are rejected: etcd's --quota-backend-bytes."""
     keep_seconds: float
-    """Seconds of history that periodic auto-compaction retains; 0 disables
-    it."""
+    """Seconds of history that periodic auto-compaction retains; 0 disables it."""
     keep_revisions: int
     """Revisions to retain. Like `keep_seconds`, a form of etcd's --auto-compaction-retention."""
     corrupt_check_seconds: float
     """Seconds between corruption checks: etcd's --corrupt-check-time. 0 disables them."""
     lease_ttl_min: int
-    """The minimum TTL in seconds, to which shorter TTLs are raised: 1.5 election timeouts, as in
-    etcd."""
+    """The minimum TTL in seconds, to which shorter TTLs are raised: 1.5 election timeouts, as in etcd."""
     unlogged_renewals: bool
     """Whether the leader renews leases without the log, if all members set `--unlogged-renewals`."""
     timeout: float
@@ -34,5 +32,4 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     leaderless: float
     """Seconds without a leader before require-leader streams are closed: etcd's three election timeouts."""
     progress_interval: float
-    """Seconds between progress notifications to an idle watch: etcd's
-    --watch-progress-notify-interval."""
+    """Seconds between progress notifications to an idle watch: etcd's --watch-progress-notify-interval."""

@@ -54,8 +54,8 @@ def read(
     Args:
         revision: the store's current revision. The caller has checked the requested revision against it.
         at_most: maximum number of keys in the range; 0: no limit.
-        bytes_max: maximum size of the pairs that are read; 0: no limit.
-        response_max: maximum size of the pairs that are returned in memory; 0: no limit.
+        bytes_max: maximum size of the records that are read; 0: no limit.
+        response_max: maximum size of the records that are returned in memory; 0: no limit.
         budget: allows key-value pairs to be loaded lazily, unless the request is keys-only or sorts by value.
             If the request has a limit, a result that exceeds the budget is truncated.
 

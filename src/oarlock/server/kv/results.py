@@ -97,7 +97,7 @@ class LazyPairs(msgspec.Struct, frozen=True, gc=False):
     """The key-value pairs of a large result, which are loaded only as they are sent."""
 
     revision: int
-    """The revision that was read. A later compaction may remove the pairs."""
+    """The revision that was read. A later compaction may remove the records."""
     entries: bytes
     """The concatenated index entries of the key-value pairs."""
     size: int

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 NO_END = b"\0"
 _LACKS_RECORD = "an index entry has no record"
 _PIECE_MAX = 64
-"""Maximum records read between size checks. Batches start small, because even the first few records may
-be large."""
+"""Maximum records read between size checks. Batches start small, because even the first few records may be
+large."""
 
 
 class TooManyKeys(Exception):

@@ -39,8 +39,8 @@ STALL_SECONDS = 600.0
 ATTEMPTS = 5
 """A copy is aborted when the store has to grow; each attempt leaves more headroom for the next."""
 COPY_PREFIX = ".oarlock-backup-"
-"""Prefix of the temporary directories. A member deletes leftovers at startup, so nothing else may use
-this prefix."""
+"""Prefix of the temporary directories. A member deletes leftovers at startup, so nothing else may use this
+prefix."""
 PAUSE_SECONDS = 2.0
 """Delay between attempts. No copy can start while a large command is being applied, which takes seconds."""
 

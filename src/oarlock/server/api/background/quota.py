@@ -9,7 +9,7 @@
 - **Full disks on half or more of the voters** affect the whole cluster: these members raise NOSPACE. They do
   so before their reserves are exhausted, because deletions and compactions need the reserves.
 
-A member that has space again, after a compaction for example, clears its alarm.
+A member clears its alarm once space is freed, for example by a compaction.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ CLEAR_FRACTION = 0.98
 """Fraction of the quota below which the alarm is cleared. Below it, a large write that does not fit is
 rejected without an alarm."""
 PUT_BYTES = 256
-"""Overhead charged per put, as in etcd. Near the quota, the put's own size counts twice, since pages
-may be only half full."""
+"""Overhead charged per put, as in etcd. Near the quota, the put's own size counts twice, since pages may be
+only half full."""
 REPORT_SECONDS = 10.0
 """Interval between disk-full reports, and between attempts to transfer leadership."""
 REPORT_TTL_SECONDS = 2.5 * REPORT_SECONDS

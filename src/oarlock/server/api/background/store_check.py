@@ -45,8 +45,8 @@ ROUND_SECONDS = 60.0
 """Minimum interval between the starts of two passes over the store."""
 RETRY_SECONDS = 1.0
 ATTEMPTS_MAX = 10
-"""Attempts to reach a majority on a slice before raising the alarm. Only used while voters are missing,
-since they may be about to start."""
+"""Attempts to reach a majority on a slice before raising the alarm. Only used while voters are missing, since
+they may be about to start."""
 
 
 _BEGINNING = Slice()

@@ -17,8 +17,8 @@ from oarlock.server.kv.requests import Put, Transaction
 from oarlock.server.kv.scan import Index, TooManyKeys
 
 KEYS_MAX = 250_000
-"""Maximum number of keys that one write may visit. At 1 to 4 µs each, the total stays below the
-election timeout of one second."""
+"""Maximum number of keys that one write may visit. At 1 to 4 µs each, the total stays below the election
+timeout of one second."""
 BYTES_MAX = 128 << 20
 """Maximum bytes of key-value pairs that one write may read."""
 PUT_KEYS = 4
@@ -28,8 +28,8 @@ _FEW = 8
 
 Write = Transaction | rpc_pb2.DeleteRangeRequest | Put
 Part = tuple[int, bytes, bytes, int, bool]
-"""Fixed cost in keys; the range's key, range_end and revision; and whether its records are read, or
-only its index entries."""
+"""Fixed cost in keys; the range's key, range_end and revision; and whether its records are read, or only its
+index entries."""
 
 _BY_VALUE = (rpc_pb2.Compare.VALUE, rpc_pb2.Compare.LEASE)
 """Compare targets that are not in the index, and require reading the record."""

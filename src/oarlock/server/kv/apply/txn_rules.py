@@ -21,8 +21,8 @@ from oarlock.server.kv.ranges import check_range
 from oarlock.server.kv.requests import Put, Transaction
 
 NESTED_FACTOR = 64
-"""Limit on all operations of a transaction, as a multiple of the limit for one list. etcd has no such
-limit, but a member serves no requests while it applies a transaction."""
+"""Limit on all operations of a transaction, as a multiple of the limit for one list. etcd has no such limit,
+but a member serves no requests while it applies a transaction."""
 
 
 def decode_txn(message: bytes, operations_max: int) -> Transaction:

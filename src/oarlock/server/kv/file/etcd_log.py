@@ -45,8 +45,8 @@ _ACCESS = 0
 """A pseudo lease ID that tracks whether auth is enabled. No real lease has this ID."""
 
 _OLD_REQUEST = 2
-"""The field for an etcd v2 request, which etcd 3.4 uses to store members. If the whole entry is a v2
-request, the same field number holds its method, such as PUT."""
+"""The field for an etcd v2 request, which etcd 3.4 uses to store members. If the whole entry is a v2 request,
+the same field number holds its method, such as PUT."""
 _LEASES = {8: 2, 9: 1}
 """Fields of a request that grants or revokes a lease, and the field of the lease's ID in it."""
 _GRANT = 8

@@ -96,8 +96,7 @@ class MappedFile:
         self._busy = False
         """Whether a worker thread is writing."""
         self._reserved = False
-        """Whether the current transaction has already asked for more space, which it may do only
-        once."""
+        """Whether the current transaction has already asked for more space, which it may do once."""
 
     def _use(self, env: lmdb.Environment) -> None:
         """Switch to `env`."""

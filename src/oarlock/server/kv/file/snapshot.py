@@ -50,8 +50,8 @@ HEADROOM_BYTES = 128 << 20
 RESCUED_BYTES_MAX = 64 << 20
 """Memory limit for rescued pages. Beyond it, the pin does not advance and the store grows."""
 SYNC_BYTES = 8 << 20
-"""Bytes between fsyncs of a staged store. It need not be durable, but one large writeback would stall
-the Raft log's fsync for seconds."""
+"""Bytes between fsyncs of a staged store. It need not be durable, but one large writeback would stall the
+Raft log's fsync for seconds."""
 _PIECES_UNTIL_RETRY = 4
 """Chunks to copy before retrying a rescue that hit the limit. Each leaves fewer pages to rescue."""
 META_PAGES = 2
@@ -87,8 +87,8 @@ class StoreCapture:
         self._head = self._read_head()
         self._newer_pin: lmdb.Transaction[bytes] | None = None
         self._to_rescue: tuple[int, bytes] | None = None
-        """The transaction of `_pin`, and the meta pages as of `_newer_pin`. The event loop sets this,
-        and the worker thread clears it when it no longer needs `_pin`."""
+        """The transaction of `_pin`, and the meta pages as of `_newer_pin`. The event loop sets this, and the
+        worker thread clears it when it no longer needs `_pin`."""
 
     def _read_head(self) -> bytes:
         with self._file.open("rb", buffering=0) as opened:
