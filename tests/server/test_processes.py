@@ -88,7 +88,7 @@ async def test_a_frozen_member_does_not_answer_until_it_is_thawed(tmp_path: Path
 
 async def test_a_member_that_exits_during_its_start_is_reported_with_its_output(tmp_path: Path) -> None:
     program = (sys.executable, "-c", "import sys; sys.exit('no such luck')")
-    with pytest.raises(ProcessError, match="m1 ended while starting\n    m1: no such luck"):
+    with pytest.raises(ProcessError, match="m1 exited while starting\n    m1: no such luck"):
         async with ProcessCluster(tmp_path, size=1, program=program):
             pass
 
