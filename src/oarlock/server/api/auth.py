@@ -7,7 +7,6 @@ the password. Reads are linearizable. The caller's permissions are checked by
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -23,34 +22,18 @@ from oarlock.server.kv import commands
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
 from oarlock.server.kv.results import AuthResult
 
-CHANGES: dict[str, tuple[bytes, type[Message], type[Message]]] = {
-    "AuthEnable": (commands.AUTH_ENABLE, rpc_pb2.AuthEnableRequest, rpc_pb2.AuthEnableResponse),
-    "AuthDisable": (commands.AUTH_DISABLE, rpc_pb2.AuthDisableRequest, rpc_pb2.AuthDisableResponse),
-    "UserDelete": (commands.USER_DELETE, rpc_pb2.AuthUserDeleteRequest, rpc_pb2.AuthUserDeleteResponse),
-    "UserGrantRole": (
-        commands.USER_GRANT_ROLE,
-        rpc_pb2.AuthUserGrantRoleRequest,
-        rpc_pb2.AuthUserGrantRoleResponse,
-    ),
-    "UserRevokeRole": (
-        commands.USER_REVOKE_ROLE,
-        rpc_pb2.AuthUserRevokeRoleRequest,
-        rpc_pb2.AuthUserRevokeRoleResponse,
-    ),
-    "RoleAdd": (commands.ROLE_ADD, rpc_pb2.AuthRoleAddRequest, rpc_pb2.AuthRoleAddResponse),
-    "RoleDelete": (commands.ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest, rpc_pb2.AuthRoleDeleteResponse),
-    "RoleGrantPermission": (
-        commands.ROLE_GRANT_PERMISSION,
-        rpc_pb2.AuthRoleGrantPermissionRequest,
-        rpc_pb2.AuthRoleGrantPermissionResponse,
-    ),
-    "RoleRevokePermission": (
-        commands.ROLE_REVOKE_PERMISSION,
-        rpc_pb2.AuthRoleRevokePermissionRequest,
-        rpc_pb2.AuthRoleRevokePermissionResponse,
-    ),
+CHANGES: dict[str, tuple[bytes, type[Message]]] = {
+    "AuthEnable": (commands.AUTH_ENABLE, rpc_pb2.AuthEnableRequest),
+    "AuthDisable": (commands.AUTH_DISABLE, rpc_pb2.AuthDisableRequest),
+    "UserDelete": (commands.USER_DELETE, rpc_pb2.AuthUserDeleteRequest),
+    "UserGrantRole": (commands.USER_GRANT_ROLE, rpc_pb2.AuthUserGrantRoleRequest),
+    "UserRevokeRole": (commands.USER_REVOKE_ROLE, rpc_pb2.AuthUserRevokeRoleRequest),
+    "RoleAdd": (commands.ROLE_ADD, rpc_pb2.AuthRoleAddRequest),
+    "RoleDelete": (commands.ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest),
+    "RoleGrantPermission": (commands.ROLE_GRANT_PERMISSION, rpc_pb2.AuthRoleGrantPermissionRequest),
+    "RoleRevokePermission": (commands.ROLE_REVOKE_PERMISSION, rpc_pb2.AuthRoleRevokePermissionRequest),
 }
-"""Method → its command in the log, request type and response type."""
+"""Method → its command and request type. Each response has only a header."""
 ADDING = (commands.USER_ADD, commands.ROLE_ADD, commands.ROLE_GRANT_PERMISSION)
 """Commands that grow the store. All others must still work when the store is full."""
 
@@ -64,9 +47,8 @@ class AuthService(Service):
         self._timeout = self._limits.timeout
 
     def register(self, server: Server) -> None:
-        for name, (kind, request, response) in CHANGES.items():
-            change = awaited(partial(self._change, kind, request, response))
-            server.add_unary(f"/etcdserverpb.Auth/{name}", change)
+        for name, (kind, request) in CHANGES.items():
+            server.add_unary(f"/etcdserverpb.Auth/{name}", awaited(partial(self._change, kind, request)))
         for name, answer in (
             ("Authenticate", self.authenticate),
             ("AuthStatus", self.status),
@@ -81,17 +63,10 @@ class AuthService(Service):
 
     # ---- Changes
 
-    async def _change(
-        self,
-        kind: bytes,
-        request: type[Message],
-        reply: Callable[..., Message],
-        call: Call,
-        message: bytes,
-    ) -> Message:
+    async def _change(self, kind: bytes, request: type[Message], call: Call, message: bytes) -> bytes:
         parsed(request, message)
         self._check_quota(kind, message)
-        return reply(header=await self._submit(call, kind + message))
+        return await self._submit(call, kind + message)
 
     def _check_quota(self, kind: bytes, message: bytes) -> None:
         """Reject a command that would exceed the quota. etcd has no quota for users and roles."""
@@ -100,29 +75,27 @@ class AuthService(Service):
         if kind in ADDING and not self._quota.admits_write(len(message)):
             raise RpcError(*NO_SPACE)
 
-    async def user_add(self, call: Call, message: bytes) -> Message:
+    async def user_add(self, call: Call, message: bytes) -> bytes:
         """Add a user. A hash sent by the client is ignored, as in etcd."""
         request = parsed(rpc_pb2.AuthUserAddRequest, message)
         self._check_quota(commands.USER_ADD, message)
         if not request.options.no_password:
             request.hashedPassword = await self._passwords.hashed(call, request.password)
         request.ClearField("password")
-        header = await self._submit(call, commands.USER_ADD + request.SerializeToString())
-        return rpc_pb2.AuthUserAddResponse(header=header)
+        return await self._submit(call, commands.USER_ADD + request.SerializeToString())
 
-    async def user_change_password(self, call: Call, message: bytes) -> Message:
+    async def user_change_password(self, call: Call, message: bytes) -> bytes:
         request = parsed(rpc_pb2.AuthUserChangePasswordRequest, message)
         if request.password:
             request.hashedPassword = await self._passwords.hashed(call, request.password)
             request.ClearField("password")
-        header = await self._submit(call, commands.USER_CHANGE_PASSWORD + request.SerializeToString())
-        return rpc_pb2.AuthUserChangePasswordResponse(header=header)
+        return await self._submit(call, commands.USER_CHANGE_PASSWORD + request.SerializeToString())
 
-    async def _submit(self, call: Call, command: bytes) -> rpc_pb2.ResponseHeader:
-        """Replicate a change on behalf of the caller, and return the response header."""
+    async def _submit(self, call: Call, command: bytes) -> bytes:
+        """Replicate a change on behalf of the caller, and return the encoded response."""
         signed = self._authorizer.signed(call, command)
         result: AuthResult = await self._replica.submit(signed, timeout=self._timeout)
-        return self._headers.message(result.revision)
+        return self._headers.encode(result.revision)
 
     # ---- Authentication
 

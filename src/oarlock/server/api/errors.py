@@ -12,8 +12,9 @@ from typing import Any
 from oarlock import errors
 from oarlock.errors import ChangeReason
 from oarlock.rpc.grpc import RpcError, StatusCode
-from oarlock.server import kv
+from oarlock.server.kv import errors as kv
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
+from oarlock.server.kv.scan import TooManyKeys
 
 _log = logging.getLogger("oarlock.etcd")
 
@@ -134,7 +135,7 @@ _TABLE: dict[type[BaseException], Status] = {
         "etcdserver: mvcc: required revision is a future revision",
     ),
     kv.NoSpace: NO_SPACE,
-    kv.TooManyKeys: RESPONSE_TOO_LARGE,
+    TooManyKeys: RESPONSE_TOO_LARGE,
     kv.Corrupt: CORRUPT,
     kv.Compacted: (StatusCode.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"),
     errors.NotLeader: NO_LEADER,

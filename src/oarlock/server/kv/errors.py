@@ -16,33 +16,34 @@ class StoreDamaged(StorageError):
 class KvError(RequestError):
     """The key-value store rejected a request. Nothing was changed."""
 
+    default_message = ""
+
+    def __init__(self, message: str = "") -> None:
+        super().__init__(message or self.default_message)
+
 
 class KeyNotProvided(KvError):
     """A request has an empty key."""
 
-    def __init__(self) -> None:
-        super().__init__("the key is empty: a key has at least one byte")
+    default_message = "the key is empty: a key has at least one byte"
 
 
 class KeyNotFound(KvError):
     """`ignore_value` or `ignore_lease` was used with a key that does not exist."""
 
-    def __init__(self) -> None:
-        super().__init__("the key does not exist, so it has no value or lease to keep")
+    default_message = "the key does not exist, so it has no value or lease to keep"
 
 
 class ValueProvided(KvError):
     """A request has both `ignore_value` and a value."""
 
-    def __init__(self) -> None:
-        super().__init__("the request has both ignore_value and a value: omit one of them")
+    default_message = "the request has both ignore_value and a value: omit one of them"
 
 
 class LeaseProvided(KvError):
     """A request has both `ignore_lease` and a lease."""
 
-    def __init__(self) -> None:
-        super().__init__("the request has both ignore_lease and a lease: omit one of them")
+    default_message = "the request has both ignore_lease and a lease: omit one of them"
 
 
 class LeaseNotFound(KvError):
@@ -64,22 +65,19 @@ class LeaseExists(KvError):
 class TooManyOperations(KvError):
     """A transaction has too many operations."""
 
-    def __init__(self) -> None:
-        super().__init__("the transaction has too many operations: split it")
+    default_message = "the transaction has too many operations: split it"
 
 
 class DuplicateKey(KvError):
     """A transaction writes a key twice."""
 
-    def __init__(self) -> None:
-        super().__init__("the transaction writes a key twice: it may do so only once")
+    default_message = "the transaction writes a key twice: it may do so only once"
 
 
 class InvalidSortOption(KvError):
     """A range request has a sort order or sort target that does not exist."""
 
-    def __init__(self) -> None:
-        super().__init__("the sort order or sort target does not exist")
+    default_message = "the sort order or sort target does not exist"
 
 
 class FutureRevision(KvError):
@@ -113,15 +111,13 @@ class Compacted(KvError):
 class NoSpace(KvError):
     """The NOSPACE alarm is active, so requests that add data are rejected."""
 
-    def __init__(self) -> None:
-        super().__init__("a member of the cluster is out of space: compact, or raise the quota")
+    default_message = "a member of the cluster is out of space: compact, or raise the quota"
 
 
 class Corrupt(KvError):
     """The members have diverged, so all writes are rejected until the CORRUPT alarm is disarmed."""
 
-    def __init__(self) -> None:
-        super().__init__("the members' data has diverged")
+    default_message = "the members' data has diverged"
 
 
 class MalformedCommand(KvError):
