@@ -8,11 +8,11 @@ mutating it cannot affect the member's state.
 from __future__ import annotations
 
 import inspect
+import operator
 import types
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import accumulate
-from operator import contains
 from typing import Any
 
 import msgspec
@@ -119,7 +119,11 @@ class Spec:
     def encode(self, prefix: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode a call without a session. Raises `UsageError` as `pack` does, or if a value is too deep."""
         name = prefix + self._logged_name
-        if not kwargs and len(args) == len(self._exact) and all(map(contains, self._exact, map(type, args))):
+        if (
+            not kwargs
+            and len(args) == len(self._exact)
+            and all(map(operator.contains, self._exact, map(type, args)))
+        ):
             try:
                 return encode_value((name, args))
             except _ENCODE_ERRORS:
@@ -176,8 +180,7 @@ class Spec:
             )
         arguments: list[Any] = []
         try:
-            for value in raw:
-                arguments.append(self._decode[len(arguments)](value))
+            arguments.extend(map(operator.call, self._decode, raw))
         except (msgspec.DecodeError, ValueError) as error:  # ValueError: invalid UTF-8
             name = self._names[len(arguments)]
             raise UsageError(f"{self._qualname}: argument {name} does not match: {_reason(error)}") from None
