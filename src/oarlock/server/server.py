@@ -26,8 +26,9 @@ from oarlock.node.instance import MemberInstance
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.raft import Config, Member
-from oarlock.rpc import grpc
 from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.rpc.grpc import Limits as GrpcLimits
+from oarlock.rpc.grpc import Server as GrpcServer
 from oarlock.runtime import (
     COMMIT_DELAY,
     EARLY_BYTES_MAX,
@@ -243,12 +244,12 @@ class Server(Application):
 
     async def _serve_clients(self, store: CountedStore, replica: Runtime, parts: AsyncExitStack) -> None:
         settings = self.settings
-        connection = grpc.Limits(
+        connection = GrpcLimits(
             max_concurrent_streams=settings.max_concurrent_streams,
             keepalive_interval=settings.grpc_keepalive_interval,
             keepalive_timeout=settings.grpc_keepalive_timeout,
         )
-        server = grpc.Server(
+        server = GrpcServer(
             limits=connection, max_message_bytes=settings.max_request_bytes + GRPC_OVERHEAD_BYTES
         )
 
@@ -288,16 +289,16 @@ class Server(Application):
         parts.push_async_callback(server.close, DRAIN_SECONDS)
         await self._listen("listen-client-urls", settings.listen_client, server)
         if settings.listen_metrics:
-            monitored = grpc.Server()  # HTTP only
+            monitored = GrpcServer()  # HTTP only
             monitored.http = HttpRouter(pages, metrics, pages, ())
             parts.push_async_callback(monitored.close, DRAIN_SECONDS)
             await self._listen("listen-metrics-urls", settings.listen_metrics, monitored)
 
-    async def _listen_while_waiting(self, clients: grpc.Server, monitored: grpc.Server) -> None:
+    async def _listen_while_waiting(self, clients: GrpcServer, monitored: GrpcServer) -> None:
         await self._listen("listen-client-urls", self.settings.listen_client, clients)
         await self._listen("listen-metrics-urls", self.settings.listen_metrics, monitored)
 
-    async def _listen(self, flag: str, addresses: Sequence[Address], server: grpc.Server) -> None:
+    async def _listen(self, flag: str, addresses: Sequence[Address], server: GrpcServer) -> None:
         # --trusted-ca-file alone does not authenticate users, as in etcd.
         identify = self.settings.client_tls.client_cert_auth
         for address in addresses:

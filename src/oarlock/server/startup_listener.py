@@ -10,7 +10,7 @@ from oarlock.errors import UsageError
 from oarlock.monitoring.metrics import MetricsPage, member_metrics
 from oarlock.monitoring.pages import StatusPages
 from oarlock.node.node import Node
-from oarlock.rpc import grpc
+from oarlock.rpc.grpc import Server, StatusCode
 from oarlock.rpc.http2.exchange import Exchange
 from oarlock.server.api.gateway.calls import refuse
 from oarlock.server.http_router import HttpRouter
@@ -22,7 +22,7 @@ DELAY_SECONDS = 0.25
 _UNAVAILABLE = "etcdserver: no leader"
 """etcd's clients fail over to another member on this error."""
 
-Listen = Callable[[grpc.Server, grpc.Server], Awaitable[None]]
+Listen = Callable[[Server, Server], Awaitable[None]]
 
 
 class StartupListener:
@@ -60,7 +60,7 @@ class StartupListener:
         try:
             await asyncio.wait_for(self._leave.wait(), DELAY_SECONDS)
         except TimeoutError:
-            clients, monitored = grpc.Server(), grpc.Server()
+            clients, monitored = Server(), Server()
             clients.http, monitored.http = self._routers
             clients.unavailable = _UNAVAILABLE
             try:
@@ -74,4 +74,4 @@ class StartupListener:
 
 
 def _refuse(exchange: Exchange) -> None:
-    refuse(exchange, grpc.StatusCode.UNAVAILABLE, _UNAVAILABLE)
+    refuse(exchange, StatusCode.UNAVAILABLE, _UNAVAILABLE)
