@@ -2,7 +2,7 @@
 
 The lab's engine and the simulator produce runs, and the lab's page shows them. A run is JSON::
 
-    {"format": 1, "oarlock": "0.1.0", "source": "lab", "seed": 7, "until": 20.0, "digest": "…",
+    {"format": 1, "oarlock": "0.2.0", "source": "lab", "seed": 7, "until": 20.0, "digest": "…",
      "settings": {"election_timeout": 1.0, "heartbeat_interval": 0.2, "without": []},
      "commands": [[0, "cluster 5"], [2.31, "crash 1"]],
      "events": […], "captions": [[2.344, "Members 1, 2 and 3 hold x.", ["n1", "3"]]]}
