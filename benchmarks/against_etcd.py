@@ -35,7 +35,7 @@ from typing import Any
 import uvloop
 
 from oarlock.cli.loadgen import Load, Operation, Report, fill, run_load
-from oarlock.cli.loadgen.failover import leader_endpoint, measure_failover, measure_hand_over
+from oarlock.cli.loadgen.failover import leader_endpoint, measure_failover, measure_leader_transfer
 from oarlock.errors import OarlockError
 from oarlock.server.processes import OARLOCK, MemberProcess, ProcessCluster
 
@@ -273,7 +273,7 @@ async def killed(cluster: ProcessCluster) -> float:
 
 async def stopped(cluster: ProcessCluster) -> float:
     leader = await leader_of(cluster)
-    seconds = await measure_hand_over(cluster.endpoints, lambda: asyncio.to_thread(leader.terminate))
+    seconds = await measure_leader_transfer(cluster.endpoints, lambda: asyncio.to_thread(leader.terminate))
     await again(leader)
     return seconds
 

@@ -27,6 +27,7 @@ from oarlock.server import flag_table
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE
 from tests.server.api.single import SingleMember
+from tests.settings import seed_or
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
@@ -191,8 +192,8 @@ def test_the_example_tests_in_the_readme_and_the_guide_pass(tmp_path: Path) -> N
     _, readme = blocks(ROOT / "README.md", "python")
     guide = blocks(ROOT / "docs/guide/test-your-state-machine.md", "python")[0]
     for name, test, quick in (
-        ("test_counter.py", readme, readme.replace("seeds=20", "seeds=1")),
-        ("test_guide.py", guide, guide.replace("check=", "seeds=1,\n        check=")),
+        ("test_counter.py", readme, readme.replace("seeds=20", f"seeds=[{seed_or(1)}]")),
+        ("test_guide.py", guide, guide.replace("check=", f"seeds=[{seed_or(1)}],\n        check=")),
     ):
         assert quick != test
         (tmp_path / name).write_text(quick)
@@ -229,7 +230,7 @@ async def test_the_job_in_the_guide_to_the_leader_continues_after_an_outage(tmp_
         try:
             first = await next_token()
             member.replica.failure = NotLeader()
-            assert b"this client campaigns again: lease" in await running.stderr.readline()
+            assert b"campaigning again: lease" in await running.stderr.readline()
             assert b"no answer within 0.3 s" in await running.stderr.readline()
             member.replica.failure = None
             assert await next_token(first) > first

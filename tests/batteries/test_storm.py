@@ -7,6 +7,7 @@ from typing import Any
 
 from oarlock.sim import storm
 from tests.batteries.everything import Everything
+from tests.settings import scaled, seed_or
 
 USUAL: Any = Everything
 """Its commands are made when it is imported, so type checkers do not know them."""
@@ -62,4 +63,4 @@ def draw(random: Random) -> tuple[Any, ...]:
 
 
 def test_the_batteries_survive_the_storm() -> None:
-    storm(Everything, operations=draw, seeds=6)
+    storm(Everything, operations=draw, seeds=scaled(2, nightly=12), first_seed=seed_or(1))

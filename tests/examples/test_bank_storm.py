@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.settings import scaled, seed_or
+
 BANK = Path(__file__).resolve().parent.parent.parent / "examples" / "test_bank_storm.py"
 
 
@@ -19,7 +21,9 @@ def run(file: Path) -> subprocess.CompletedProcess[str]:
 
 def test_the_bank_keeps_its_money(tmp_path: Path) -> None:
     file = tmp_path / BANK.name
-    file.write_text(BANK.read_text().replace("seeds=5", "seeds=2"))
+    file.write_text(
+        BANK.read_text().replace("seeds=5", f"seeds={scaled(1, nightly=5)}, first_seed={seed_or(1)}")
+    )
     done = run(file)
     assert "1 passed" in done.stdout, done.stdout + done.stderr
 

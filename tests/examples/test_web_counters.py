@@ -24,11 +24,13 @@ import oarlock
 from oarlock.batteries import Counter
 from oarlock.server.processes import HOST, PortReservation
 from tests.polling import PATIENCE, eventually
+from tests.settings import seed_or
 from tests.shared_member import command_of, has_ended, member_in
 
 pytestmark = pytest.mark.processes
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
+RANDOM = random.Random(seed_or(1))
 ROUNDS = int(os.environ.get("ROUNDS", "0"))
 WORKERS = os.environ.get("WORKERS", "2")
 CLIENTS = 12
@@ -98,7 +100,7 @@ class Visitors:
 
     async def _visit(self, client: int) -> None:
         for number in itertools.count():
-            site = random.choice(self.sites)
+            site = RANDOM.choice(self.sites)
             page = f"{client}-{number}"
             self.unclear.add(page)
             try:
@@ -164,9 +166,9 @@ async def sites(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
 
 
 async def kill(what: str, sites: list[Site]) -> None:
-    site = random.choice(sites)
+    site = RANDOM.choice(sites)
     if what == "a worker":
-        _kill(random.choice(site.workers()))
+        _kill(RANDOM.choice(site.workers()))
     elif what == "a member":
         member = member_in(site.data)
         assert member is not None

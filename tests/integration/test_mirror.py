@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from oarlock.cli.failure import Failure
-from oarlock.cli.mirror import PAGE_KEYS, Mirror, Route, check_apart
+from oarlock.cli.mirror import PAGE_KEYS, Mirror, Route, check_disjoint
 from oarlock.client import Client, GetResponse, txn
 from oarlock.rpc.grpc.channel import MAX_RESPONSE
 from oarlock.server.processes import ProcessCluster
@@ -101,14 +101,14 @@ async def test_a_mirror_has_the_same_keys(clusters: list[ProcessCluster]) -> Non
 async def test_a_cluster_is_not_copied_into_itself(clusters: list[ProcessCluster]) -> None:
     for cluster in clusters:
         async with Client(cluster.endpoints, timeout=PATIENCE) as client:
-            await check_apart(client, client, Route(b"a", b"b"))
+            await check_disjoint(client, client, Route(b"a", b"b"))
             with pytest.raises(Failure, match="is the same cluster"):
-                await check_apart(client, client, Route(b"a", b"a/b"))
+                await check_disjoint(client, client, Route(b"a", b"a/b"))
     async with (
         Client(clusters[0].endpoints, timeout=PATIENCE) as first,
         Client(clusters[1].endpoints, timeout=PATIENCE) as second,
     ):
-        await check_apart(first, second, Route(b"", b""))
+        await check_disjoint(first, second, Route(b"", b""))
 
 
 def test_the_largest_keys_can_be_read_together() -> None:

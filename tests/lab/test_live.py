@@ -69,7 +69,7 @@ async def test_the_story_names_members_instead_of_their_ids(three: ProcessCluste
         assert any("m1" in point["text"] for point in view["story"])
 
 
-async def test_a_killed_leader_and_its_successor_are_named_within_two_seconds(three: ProcessCluster) -> None:
+async def test_a_killed_leader_and_its_successor_are_named(three: ProcessCluster) -> None:
     async with Live(three.endpoints[:1]) as live:
         killed: list[MemberProcess] = []
 

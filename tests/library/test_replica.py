@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import math
 import re
 import shutil
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -641,9 +640,10 @@ async def test_a_leader_that_is_closed_hands_over_without_an_election_timeout(te
         await other.submit(Counter.add, 1)
         seconds = clock() - began
         await team.start(leader.name, election_timeout=2.0)
-        return seconds if led else math.inf
+        assert led
+        return seconds
 
-    await comes_below(1.5, pause)
+    await comes_below(1.5, lambda: comes_true(pause))
 
 
 async def test_a_closing_leader_does_not_hand_over_to_a_closed_member(team: Team) -> None:

@@ -54,7 +54,7 @@ async def test_idle_connections_leave_descriptors_for_the_files(tmp_path: Path) 
             for _ in range(20):  # the store has to grow
                 await client.put("k", bytes(1_000_000), timeout=10)
         await member.wait_ready()
-        assert member.log_file.read_text().count("near its limit of open files") == 1
+        assert member.log_file.read_text().count("near its open file limit") == 1
 
 
 async def test_a_member_serves_and_stops_although_nobody_reads_its_log(tmp_path: Path) -> None:

@@ -123,7 +123,7 @@ def _for_destination(options: dict[str, Any]) -> dict[str, Any]:
 
 async def _run(source: Client, destination: Client, route: Route, revision: int, max_txn_ops: int) -> None:
     async with source, destination:
-        await check_apart(source, destination, route)
+        await check_disjoint(source, destination, route)
         mirror = Mirror(source, destination, route, max_txn_ops)
         reports = asyncio.create_task(mirror.report())
         try:
@@ -132,7 +132,7 @@ async def _run(source: Client, destination: Client, route: Route, revision: int,
             reports.cancel()
 
 
-async def check_apart(source: Client, destination: Client, route: Route) -> None:
+async def check_disjoint(source: Client, destination: Client, route: Route) -> None:
     """Reject a mirror that would copy its own output in a loop."""
     before = (await source.status()).header
     other = (await destination.status()).header

@@ -120,8 +120,8 @@ class Metrics(MetricsPage):
         received_messages = counter("grpc_server_msg_received", "Messages received.", labels=labels)
         sent_messages = counter("grpc_server_msg_sent", "Messages sent.", labels=labels)
         versions: Counter[tuple[str, str]] = Counter()
-        tallies = self._server.count()
-        for method, tally in tallies.items():
+        call_counters = self._server.count()
+        for method, tally in call_counters.items():
             names = _names(method)
             started.add_metric(names, tally.started)
             ended = tally.handled
@@ -148,7 +148,7 @@ class Metrics(MetricsPage):
             {tuple(_names(method)): histogram for method, histogram in self._latencies.calls.items()},
         )
         watchers, lagging = self._hub.count()
-        streams = tallies[_WATCH].under_way
+        streams = call_counters[_WATCH].in_flight
         yield gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.", streams)
         yield gauge("etcd_debugging_mvcc_watcher_total", "Watchers, including those of locks.", watchers)
         yield gauge(

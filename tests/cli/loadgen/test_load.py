@@ -10,7 +10,7 @@ import pytest
 import oarlock.cli.loadgen.load as load_module
 from oarlock.cli.loadgen import Load, Operation, run_load
 from oarlock.cli.loadgen.clients import GRANT, KEEP_ALIVE, Run
-from oarlock.cli.loadgen.failover import STATUS, leader_endpoint, measure_failover, measure_hand_over
+from oarlock.cli.loadgen.failover import STATUS, leader_endpoint, measure_failover, measure_leader_transfer
 from oarlock.cli.loadgen.requests import PUT, RANGE, TXN
 from oarlock.errors import OarlockError, UsageError
 from oarlock.rpc.etcd_pb import rpc_pb2
@@ -227,5 +227,5 @@ async def test_a_shutdown_is_measured_by_the_longest_gap_between_acknowledgement
         took = asyncio.get_running_loop().time() - began
 
     took = 0.0
-    seconds = await measure_hand_over([fake.endpoint], stop)
+    seconds = await measure_leader_transfer([fake.endpoint], stop)
     assert 0.3 <= seconds < took, "the longest outage, not the sum of all"

@@ -61,14 +61,14 @@ async def test_calls_are_counted_by_status() -> None:
     await streams[0].end_sending()
     assert await streams[0].receive() is None
     counted = server.count()["/t.T/Unary"]
-    assert (counted.started, counted.under_way) == (6, 1)
+    assert (counted.started, counted.in_flight) == (6, 1)
     assert counted.handled == {
         StatusCode.OK: 3,
         StatusCode.NOT_FOUND: 1,
         StatusCode.DEADLINE_EXCEEDED: 1,
     }
     counted = server.count()["/t.T/Stream"]
-    assert (counted.started, counted.under_way, counted.handled) == (2, 1, {StatusCode.OK: 1})
+    assert (counted.started, counted.in_flight, counted.handled) == (2, 1, {StatusCode.OK: 1})
     received, sent = server.traffic
     assert received > 200
     assert sent > 100

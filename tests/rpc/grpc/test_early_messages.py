@@ -76,7 +76,7 @@ async def test_a_client_that_waits_for_each_answer_needs_no_handler(
     assert await stream.receive() is None
     assert repeater.handled == []
     assert not server.early
-    assert server.count()[METHOD].under_way == 0
+    assert server.count()[METHOD].in_flight == 0
 
 
 async def test_a_callback_gets_the_answers_and_receive_only_the_end(served: Served) -> None:

@@ -126,7 +126,7 @@ class SingleMember:
 
         def under_way(expected: int) -> Callable[[], Awaitable[bool]]:
             async def holds() -> bool:
-                return self.server.count()[method].under_way == expected
+                return self.server.count()[method].in_flight == expected
 
             return holds
 

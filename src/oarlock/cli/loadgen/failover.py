@@ -88,7 +88,7 @@ async def measure_failover(endpoints: Sequence[str], kill: Callable[[], None]) -
         return write.answered - killed
 
 
-async def measure_hand_over(endpoints: Sequence[str], stop: Callable[[], Awaitable[object]]) -> float:
+async def measure_leader_transfer(endpoints: Sequence[str], stop: Callable[[], Awaitable[object]]) -> float:
     """Measure the longest gap between acknowledged writes while the leader shuts down cleanly, in seconds.
 
     Args:

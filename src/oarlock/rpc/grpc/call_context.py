@@ -35,7 +35,7 @@ class ServedStream(ServerStream, Protocol):
     def fail(self, code: StatusCode, message: str) -> None:
         """End the call with an error."""
 
-    def look_up(self) -> None:
+    def wake_handler(self) -> None:
         """Wake a handler that is waiting for the client, so that it rechecks the call's state."""
 
 

@@ -36,7 +36,7 @@ class CallCounter:
     Attributes:
         by_version: number of calls that have started, by the API version that the client reports.
         failed: number of failed calls, by status code.
-        under_way: number of in-flight calls, as of the last `Server.count`.
+        in_flight: number of in-flight calls, as of the last `Server.count`.
         elsewhere: number of in-flight calls that arrived through the JSON gateway.
         received, sent: number of messages on streams.
         observe: called with the duration of each timed call, in seconds.
@@ -46,7 +46,7 @@ class CallCounter:
     def __init__(self) -> None:
         self.by_version: dict[str, CallCount] = {}
         self.failed: Counter[StatusCode] = Counter()
-        self.under_way = 0
+        self.in_flight = 0
         self.elsewhere = 0
         self.received = self.sent = 0
         self.observe: Callable[[float], None] = lambda seconds: None
@@ -67,7 +67,7 @@ class CallCounter:
     @property
     def handled(self) -> dict[StatusCode, int]:
         """Number of completed calls by status code. OK is always included."""
-        succeeded = self.started - self.under_way - self.failed.total()
+        succeeded = self.started - self.in_flight - self.failed.total()
         return {StatusCode.OK: succeeded, **self.failed}
 
     def begin_period(self) -> None:

@@ -95,7 +95,7 @@ class _Http2Exchange(Exchange):
     def writable(self) -> bool:
         return self._stream.writable and self._stream.connection.output.may_queue(self._stream)
 
-    def ask_for_room(self) -> None:
+    def request_writable(self) -> None:
         self._stream.connection.output.waiting[self._stream] = None
 
     def _finish(self) -> None:
@@ -122,7 +122,7 @@ class _Http2Exchange(Exchange):
     def _send(self, data: bytes, *, end: bool) -> None:
         self._stream.send_data(data, end=end)
 
-    def _break_off(self) -> None:
+    def _abort_response(self) -> None:
         self._stream.reset(ErrorCode.INTERNAL_ERROR)
 
     def hold(self, change: int) -> None:

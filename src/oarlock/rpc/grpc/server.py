@@ -54,12 +54,12 @@ class Server(CallContext):
         admit: called before a large JSON body is decoded, with the call and a function that decodes the body.
             `admit` either calls this function or fails the call.
         unavailable: if not empty, all gRPC calls fail with UNAVAILABLE and this message.
-        tallies: per-method call counters. Read them through `count`, which updates them first.
+        call_counters: per-method call counters. Read them through `count`, which updates them first.
     """
 
     def __init__(self, *, limits: Limits | None = None, max_message_bytes: int = DEFAULT_MAX_MESSAGE) -> None:
         super().__init__(max_message_bytes)
-        self.tallies: dict[str, CallCounter] = {}
+        self.call_counters: dict[str, CallCounter] = {}
         self.admit: Callable[[Call, Callable[[], None]], None] = lambda call, proceed: proceed()
         self._versions: set[str] = set()
         self._conditional_wrapper: tuple[bytes, bytes, Callable[..., Any], Callable[..., Any]] | None = None
@@ -97,9 +97,9 @@ class Server(CallContext):
         )
         invariant(self._loop is None, "methods must be added before listening")
         self._methods[method] = (kind, handler)
-        self.tallies[method] = CallCounter()
+        self.call_counters[method] = CallCounter()
 
-    def put_in_front(
+    def wrap_handlers(
         self,
         unary: Callable[[str, UnaryHandler], UnaryHandler],
         stream: Callable[[str, StreamHandler], StreamHandler],
@@ -108,14 +108,14 @@ class Server(CallContext):
         for method, (kind, handler) in self._methods.items():
             self._methods[method] = kind, (unary if kind is UnaryCall else stream)(method, handler)
 
-    def put_in_front_of_some(
+    def wrap_handlers_with_metadata(
         self,
         name: str,
         value: str,
         unary: Callable[[str, UnaryHandler], UnaryHandler],
         stream: Callable[[str, StreamHandler], StreamHandler],
     ) -> None:
-        """Wrap handlers like `put_in_front`, but only for calls with this metadata entry."""
+        """Wrap handlers like `wrap_handlers`, but only for calls with this metadata entry."""
         self._conditional_wrapper = name.encode(), value.encode(), unary, stream
 
     def handler(
@@ -141,13 +141,13 @@ class Server(CallContext):
 
     def count(self) -> dict[str, CallCounter]:
         """Return the current counts of all methods, by method name."""
-        for counter in self.tallies.values():
-            counter.under_way = counter.elsewhere
+        for counter in self.call_counters.values():
+            counter.in_flight = counter.elsewhere
         for connection in self._listener.http2_connections():
             for stream in connection.streams.values():
                 if isinstance(stream, GrpcCall) and not stream.local_closed:
-                    stream.route.counter.under_way += 1
-        return self.tallies
+                    stream.route.counter.in_flight += 1
+        return self.call_counters
 
     def time_calls(self, observer: Callable[[str, float], None]) -> None:
         """Sample the latency of each unary method added so far, evenly over time.
@@ -155,8 +155,8 @@ class Server(CallContext):
         `observer` is called with the method name and the duration in seconds."""
         for method, (kind, _) in self._methods.items():
             if kind is UnaryCall:
-                self.tallies[method].observe = partial(observer, method)
-                self.tallies[method].begin_period()
+                self.call_counters[method].observe = partial(observer, method)
+                self.call_counters[method].begin_period()
 
     async def listen(
         self, host: str, port: int, *, ssl: tls.SSLContext | None = None, identify: bool = False
@@ -185,7 +185,7 @@ class Server(CallContext):
         for stream in list(self.early):
             stream.start()
         for stream in self.tasks.values():
-            stream.look_up()
+            stream.wake_handler()
         await self._listener.close(grace)
         tasks = list(self.tasks)
         for task in tasks:
@@ -228,8 +228,8 @@ class Server(CallContext):
         version = self.version((block.get(VERSION_HEADER) or b"").decode("latin-1"))
         encoding = block.get(b"grpc-encoding") or b""
         kind, handler = self.handler(path, block.get)
-        counter = self.tallies[path]
-        # A handler that `put_in_front_of_some` has wrapped must see every message.
+        counter = self.call_counters[path]
+        # A handler that `wrap_handlers_with_metadata` has wrapped must see every message.
         early = self._early.get(path) if handler is self._methods[path][1] else None
         return Route(
             self, path, kind, handler, counter, counter.calls(version), timeout, encoding, early=early

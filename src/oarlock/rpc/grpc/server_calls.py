@@ -35,7 +35,7 @@ _HEADERS: Final = encode_stateless(
 _OK_TRAILERS: Final = encode_stateless([(b"grpc-status", b"0")])
 _OK: Final = FrameTemplate(_HEADERS, _OK_TRAILERS)
 _MAX_STATUS_MESSAGE: Final = 4096  # characters of grpc-message; clients limit their header lists to 8 KiB
-WORTH_SHARING: Final = 16 * 1024  # bytes (one frame); a smaller shared suffix is simply copied
+SHARE_BYTES_MIN: Final = 16 * 1024  # bytes (one frame); a smaller shared suffix is simply copied
 _INFLATED_PER_STRIKE: Final = 64 * 1024  # bytes whose decompression costs as much as one useless frame
 _YIELD_EVERY: Final = 64  # messages that a stream may handle in one iteration of the event loop
 _MESSAGE_OVERHEAD: Final = 100  # bytes charged per queued message, on top of its payload
@@ -296,7 +296,7 @@ class StreamingCall(StreamBase, GrpcCall):
         output = self.connection.output
         return not self.full and (not output.busy or output.may_queue(self))
 
-    def ask_for_room(self) -> None:
+    def request_writable(self) -> None:
         self.connection.output.waiting[self] = None
 
     def start(self) -> None:
@@ -376,7 +376,7 @@ class StreamingCall(StreamBase, GrpcCall):
             # The window of unread messages is returned only when the handler reads them.
             self._inbox[-1] = (messages[-1], len(data) - unfinished)
         self.consume(unfinished)
-        self.look_up()
+        self.wake_handler()
         self.hold(kept)
 
     # ---- Sending
@@ -389,7 +389,7 @@ class StreamingCall(StreamBase, GrpcCall):
         self._response_pending = False
         self.route.counter.sent += 1
         head = PREFIX.pack(0, len(message) + len(shared)) + message
-        if len(shared) < WORTH_SHARING:
+        if len(shared) < SHARE_BYTES_MIN:
             self.connection.output.part(self, head + shared)
         else:
             self.send_data(head)

@@ -44,7 +44,7 @@ class StreamBase:
     def start(self) -> None:
         """Start the handler, if it is not running yet."""
 
-    def ask_for_room(self) -> None:
+    def request_writable(self) -> None:
         """Request an `on_writable` callback, because a task is about to wait for it."""
 
     async def messages(self) -> AsyncIterator[bytes]:
@@ -66,7 +66,7 @@ class StreamBase:
         finally:
             self._reading = None
 
-    def look_up(self) -> None:
+    def wake_handler(self) -> None:
         """Wake a handler that is waiting for the client, so that it rechecks the call's state."""
         if self._reading is not None and not self._reading.done():
             self._reading.set_result(None)
@@ -80,7 +80,7 @@ class StreamBase:
             if self._drained is None:
                 self._drained = asyncio.Event()
             self._drained.clear()
-            self.ask_for_room()
+            self.request_writable()
             await self._drained.wait()
         if self.over:
             raise RpcError(StatusCode.CANCELLED, "the client has disconnected")

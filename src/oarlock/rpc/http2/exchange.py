@@ -81,7 +81,7 @@ class Exchange:
             return
         if self._begun:
             self._finish()
-            self._break_off()
+            self._abort_response()
         else:
             self.respond(500, [("content-type", "text/plain; charset=utf-8")], b"internal error\n")
 
@@ -133,7 +133,7 @@ class Exchange:
         """Whether more can be sent now without waiting. If not, wait for `on_writable`."""
         raise NotImplementedError
 
-    def ask_for_room(self) -> None:
+    def request_writable(self) -> None:
         """Request an `on_writable` callback, because a task is about to wait for it."""
 
     def _send_head(self, status: int, headers: Headers, length: int | None) -> None:
@@ -142,7 +142,7 @@ class Exchange:
     def _send(self, data: bytes, *, end: bool) -> None:
         raise NotImplementedError
 
-    def _break_off(self) -> None:
+    def _abort_response(self) -> None:
         raise NotImplementedError
 
 

@@ -280,7 +280,7 @@ class _Http1Exchange(Exchange):
                 self._connection.output.write(_LAST_CHUNK)
             self._connection.response_complete()
 
-    def _break_off(self) -> None:
+    def _abort_response(self) -> None:
         self._connection.abort()
 
     def switch(

@@ -101,7 +101,7 @@ def register_services(
     LockService(queues, parts.headers).register(server)
     MaintenanceService(parts).register(server)
     WatchService(hub, parts.headers, limits, authorizer).register(server)
-    server.put_in_front(authorizer.unary, authorizer.stream)
+    server.wrap_handlers(authorizer.unary, authorizer.stream)
     server.admit = authorizer.admit
     LeaderWatch(replica, limits.leaderless).register(server)
     HealthService().register(server)  # registered after the interceptors: probes are anonymous

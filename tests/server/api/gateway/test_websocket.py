@@ -58,10 +58,10 @@ async def test_watches_are_created_and_cancelled_while_events_arrive(member: Sin
         assert [event["kv"]["value"] for (event,) in events] == ["x" * 40_000] * 2
         assert (await ask(socket, {"cancel_request": {"watch_id": "0"}}))["result"]["canceled"]
         await (await socket.ping())
-        assert member.server.count()[WATCH_METHOD].under_way == 1
+        assert member.server.count()[WATCH_METHOD].in_flight == 1
 
     async def ended() -> bool:
-        return member.server.count()[WATCH_METHOD].under_way == 0
+        return member.server.count()[WATCH_METHOD].in_flight == 0
 
     await eventually(ended)
 

@@ -19,7 +19,7 @@ from oarlock.errors import Busy
 from oarlock.rpc.grpc import RpcError, Server, StatusCode, StreamHandler
 from oarlock.rpc.grpc.metadata import parse_timeout
 from oarlock.rpc.grpc.server import VERSION_HEADER
-from oarlock.rpc.grpc.server_calls import WORTH_SHARING
+from oarlock.rpc.grpc.server_calls import SHARE_BYTES_MIN
 from oarlock.rpc.grpc.stream_io import StreamBase
 from oarlock.rpc.http2.exchange import Exchange
 from oarlock.server.api.errors import TIMED_OUT, TOO_MANY_REQUESTS, Status, not_encoded
@@ -174,7 +174,7 @@ class _GatewayCall(Sender):
         self._server = server
         self.response = response
         self._bucket = 0
-        self._tally = server.tallies[method]
+        self._tally = server.call_counters[method]
         self._open = False
         if given := exchange.header("grpc-timeout"):
             try:
@@ -245,7 +245,7 @@ class GatewayCall(_GatewayCall):
                 await asyncio.sleep(0)
                 while not (exchange.writable or exchange.over):
                     room.clear()
-                    exchange.ask_for_room()
+                    exchange.request_writable()
                     await room.wait()
                 if exchange.over:
                     return
@@ -318,8 +318,8 @@ class GatewayStream(StreamBase, _GatewayCall):
     def writable(self) -> bool:
         return self.exchange.writable
 
-    def ask_for_room(self) -> None:
-        self.exchange.ask_for_room()
+    def request_writable(self) -> None:
+        self.exchange.request_writable()
 
     async def receive(self) -> bytes | None:
         await asyncio.sleep(0)  # thousands of messages must not block the event loop
@@ -330,7 +330,7 @@ class GatewayStream(StreamBase, _GatewayCall):
             return
         self._tally.sent += 1
         self._begin()
-        if len(shared) < WORTH_SHARING:
+        if len(shared) < SHARE_BYTES_MIN:
             self.exchange.send(b'{"result":%b}\n' % encode(self.response.FromString(message + shared)))
         else:
             self.exchange.send(b'{"result":%b,' % encode(self.response.FromString(message))[:-1])
@@ -378,7 +378,7 @@ class SocketStream(GatewayStream):
         self._socket = exchange
         self._read = read
         self._ignores_input = False
-        exchange.on_message = self.look_up
+        exchange.on_message = self.wake_handler
 
     async def receive(self) -> bytes | None:
         await asyncio.sleep(0)

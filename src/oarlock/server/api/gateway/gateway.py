@@ -69,7 +69,7 @@ class Gateway:
 
     def _call(self, exchange: Exchange, service: str, name: str) -> None:
         method = f"/{service}/{name}"
-        if method not in self._server.tallies:
+        if method not in self._server.call_counters:
             return refuse(exchange, StatusCode.UNIMPLEMENTED, f"unknown method {name} for service {service}")
         kind, handler = self._server.handler(method, lambda name: _metadata(exchange, name))
         descriptor = _describe(service, name)

@@ -153,7 +153,7 @@ class SocketExchange(Exchange):
         if end:
             self._end(ws.NORMAL)
 
-    def _break_off(self) -> None:
+    def _abort_response(self) -> None:
         self._end(1011, "internal error")
 
 

@@ -36,7 +36,7 @@ class LeaderWatch:
         self._timer: asyncio.TimerHandle | None = None
 
     def register(self, server: Server) -> None:
-        server.put_in_front_of_some("hasleader", "true", self._unary, self._stream)
+        server.wrap_handlers_with_metadata("hasleader", "true", self._unary, self._stream)
 
     def _unary(self, method: str, handler: UnaryHandler) -> UnaryHandler:
         def enter(call: Call, message: bytes) -> None:
