@@ -110,7 +110,7 @@ class Observer:
         """Return the committed configuration in effect at a committed index."""
         return next(each for each in reversed(self.configurations) if each[0] <= index)
 
-    # ── roles ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Roles
 
     def elected(self, raft: Raft) -> None:
         """Check a member that has just started to lead."""
@@ -139,7 +139,7 @@ class Observer:
                 f"committed in term {self.commit_terms[index - 1]}, is not in its log"
             )
 
-    # ── logs ──────────────────────────────────────────────────────────────────────────────────────
+    # ---- Logs
 
     def storing(self, raft: Raft, entries: Sequence[Entry]) -> None:
         """Check entries that a member writes to its disk."""
@@ -212,7 +212,7 @@ class Observer:
             raise Violation(f"{command!r} was refused ({how}), but is committed")
         self.refused_commands[command] = how
 
-    # ── state machines ────────────────────────────────────────────────────────────────────────────
+    # ---- State machines
 
     def applying(self, member: NodeId, applied: Index, entry: Entry) -> None:
         """Check the next entry of a state machine that has applied everything up to `applied`."""
@@ -254,7 +254,7 @@ class Observer:
         ):
             raise Violation(f"{member} describes {snapshot}, but its last entry is {last} in {at}")
 
-    # ── disks and promises ────────────────────────────────────────────────────────────────────────
+    # ---- Disks and promises
 
     def written(self, member: NodeId, cut: Sequence[Entry]) -> None:
         """Check that no committed entry was truncated on a member's disk."""
@@ -321,7 +321,7 @@ class Observer:
         elif raft.term < message.term and type(message) in _TERMS_TO_ADOPT:
             raise Violation(f"{raft.id} stays in term {raft.term} after {message}")
 
-    # ── reads ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Reads
 
     def read_confirmed(self, member: NodeId, committed_before: Index, index: Index) -> None:
         """Check that a read which began when `committed_before` was committed may be served at `index`."""

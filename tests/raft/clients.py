@@ -109,7 +109,7 @@ class Clients:
     def rng(self) -> random.Random:
         return self.cluster.rng
 
-    # ── commands ──────────────────────────────────────────────────────────────────────────────────
+    # ---- Commands
 
     def propose(self, member: Member, count: int) -> tuple[bytes, ...]:
         """Propose new commands at a member. Return them if it appended or forwarded them."""
@@ -177,7 +177,7 @@ class Clients:
             if command not in self.acknowledged:
                 self.cluster.observer.refused(command, "an entry of a later term was applied before it")
 
-    # ── changes ───────────────────────────────────────────────────────────────────────────────────
+    # ---- Changes
 
     def change(self, member: Member, change: Change) -> str:
         """Request a membership change at a member. Return why it was refused at once, or ""."""
@@ -214,7 +214,7 @@ class Clients:
         member.touched()
         return chosen
 
-    # ── reads ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Reads
 
     def read(self, member: Member) -> int | None:
         """Read at a member. Return the context of the read, or None if it was refused at once."""

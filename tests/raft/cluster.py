@@ -129,7 +129,7 @@ class Cluster:
         if self.log:
             self.log(f"{self.now:8.3f} {line()}")
 
-    # ── time ──────────────────────────────────────────────────────────────────────────────────────
+    # ---- Time
 
     def at(self, when: float, action: Callable[..., None], *arguments: object) -> None:
         self._serial += 1
@@ -149,7 +149,7 @@ class Cluster:
         self.now = max(self.now, until)
         return False
 
-    # ── network ───────────────────────────────────────────────────────────────────────────────────
+    # ---- Network
 
     def send(self, message: Message) -> None:
         sender = self.members.get(message.sender)
@@ -195,7 +195,7 @@ class Cluster:
         self.cut.clear()
         self.slow.clear()
 
-    # ── the state at the end of a run ─────────────────────────────────────────────────────────────
+    # ---- The state at the end of a run
 
     @property
     def leader(self) -> Member | None:

@@ -37,7 +37,7 @@ CHAPTER_3 = (
     Rule(
         "3.3",
         "a member that sees a later term adopts it and becomes a follower",
-        "term_rule.handle_later_term raft.Raft.become_follower",
+        "term_rule.adopt_term raft.Raft.become_follower",
         raft("test_f2_a_later_term_makes_a_follower_that_has_not_voted", TABLE),
     ),
     Rule(
@@ -54,7 +54,7 @@ CHAPTER_3 = (
     ),
     Rule(
         "3.3",
-        "requests go to all members in parallel, and are repeated until answered",
+        "requests go to all members in parallel, and are retried until answered",
         "leader.flush",
         raft("test_3_3_a_leader_asks_all_members_in_parallel_and_repeats_unanswered_requests"),
     ),
@@ -76,7 +76,7 @@ CHAPTER_3 = (
     ),
     Rule(
         "3.4",
-        "a candidate gives way to the leader of its term or a later one",
+        "a candidate yields to the leader of its term or a later one",
         "candidate.step",
         raft("test_3_4_a_candidate_follows_the_leader_of_its_term", TABLE),
     ),
@@ -95,7 +95,7 @@ CHAPTER_3 = (
     ),
     Rule(
         "3.5",
-        "a refusal tells the leader how far to go back: whole terms, not single entries",
+        "a rejection tells the leader how far to back off: whole terms, not single entries",
         "log.RaftLog.agreement_hint",
         raft(
             "test_3_5_refusals_skip_whole_terms",
@@ -138,7 +138,7 @@ CHAPTER_3 = (
     ),
     Rule(
         "3.7",
-        "a request without an answer is repeated",
+        "an unanswered request is retried",
         "leader.flush",
         raft("test_3_3_lost_entries_are_sent_again"),
     ),
@@ -207,7 +207,7 @@ CHAPTER_3 = (
     ),
     Rule(
         "3.10",
-        "a transfer is cancelled after about an election timeout",
+        "a transfer is aborted after about an election timeout",
         "transfer.cancel",
         raft(
             "transfer::test_3_10_after_an_election_timeout_the_transfer_is_cancelled_and_held_commands_are_appended",
@@ -301,7 +301,7 @@ CHAPTER_4 = (
     ),
     Rule(
         "4.2.1",
-        "a refusal says how long the follower's log is, so that a new server needs one probe",
+        "a rejection reports how long the follower's log is, so that a new server needs one probe",
         "leader.step log.RaftLog.agreement_hint",
         raft("reconfiguration::test_4_2_1_a_new_member_is_promoted_when_it_has_caught_up"),
     ),
@@ -317,7 +317,7 @@ CHAPTER_4 = (
     ),
     Rule(
         "4.2.2",
-        "a member that is not in its own newest configuration may have to stand for election",
+        "a member that is not in its own newest configuration may have to campaign",
         "raft.Raft.may_stand",
         raft(
             "reconfiguration::test_4_2_2_a_removed_voter_may_stand_until_its_removal_is_committed",
@@ -326,7 +326,7 @@ CHAPTER_4 = (
     ),
     Rule(
         "4.2.3",
-        "requests for votes are ignored within an election timeout of hearing a leader",
+        "requests for votes are ignored within an election timeout of contact with a leader",
         "pre_vote.reason_to_keep_leader pre_vote.has_live_leader",
         raft(
             "test_4_2_3_a_voter_that_hears_a_leader_refuses_candidates_for_an_election_timeout",
@@ -341,7 +341,7 @@ CHAPTER_4 = (
     ),
     Rule(
         "4.2.3",
-        "a removed server is told so",
+        "a removed server is notified",
         "reconfiguration.forget_removed types.Configuration",
         (
             *raft(
@@ -675,7 +675,7 @@ CHAPTER_6 = (
     ),
     Rule(
         "6.4",
-        "a read takes the commit index, then a round of heartbeats confirms that the leader leads",
+        "a read takes the commit index, then a round of heartbeats confirms leadership",
         "reads.confirm",
         raft(
             "test_6_4_the_read_index_is_the_commit_index_at_the_arrival_of_the_read",
@@ -721,7 +721,7 @@ CHAPTER_6 = (
     ),
     Rule(
         "6.4.1",
-        "a leader gives up its lease before it hands over",
+        "a leader gives up its lease before a transfer",
         "transfer.advance",
         raft("leases::test_6_4_1_after_asking_a_member_to_stand_a_leader_has_no_lease_in_this_term"),
     ),
@@ -769,7 +769,7 @@ CHAPTERS_8_TO_10 = (
     ),
     Rule(
         "9.6",
-        "PreVote: a majority would vote, and has not heard a leader for an election timeout",
+        "PreVote: a majority would vote, and has had no contact with a leader for an election timeout",
         "raft.Raft.become_pre_candidate votes.request_vote",
         raft(
             "test_9_6_a_pre_vote_changes_nothing_at_the_voter_and_is_not_stored",
@@ -786,7 +786,7 @@ CHAPTERS_8_TO_10 = (
     ),
     Rule(
         "10.2.1",
-        "the leader's disk writes while its messages travel",
+        "the leader's disk writes in parallel with replication",
         "ready.Ready",
         ("runtime/test_ready_loop.py::test_a_leader_replicates_while_its_own_disk_writes",),
     ),
@@ -801,7 +801,7 @@ CHAPTERS_8_TO_10 = (
     ),
     Rule(
         "10.2.2",
-        "entries travel in batches, of about a megabyte so that heartbeats flow",
+        "entries are sent in batches, of about a megabyte so that heartbeats flow",
         "log.RaftLog.batch config.Config",
         raft("test_10_2_2_a_message_has_as_many_entries_as_fit_but_at_least_one"),
     ),

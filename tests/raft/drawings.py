@@ -42,26 +42,26 @@ def mermaid(kind: str, lines: Iterable[str]) -> str:
     return "".join(["```mermaid\n", f"{kind}\n", *(f"    {line}\n" for line in lines), "```\n"])
 
 
-# ── state diagrams, from the tables in the code ───────────────────────────────────────────────────────
+# ---- State diagrams, from the tables in the code
 
 ROLE_REASONS = {
     (Role.FOLLOWER, Role.FOLLOWER): "a later term, or another leader",
-    (Role.FOLLOWER, Role.PRE_CANDIDATE): "no leader was heard for an election timeout",
-    (Role.FOLLOWER, Role.CANDIDATE): "the leader hands over to this member",
-    (Role.PRE_CANDIDATE, Role.FOLLOWER): "a leader, a later term, or a quorum refuses",
-    (Role.PRE_CANDIDATE, Role.PRE_CANDIDATE): "no result in time, asks again",
+    (Role.FOLLOWER, Role.PRE_CANDIDATE): "election timeout",
+    (Role.FOLLOWER, Role.CANDIDATE): "leadership transfer",
+    (Role.PRE_CANDIDATE, Role.FOLLOWER): "a leader, a later term, or a quorum rejects",
+    (Role.PRE_CANDIDATE, Role.PRE_CANDIDATE): "timeout, retries",
     (Role.PRE_CANDIDATE, Role.CANDIDATE): "a quorum would vote for this member",
-    (Role.CANDIDATE, Role.FOLLOWER): "a leader, a later term, or a quorum refuses",
-    (Role.CANDIDATE, Role.PRE_CANDIDATE): "no result in time",
+    (Role.CANDIDATE, Role.FOLLOWER): "a leader, a later term, or a quorum rejects",
+    (Role.CANDIDATE, Role.PRE_CANDIDATE): "timeout",
     (Role.CANDIDATE, Role.LEADER): "a quorum voted, and its own vote is durable",
     (Role.LEADER, Role.FOLLOWER): "a later term, no quorum, or no longer a voter",
 }
 PROGRESS_REASONS = {
-    (ProgressState.PROBE, ProgressState.PROBE): "refused, goes further back",
-    (ProgressState.PROBE, ProgressState.REPLICATE): "acknowledged, sends without waiting",
-    (ProgressState.PROBE, ProgressState.SNAPSHOT): "needs removed entries",
-    (ProgressState.REPLICATE, ProgressState.PROBE): "refused, a message was lost",
-    (ProgressState.REPLICATE, ProgressState.SNAPSHOT): "needs removed entries",
+    (ProgressState.PROBE, ProgressState.PROBE): "rejected, backs off",
+    (ProgressState.PROBE, ProgressState.REPLICATE): "acknowledged, starts pipelining",
+    (ProgressState.PROBE, ProgressState.SNAPSHOT): "needs compacted entries",
+    (ProgressState.REPLICATE, ProgressState.PROBE): "rejected, a message was lost",
+    (ProgressState.REPLICATE, ProgressState.SNAPSHOT): "needs compacted entries",
     (ProgressState.SNAPSHOT, ProgressState.REPLICATE): "its log reaches the leader's",
 }
 
@@ -87,7 +87,7 @@ def progress_diagram() -> str:
     return _diagram("probe", ((one.value, other.value, PROGRESS_REASONS[one, other]) for one, other in edges))
 
 
-# ── membership: the configurations that follow from some changes ──────────────────────────────────────
+# ---- Membership: the configurations that follow from some changes
 
 BEFORE = Configuration(voters=(1, 2, 3), learners=(4, 5, 6))
 CHANGES = (
@@ -117,7 +117,7 @@ def change_table() -> str:
     return before + table(("change", "is appended at once", "follows automatically"), map(row, CHANGES))
 
 
-# ── sequences of messages in a small cluster ──────────────────────────────────────────────────────────
+# ---- Sequences of messages in a small cluster
 
 ELECTION = ("timeout 1", *("deliver 1 2", "deliver 2 1") * 3)
 TRANSFER = ("elect 1", "*", "propose 1 a", "transfer 1 2", "deliver")
@@ -173,7 +173,7 @@ def _brief(message: str) -> str:
     return re.sub(r" term \d+|, commit \d+|, log ends [\d:]+|, round \d+(?=,|$)", "", message)
 
 
-# ── the catalogue of messages ─────────────────────────────────────────────────────────────────────────
+# ---- The catalogue of messages
 
 
 def catalogue() -> str:
@@ -203,7 +203,7 @@ def _flat(text: str) -> str:
     return " ".join(text.split()).rstrip(".") if text else ""
 
 
-# ── the dissertation ──────────────────────────────────────────────────────────────────────────────────
+# ---- The dissertation
 
 
 def rules(chapter: Sequence[Rule]) -> str:

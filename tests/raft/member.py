@@ -77,7 +77,7 @@ class Member:
     def clock(self) -> float:
         return self.origin + self.cluster.now * self.rate
 
-    # ── start, crash and pause ────────────────────────────────────────────────────────────────────
+    # ---- Start, crash and pause
 
     def start(self) -> None:
         if self.up:
@@ -153,7 +153,7 @@ class Member:
         when = self.cluster.now + self.cluster.rng.uniform(*bounds)
         self.cluster.at(when, action, self.incarnation, *arguments)
 
-    # ── the driver ────────────────────────────────────────────────────────────────────────────────
+    # ---- The driver
 
     def touched(self) -> None:
         """Check the core after a call, and do what `ready` returns."""
@@ -239,7 +239,7 @@ class Member:
             if after.role is Role.PRE_CANDIDATE and hangs >= raft.config.stall_timeout:
                 raise Violation(f"{self.id} stands for election while its disk hangs for {hangs:.2f} s")
 
-    # ── disk ──────────────────────────────────────────────────────────────────────────────────────
+    # ---- Disk
 
     def _start_sync(self) -> None:
         if self._queue and not self._syncing:
@@ -271,7 +271,7 @@ class Member:
     def _write(self, ready: Ready) -> None:
         self.cluster.observer.written(self.id, self.disk.write(ready))
 
-    # ── state machine ─────────────────────────────────────────────────────────────────────────────
+    # ---- State machine
 
     def _start_apply(self) -> None:
         if self._to_apply and not self._applying:
@@ -310,7 +310,7 @@ class Member:
         cluster.observer.applied(self.id, self.machine, executed)
         cluster.clients.applied(self, item, result)
 
-    # ── snapshots ─────────────────────────────────────────────────────────────────────────────────
+    # ---- Snapshots
 
     def _take(self) -> None:
         """Write a snapshot of what is applied now."""
@@ -387,7 +387,7 @@ class Member:
         if limit > self.disk.base.index:
             self.disk.compact(self.cluster.rng.choice((limit, self.cluster.rng.randint(0, limit))))
 
-    # ── timers ────────────────────────────────────────────────────────────────────────────────────
+    # ---- Timers
 
     def _moment(self, local: float) -> float:
         return (local - self.origin) / self.rate

@@ -25,7 +25,7 @@ from oarlock.raft.snapshots import SnapshotState
 from tests.raft.mutation import Mutation, shared
 
 MODERN = (
-    # ── membership ────────────────────────────────────────────────────────────────────────────────────
+    # ---- Membership
     Mutation(
         "change_before_own_commit",
         "4.1, erratum: a leader commits an entry of its term before it changes the membership",
@@ -164,7 +164,7 @@ MODERN = (
         "",
         profile="rival_changes",
     ),
-    # ── snapshots ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Snapshots
     Mutation(
         "snapshot_keeps_the_suffix",
         "5.1: what a snapshot replaces does not come back",
@@ -185,7 +185,7 @@ MODERN = (
     Mutation(
         "snapshot_of_later_configuration",
         "5.1: a snapshot names the configuration in effect at its last entry",
-        SnapshotState.describe,
+        SnapshotState.metadata,
         "raft.configurations.at(index)",
         "raft.configuration_index, raft.configuration",
         profile="everything",
@@ -303,7 +303,7 @@ MODERN = (
         "return None",
         profile="snapshots",
     ),
-    # ── sessions, the cluster's clock ─────────────────────────────────────────────────────────────────
+    # ---- Sessions, the cluster's clock
     Mutation(
         "sessions_not_in_the_snapshot",
         "6.3: sessions are part of the state",
@@ -346,7 +346,7 @@ MODERN = (
         "0",
         profile="transfers",
     ),
-    # ── transfer ──────────────────────────────────────────────────────────────────────────────────────
+    # ---- Transfer
     Mutation(
         "held_and_appended",
         "3.10: what comes during a transfer is held, and appended or refused after",
@@ -403,7 +403,7 @@ MODERN = (
         "return NOBODY",
         profile="transfers",
     ),
-    # ── sick disks ────────────────────────────────────────────────────────────────────────────────────
+    # ---- Sick disks
     Mutation(
         "sick_member_stands",
         "who cannot store a vote does not ask for any",
@@ -420,7 +420,7 @@ MODERN = (
         "if False:",
         profile="transfers",
     ),
-    # ── leases ────────────────────────────────────────────────────────────────────────────────────────
+    # ---- Leases
     shared("lease_survives_a_transfer", profile="leases"),
     Mutation(
         "lease_begins_with_the_echo",

@@ -21,7 +21,7 @@ from oarlock.raft.raft import Raft
 from tests.raft.mutation import Mutation, shared
 
 PLAIN = (
-    # ── terms ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Terms
     Mutation(
         "no_term_adoption",
         "F2 all servers: a message of a later term makes a follower of that term",
@@ -74,7 +74,7 @@ PLAIN = (
         "self.term += 1",
         "pass",
     ),
-    # ── votes ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Votes
     shared("vote_granted_twice"),
     Mutation(
         "vote_not_recorded",
@@ -143,7 +143,7 @@ PLAIN = (
         "raft.rearm_election()",
         "pass",
     ),
-    # ── AppendEntries, receiver ───────────────────────────────────────────────────────────────────
+    # ---- AppendEntries, receiver
     shared("previous_term_not_checked"),
     Mutation(
         "previous_entry_not_checked",
@@ -217,7 +217,7 @@ PLAIN = (
         "match_index = message.previous_index + len(message.entries)",
         "match_index = raft.log.last_index",
     ),
-    # ── leaders ───────────────────────────────────────────────────────────────────────────────────
+    # ---- Leaders
     Mutation(
         "no_heartbeats",
         "F2 leaders: heartbeats keep the others from elections",
@@ -285,7 +285,7 @@ PLAIN = (
         "self.next_to_apply += len(committed)",
         "self.next_to_apply += len(committed)\n    committed = committed[-2:]",
     ),
-    # ── durability ────────────────────────────────────────────────────────────────────────────────
+    # ---- Durability
     shared("vote_told_before_durable"),
     Mutation(
         "election_before_own_vote_durable",
@@ -340,7 +340,7 @@ PLAIN = (
         "min(self.commit_index, self.stored_index)",
         "self.commit_index",
     ),
-    # ── PreVote, stickiness, CheckQuorum ──────────────────────────────────────────────────────────
+    # ---- PreVote, stickiness, CheckQuorum
     shared("no_pre_vote"),
     Mutation(
         "pre_vote_raises_terms",
@@ -365,7 +365,7 @@ PLAIN = (
         profile="partitions",
     ),
     shared("no_check_quorum"),
-    # ── ReadIndex, forwarding ─────────────────────────────────────────────────────────────────────
+    # ---- ReadIndex, forwarding
     shared("read_not_confirmed", profile="usurpers"),
     shared("read_before_first_commit", profile="usurpers"),
     Mutation(
@@ -402,7 +402,7 @@ PLAIN = (
         "leaders_reads_forgotten",
         "6.4: a leader that steps down tells whoever waits for a read",
         reads.reject_all,
-        "for _, context, asker, _ in leading.reads:\n        answer(raft, context, asker, 0)",
+        "for _, context, requester, _ in leading.reads:\n        answer(raft, context, requester, 0)",
         "pass",
     ),
     Mutation(

@@ -90,7 +90,7 @@ class Stage:
         if line is not None:
             self.lines.append(line)
 
-    # ── commands ──────────────────────────────────────────────────────────────────────────────────
+    # ---- Commands
 
     def restart(self, node_id: NodeId) -> None:
         """Start a member with the content of its disk."""
@@ -207,7 +207,7 @@ class Stage:
         actor.core.peer_lost(peer, self.now)
         self._serve(actor)
 
-    # ── snapshots ─────────────────────────────────────────────────────────────────────────────────
+    # ---- Snapshots
 
     def snapshot(self, node_id: NodeId) -> None:
         """Write a snapshot of what a member has applied."""
@@ -260,7 +260,7 @@ class Stage:
         actor.core.snapshots.return_permit(self.now)
         self._serve(actor)
 
-    # ── reads, disks, elections ───────────────────────────────────────────────────────────────────
+    # ---- Reads, disks, elections
 
     def read(self, node_id: NodeId, context: int) -> None:
         actor = self.actors[node_id]
@@ -293,7 +293,7 @@ class Stage:
         assert terms, "there is no leader"
         return max(terms)[1]
 
-    # ── the driver ────────────────────────────────────────────────────────────────────────────────
+    # ---- The driver
 
     def _serve(self, actor: Actor) -> None:
         raft = actor.core
@@ -351,7 +351,7 @@ class Stage:
             if not lost:
                 self.queue.append(message)
 
-    # ── transcripts ───────────────────────────────────────────────────────────────────────────────
+    # ---- Transcripts
 
     def perform(self, command: str) -> list[str]:
         """Execute one line of a script. Return what happened."""

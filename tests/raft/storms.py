@@ -95,7 +95,7 @@ class Storm:
         session.act()
         self.cluster.at(self._in(SESSION_RATE), self._act, session)
 
-    # ── the faults ────────────────────────────────────────────────────────────────────────────────
+    # ---- The faults
 
     def crash(self) -> None:
         self._crash(self._anyone())
@@ -198,7 +198,7 @@ class Storm:
         for node_id in self.rng.sample(self.cluster.ids, min(3, len(self.cluster.ids))):
             self.cluster.members[node_id].jump()
 
-    # ── snapshots, transfers, hanging disks ───────────────────────────────────────────────────────
+    # ---- Snapshots, transfers, hanging disks
 
     def snapshot(self) -> None:
         """Let a member ask for a permit to write a snapshot."""
@@ -243,7 +243,7 @@ class Storm:
                 when = self.cluster.now + self.rng.uniform(0.0, 1.0)
                 self._later(when, self.cluster.clients.propose, self._anyone(), 1)
 
-    # ── leases ────────────────────────────────────────────────────────────────────────────────────
+    # ---- Leases
 
     def elect_isolated_member(self) -> None:
         """Let a member that lost the leader ask for votes when the others have no leader either."""
@@ -333,7 +333,7 @@ class Storm:
             member.raft.peer_lost(lost, member.clock())
             member.touched()
 
-    # ── membership ────────────────────────────────────────────────────────────────────────────────
+    # ---- Membership
 
     def change(self) -> Member:
         leader = self._leader_or_anyone()

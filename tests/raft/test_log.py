@@ -146,7 +146,7 @@ def test_bytes_between_counts_both_ends() -> None:
     assert RaftLog(entries(1, 1, 1, size=5), 0).bytes_between(3, 2) == 0
 
 
-# ── logs whose beginning was removed ──────────────────────────────────────────────────────────────────
+# ---- Logs whose beginning was removed
 
 
 def test_a_log_knows_the_term_of_its_base_and_nothing_before_it() -> None:

@@ -42,7 +42,7 @@ from tests.raft.stage import Stage
 
 TESTS = Path(__file__).resolve().parents[1]
 
-# ── F2: state, 3.8: persistence ───────────────────────────────────────────────────────────────────
+# ---- F2: state, 3.8: persistence
 
 
 def test_f2_term_and_vote_survive_a_restart() -> None:
@@ -107,7 +107,7 @@ def test_a_stored_log_that_ends_before_the_applied_index_is_refused() -> None:
         Raft(Config(id=1), HardState(1, 0, 1), entries, random=random.Random(1), now=0.0, applied_index=5)
 
 
-# ── F2: all servers ───────────────────────────────────────────────────────────────────────────────
+# ---- F2: all servers
 
 
 @pytest.mark.parametrize("role", ["follower", "candidate", "leader"])
@@ -145,7 +145,7 @@ def test_ready_4_a_state_machine_is_never_ahead_of_its_own_disk() -> None:
     assert [entry.index for entry in second.committed] == [2]
 
 
-# ── F2: RequestVote; 3.4, 3.6.1: elections ────────────────────────────────────────────────────────
+# ---- F2: RequestVote; 3.4, 3.6.1: elections
 
 
 def test_f2_request_vote_1_an_earlier_term_gets_no_vote() -> None:
@@ -249,7 +249,7 @@ def test_f2_followers_heartbeats_prevent_elections() -> None:
     assert raft.role is Role.FOLLOWER
 
 
-# ── F2: AppendEntries; 3.5: replication ───────────────────────────────────────────────────────────
+# ---- F2: AppendEntries; 3.5: replication
 
 
 def test_f2_append_entries_1_a_leader_of_an_earlier_term_learns_the_current_one() -> None:
@@ -345,7 +345,7 @@ def test_invalid_append_entries_are_refused_and_do_not_change_the_log() -> None:
     assert raft.log.last_index == 2
 
 
-# ── F2: leaders; 3.6.2: commitment ────────────────────────────────────────────────────────────────
+# ---- F2: leaders; 3.6.2: commitment
 
 
 def test_6_4_a_leader_begins_its_term_with_a_no_op_that_it_sends_at_once() -> None:
@@ -434,7 +434,7 @@ def test_a_refusal_because_of_the_term_says_nothing_about_the_log() -> None:
     assert raft.progress[2].next_index == before
 
 
-# ── proposals ─────────────────────────────────────────────────────────────────────────────────────
+# ---- Proposals
 
 
 def test_only_a_leader_accepts_commands() -> None:
@@ -485,7 +485,7 @@ def test_10_2_2_a_message_has_as_many_entries_as_fit_but_at_least_one() -> None:
     assert sizes == [[6, 4], [50], [1]]
 
 
-# ── 6.2: CheckQuorum; 4.2.3, 9.6: PreVote and loyal voters ────────────────────────────────────────
+# ---- 6.2: CheckQuorum; 4.2.3, 9.6: PreVote and loyal voters
 
 
 def test_6_2_a_leader_without_a_responsive_quorum_steps_down() -> None:
@@ -537,7 +537,7 @@ def test_4_2_3_a_voter_that_hears_a_leader_refuses_candidates_for_an_election_ti
     assert [reply.granted for reply in sent(raft)] == [True]
 
 
-# ── 6.4: ReadIndex ────────────────────────────────────────────────────────────────────────────────
+# ---- 6.4: ReadIndex
 
 
 def test_6_4_a_read_is_confirmed_by_a_round_that_began_after_it() -> None:
@@ -643,7 +643,7 @@ def test_a_leader_that_is_elected_again_gets_answers_though_its_rounds_start_aga
     assert [reply.round for reply in sent(raft)] == [1]
 
 
-# ── stories with several members ──────────────────────────────────────────────────────────────────
+# ---- Stories with several members
 
 
 def test_3_6_figure_8_an_entry_on_a_majority_can_be_lost_until_an_entry_of_the_term_follows() -> None:
@@ -671,7 +671,7 @@ def test_3_6_figure_8_an_entry_on_a_majority_can_be_lost_until_an_entry_of_the_t
     assert commands == [b"of-the-quorum"]
 
 
-# ── further rules of the dissertation ─────────────────────────────────────────────────────────────────
+# ---- Further rules of the dissertation
 
 
 def test_3_3_a_leader_asks_all_members_in_parallel_and_repeats_unanswered_requests() -> None:
@@ -778,7 +778,7 @@ def test_9_6_a_pre_vote_is_refused_for_an_outdated_log_or_while_a_leader_is_hear
     assert [(answer.granted, answer.term) for answer in answers] == [(False, 2), (False, 2)]
 
 
-# ── the list of the rules ─────────────────────────────────────────────────────────────────────────────
+# ---- The list of the rules
 
 
 def test_every_rule_of_the_list_is_tested_or_has_a_reason() -> None:

@@ -62,7 +62,7 @@ def questions(messages: list[Any]) -> list[SnapshotPermitReply]:
     return [message for message in messages if isinstance(message, SnapshotPermitReply)]
 
 
-# ── what a leader does ────────────────────────────────────────────────────────────────────────────────
+# ---- What a leader does
 
 
 def test_a_follower_that_has_its_snapshot_holds_no_permit_any_more() -> None:
@@ -217,7 +217,7 @@ def test_no_regular_snapshot_is_written_while_a_follower_fetches_one() -> None:
     assert SnapshotPermitReply(2, 1, 2, True) in sent(raft)
 
 
-# ── what followers do ─────────────────────────────────────────────────────────────────────────────────
+# ---- What followers do
 
 
 def follower() -> Raft:

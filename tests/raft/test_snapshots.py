@@ -57,7 +57,7 @@ def one(raft: Raft) -> Any:
     return ready
 
 
-# ── removing entries from memory ──────────────────────────────────────────────────────────────────────
+# ---- Removing entries from memory
 
 
 def test_5_without_a_limit_the_whole_log_is_kept() -> None:
@@ -106,7 +106,7 @@ def test_5_the_configuration_survives_the_removal_of_its_entry() -> None:
     assert raft.snapshots.describe(raft.applied_index).configuration == raft.configuration
 
 
-# ── 5.1: what a leader does ───────────────────────────────────────────────────────────────────────────
+# ---- 5.1: what a leader does
 
 
 def behind(**settings: Any) -> Raft:
@@ -282,7 +282,7 @@ def test_an_old_answer_does_not_end_the_need_for_a_snapshot() -> None:
     assert raft.progress[3].state is ProgressState.SNAPSHOT
 
 
-# ── 5.1: what a follower does ─────────────────────────────────────────────────────────────────────────
+# ---- 5.1: what a follower does
 
 
 def test_5_1_an_offer_is_fetched_once_and_answered_each_time() -> None:
@@ -393,7 +393,7 @@ def test_removed_entries_are_acknowledged_up_to_the_commit_index() -> None:
     assert [message.match_index for message in sent(raft)] == [4]
 
 
-# ── restarts ──────────────────────────────────────────────────────────────────────────────────────────
+# ---- Restarts
 
 
 def restarted(

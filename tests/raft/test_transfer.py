@@ -197,7 +197,7 @@ def test_an_invalid_timeout_now_has_no_effect() -> None:
     assert learner.role is Role.FOLLOWER
 
 
-# ── transfers that the leader starts itself ───────────────────────────────────────────────────────────
+# ---- Transfers that the leader starts itself
 
 
 def test_3_10_a_leader_hands_over_to_a_preferred_member_that_keeps_up() -> None:

@@ -92,7 +92,7 @@ def others(cluster: Cluster, leader: Member) -> list[NodeId]:
     return [node_id for node_id in raft_of(leader).configuration.voters if node_id != leader.id]
 
 
-# ── stable leadership ─────────────────────────────────────────────────────────────────────────────
+# ---- Stable leadership
 
 
 def follower_loses_leader(cluster: Cluster) -> None:
@@ -204,7 +204,7 @@ def bare_majority(cluster: Cluster) -> None:
         cluster.members[node_id].start()
 
 
-# ── membership ────────────────────────────────────────────────────────────────────────────────────
+# ---- Membership
 
 
 def newcomer(cluster: Cluster) -> None:
@@ -242,7 +242,7 @@ def all_replaced(cluster: Cluster) -> None:
     wait_for(cluster, "the members are not replaced", lambda: cluster.configuration.voters == new)
 
 
-# ── leadership transfer ───────────────────────────────────────────────────────────────────────────
+# ---- Leadership transfer
 
 
 def handed_over(cluster: Cluster) -> None:
@@ -256,7 +256,7 @@ def handed_over(cluster: Cluster) -> None:
     forwarded = _forward(cluster, leader)
     cluster.run(cluster.now + 0.9)
     if cluster.observer.leaders.get(term + 1) != target:
-        raise Violation(f"leadership: {leader.id} did not hand over to {target}")
+        raise Violation(f"leadership: {leader.id} aborted the leadership transfer to {target}")
     _all_settled(cluster, forwarded)
 
 

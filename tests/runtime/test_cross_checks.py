@@ -19,13 +19,13 @@ PART = b"part"
 class One:
     """A member with one value, which may come later."""
 
-    def __init__(self, node_id: int, value: bytes | None, patience: float) -> None:
+    def __init__(self, node_id: int, value: bytes | None, timeout: float) -> None:
         self.node_id = node_id
         self.configuration = Configuration((1, 2, 3), members=tuple(Member(each, "") for each in (1, 2, 3)))
         self.value = value
         self.found: list[Mapping[int, bytes]] = []
         self.notes: OutOfBand
-        self.patience = patience
+        self.timeout = timeout
         self.checks: ConsistencyChecks
 
     async def read(self, part: bytes) -> bytes | None:
@@ -39,14 +39,14 @@ class One:
         self.notes = OutOfBand(transport, GROUP, self.node_id)
         self.notes.open()
         self.checks = ConsistencyChecks(
-            self, self.read, lambda part, values: self.found.append(dict(values)), self.patience
+            self, self.read, lambda part, values: self.found.append(dict(values)), self.timeout
         )
 
 
 @asynccontextmanager
-async def members(*values: bytes | None, patience: float = 60.0) -> AsyncIterator[list[One]]:
+async def members(*values: bytes | None, timeout: float = 60.0) -> AsyncIterator[list[One]]:
     network = ChannelNetwork()
-    made = [One(node_id, value, patience) for node_id, value in enumerate(values, 1)]
+    made = [One(node_id, value, timeout) for node_id, value in enumerate(values, 1)]
     for one in made:
         await one.start(network)
     tasks = [asyncio.create_task(one.checks.run()) for one in made]
@@ -75,7 +75,7 @@ async def test_every_member_gets_all_values_once_the_last_one_has_its_own() -> N
 
 
 async def test_members_that_say_nothing_are_not_waited_for_forever() -> None:
-    async with members(b"a", b"a", patience=0.2) as (first, second):
+    async with members(b"a", b"a", timeout=0.2) as (first, second):
         second.checks.ask(PART)
         await holds(lambda: bool(first.found and second.found))
         assert first.found == second.found == [{1: b"a", 2: b"a"}]

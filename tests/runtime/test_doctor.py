@@ -169,7 +169,7 @@ CASES: list[tuple[str, dict[str, Status | str], Severity, str]] = [
         "quorum lost: 0 of 2 voters (of one half of a membership change) answer, and 2 are needed; missing: "
         "c (3), d (4)",
     ),
-    ("no leader", leaderless(), Severity.CRITICAL, "there is no leader: no member that answers knows one"),
+    ("no leader", leaderless(), Severity.CRITICAL, "there is no leader: no responding member knows one"),
     (
         "a vote refused",
         {
@@ -219,7 +219,7 @@ CASES: list[tuple[str, dict[str, Status | str], Severity, str]] = [
             "c:1": status("3"),
         },
         Severity.CRITICAL,
-        "the leader a (1) is not in touch with a quorum, so nothing is committed: b (2) (silent for 2.0 s), "
+        "the leader a (1) has no contact with a quorum, so nothing is committed: b (2) (silent for 2.0 s), "
         "c (3) (silent for 4.0 s)",
     ),
     (
@@ -242,13 +242,13 @@ CASES: list[tuple[str, dict[str, Status | str], Severity, str]] = [
         "a silent follower",
         well(**{"a:1": leader(peer("2"), peer("3", heard_age=7.0))}),
         Severity.WARNING,
-        "followers that do not keep up: c (3) (silent for 7.0 s)",
+        "lagging followers: c (3) (silent for 7.0 s)",
     ),
     (
         "a transfer",
         well(**{"a:1": leader(transferring_to="2")}),
         Severity.INFO,
-        "a (1) is handing leadership over to b (2)",
+        "a (1) is transferring leadership to b (2)",
     ),
     (
         "a disk that is nearly full",
@@ -260,7 +260,7 @@ CASES: list[tuple[str, dict[str, Status | str], Severity, str]] = [
         "a disk that is full",
         well(**{"b:1": status("2", disk=DiskStatus(full=True, blocked=True))}),
         Severity.CRITICAL,
-        "the disk of b (2) is out of space: it takes no part until there is some",
+        "the disk of b (2) is out of space: the member is paused until space is freed",
     ),
     (
         "a disk that hangs",
@@ -333,7 +333,7 @@ CASES: list[tuple[str, dict[str, Status | str], Severity, str]] = [
             }
         ),
         Severity.WARNING,
-        "the leader does not hear the learner d (4)",
+        "the leader has no contact with the learner d (4)",
     ),
     (
         "a learner behind",
@@ -457,7 +457,7 @@ def test_a_member_without_a_client_address_does_not_count_as_lost() -> None:
     hidden = msgspec.structs.replace(THREE, members=members)
     [finding] = diagnose({"b:1": status("2", configuration=hidden)})
     assert finding.severity is Severity.INFO
-    assert finding.text.endswith("no client address of theirs: a (1), c (3)")
+    assert finding.text.endswith("published no client address: a (1), c (3)")
     silent = diagnose(
         {"b:1": status("2", leader="", configuration=hidden), "a:1": "refused", "c:1": "refused"}
     )

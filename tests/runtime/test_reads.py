@@ -146,7 +146,7 @@ async def test_in_any_schedule_each_read_is_answered_once_and_none_is_stale(
     assert world.reads._count == 0
     if not stop_early:
         assert not world.reads.queued
-        assert not world.reads._asked
+        assert not world.reads._requested
         assert not world.reads._confirmed
 
 

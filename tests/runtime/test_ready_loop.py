@@ -122,7 +122,7 @@ class Bench:
             snapshots=snapshots,
             fetching=fetching,
             observations=observations,
-            turning_points=turning_points,
+            events=turning_points,
             on_configuration=on_configuration,
         )
         self.ready_loop = ReadyLoop(
@@ -136,7 +136,7 @@ class Bench:
             changes=changes,
             conditions=self.conditions,
             observations=observations,
-            turning_points=turning_points,
+            events=turning_points,
             on_configuration=on_configuration,
             on_failure=self.failures.append,
         )
@@ -368,7 +368,7 @@ async def test_an_invalid_message_is_dropped_and_the_others_are_handled(
     await bench.receive(nonsense, append(2))
     assert acknowledged(await bench.durable()) == [2]
     assert not bench.failures
-    assert "no correct member sends" in caplog.text
+    assert "dropped an invalid message" in caplog.text
 
 
 async def test_a_refused_batch_is_answered_or_sent_again_in_a_later_term() -> None:

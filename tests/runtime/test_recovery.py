@@ -79,7 +79,7 @@ async def test_a_joining_member_starts_with_an_empty_log_even_if_it_has_stored_a
         start = await Stored(hard_state=hard_state).start(None)
         assert list(start.entries) == []
         assert start.hard_state.term == (7 if hard_state else 0)
-    with pytest.raises(UsageError, match="does not belong to a founding member"):
+    with pytest.raises(UsageError, match="does not belong to an initial member"):
         await Stored(hard_state=HardState(7)).start(CONFIGURATION)
 
 

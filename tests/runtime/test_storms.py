@@ -65,7 +65,7 @@ class Storm:
         """Members that were removed, and may still run."""
         self.installed = 0
 
-    # ── the network ───────────────────────────────────────────────────────────────────────────────
+    # ---- The network
 
     def spoil(self, node: Node) -> None:
         transport, take = node.transport, node.transport.receive
@@ -122,7 +122,7 @@ class Storm:
         self.spoil(node)
         del self.down[node.id]
 
-    # ── the clients ───────────────────────────────────────────────────────────────────────────────
+    # ---- The clients
 
     async def client(self) -> None:
         while not self.over:
@@ -178,7 +178,7 @@ class Storm:
             newest = max(count for at, count in self.newest_at if at <= asked - bound or count == 0)
             assert len(node.machine.commands) >= newest, "a read saw a state older than its bound"
 
-    # ── the operator ──────────────────────────────────────────────────────────────────────────────
+    # ---- The operator
 
     async def operator(self) -> None:
         next_id = 4
@@ -244,7 +244,7 @@ class Storm:
                 node = self.random.choice(list(self.cluster.nodes.values()))
                 await asyncio.sleep(ELECTION_TIMEOUT)
 
-    # ── all of it ─────────────────────────────────────────────────────────────────────────────────
+    # ---- All of it
 
     async def run(self) -> None:
         async with self.cluster as cluster:

@@ -35,7 +35,7 @@ async def test_the_members_remember_who_led_who_was_elected_and_who_voted() -> N
         assert f"m{third.id} voted for m{new.id} in term {new.runtime.term}" in texts(third)
         await asyncio.sleep(3 * ELECTION_TIMEOUT)
         reason = "no quorum answered for an election timeout"
-        assert f"m{old.id} leads no longer, in term {old.runtime.term}: {reason}" in texts(old)
+        assert f"m{old.id} stepped down in term {old.runtime.term}: {reason}" in texts(old)
         for node in cluster.nodes.values():
             assert SECRET not in msgspec.json.encode(node.runtime.turning_points())
 
@@ -85,6 +85,5 @@ def test_a_configuration_is_told_with_names() -> None:
     configuration = Configuration((1, 2), outgoing=(1, 3), learners=(4,))
     remembering.traced(trace.ConfigurationChanged(1, 7, configuration))
     assert remembering.since().points[0].text == (
-        "m1 uses the configuration of entry 7: "
-        "voters m1, m2; and until the change is complete m1, m3; learners m4"
+        "m1 uses the configuration of entry 7: voters m1, m2; outgoing voters m1, m3; learners m4"
     )

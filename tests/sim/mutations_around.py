@@ -140,7 +140,7 @@ REPLICA = (
     Mutation(
         "promises_sent_before_stored",
         "Ready 2: messages that promise durability are sent once it is reached",
-        ReadyLoop._fulfil,
+        ReadyLoop._process,
         "self._storing.append((ready.number, list(ready.messages_after_stored), self._now))",
         "self._send(ready.messages_after_stored)\n        "
         "self._storing.append((ready.number, [], self._now))",
@@ -148,14 +148,14 @@ REPLICA = (
     Mutation(
         "late_promises_do_not_wait",
         "promises of a Ready without entries wait for those before it",
-        ReadyLoop._fulfil,
+        ReadyLoop._process,
         "self._storing[-1][1].extend(ready.messages_after_stored)",
         "self._send(ready.messages_after_stored)",
     ),
     Mutation(
         "log_not_reset_at_installation",
         "5.1: a log that a snapshot replaces begins after the snapshot",
-        ReadyLoop._fulfil,
+        ReadyLoop._process,
         "self._storage.append(ready.hard_state, ready.entries, self._stored, base)",
         "self._storage.append(ready.hard_state, ready.entries if base is None else (), self._stored)",
     ),

@@ -16,7 +16,7 @@ from tests.sim.planting import Needs, Planted, has
 _KNOWN = {mutation.name: mutation for mutation in (*PLAIN, *MODERN)}
 
 TAKEN_OVER = (
-    # ── votes ─────────────────────────────────────────────────────────────────────────────────────────
+    # ---- Votes
     "vote_granted_twice",
     "vote_not_recorded",
     "vote_told_before_durable",
@@ -24,7 +24,7 @@ TAKEN_OVER = (
     "vote_forgotten_in_restart",
     "half_the_votes_win",
     "no_log_check_in_votes",
-    # ── replication ───────────────────────────────────────────────────────────────────────────────────
+    # ---- Replication
     "previous_term_not_checked",
     "conflict_not_truncated",
     "truncation_without_conflict",
@@ -35,7 +35,7 @@ TAKEN_OVER = (
     "acknowledged_before_durable",
     "leader_counts_own_disk_early",
     "entries_applied_twice",
-    # ── reads ─────────────────────────────────────────────────────────────────────────────────────────
+    # ---- Reads
     "read_not_confirmed",
     "read_before_first_commit",
     "follower_reads_its_own_commit_index",
@@ -43,7 +43,7 @@ TAKEN_OVER = (
     "lease_begins_with_the_echo",
     "lease_survives_a_transfer",
     "lease_too_long",
-    # ── membership ────────────────────────────────────────────────────────────────────────────────────
+    # ---- Membership
     "two_changes_at_once",
     "incoming_half_commits",
     "outgoing_half_commits",
@@ -51,7 +51,7 @@ TAKEN_OVER = (
     "demoted_members_forgotten",
     "laggard_promoted",
     "joint_phase_never_left",
-    # ── snapshots ─────────────────────────────────────────────────────────────────────────────────────
+    # ---- Snapshots
     "snapshot_keeps_the_suffix",
     "conflict_counts_as_covered",
 )

@@ -1,8 +1,7 @@
-"""Rules of Raft that the lab can switch off, to show which promise depends on each of them.
+"""Rules of Raft that the lab can disable, to show which safety property depends on each of them.
 
-Each `Rule` names the function of the core that implements the rule, and contains a change to the function's
-source code that switches the rule off. `oarlock.lab.without` makes the change, in a separate process that
-only plays one run.
+Each `Rule` names the function of the core that implements it, and a source edit that disables it.
+`oarlock.lab.without` applies the edit in a separate process, for a single run.
 """
 
 from __future__ import annotations
@@ -22,16 +21,16 @@ from oarlock.lab.safety import (
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """A rule of the Raft algorithm, and the change to the core's code that switches the rule off."""
+    """A rule of the Raft algorithm, and the source edit that disables it."""
 
     name: str
-    """Name for the command `without`, which says what the core does without the rule."""
+    """The argument of the `without` command, which describes the resulting bug."""
     section: str
-    """Where the dissertation states it."""
+    """The section of the dissertation that states the rule."""
     sentence: str
     """The rule itself."""
     promise: str
-    """The promise that breaks without the rule: one of `promises.PROMISES`."""
+    """The safety property that is violated without the rule."""
     function: str
     """The function that implements the rule: the module in `oarlock.raft`, and the name there."""
     old: str
@@ -53,7 +52,7 @@ _RULES = (
     Rule(
         "vote_told_before_durable",
         "3.8",
-        "A vote is on the disk before the candidate hears of it.",
+        "A vote is on disk before it is sent to the candidate.",
         ELECTION_SAFETY,
         "votes.request_vote",
         "raft.send_after_stored(",
@@ -80,7 +79,7 @@ _RULES = (
     Rule(
         "acknowledged_before_durable",
         "3.8",
-        "A follower acknowledges an entry once it is on the disk.",
+        "A follower acknowledges an entry only once it is on disk.",
         LEADER_COMPLETENESS,
         "follower._acknowledge",
         "stored = min(match_index, raft.log.stored_index)",
@@ -89,7 +88,7 @@ _RULES = (
     Rule(
         "old_term_committed_by_counting",
         "3.6.2",
-        "A leader counts copies only of entries of its own term.",
+        "A leader counts replicas only for entries of its own term.",
         STATE_MACHINE_SAFETY,
         "leader.advance_commit",
         "or raft.log.term_at(index) != raft.term",
@@ -107,7 +106,7 @@ _RULES = (
     Rule(
         "previous_term_not_checked",
         "3.5",
-        "A follower takes entries only if its log holds the one before them.",
+        "A follower accepts entries only if its log contains the entry before them.",
         LOG_MATCHING,
         "follower.append_entries",
         "if raft.log.term_at(message.previous_index) != message.previous_term:",
@@ -116,7 +115,7 @@ _RULES = (
     Rule(
         "no_pre_vote",
         "9.6",
-        "A member asks whether it could win before it starts an election.",
+        "A member checks whether it could win before it starts an election.",
         STEADY_LEADERS,
         "pre_vote.send_requests",
         "_count(raft, raft.id, True)",
@@ -125,7 +124,7 @@ _RULES = (
     Rule(
         "no_check_quorum",
         "6.2",
-        "A leader steps down if no majority answers it.",
+        "A leader steps down if no majority responds.",
         LEADERS_IN_TOUCH,
         "leader.timeout",
         "if not has_quorum(raft):",
@@ -134,7 +133,7 @@ _RULES = (
     Rule(
         "read_not_confirmed",
         "6.4",
-        "A leader answers a read once a majority has confirmed that it still leads.",
+        "A leader serves a read once a majority has confirmed its leadership.",
         LINEARIZABLE_READS,
         "reads._register",
         "if raft.alone or has_lease(raft):",
@@ -143,7 +142,7 @@ _RULES = (
     Rule(
         "read_before_first_commit",
         "6.4",
-        "A new leader commits an entry of its own term before it answers reads.",
+        "A new leader commits an entry of its own term before it serves reads.",
         LINEARIZABLE_READS,
         "reads.read",
         "if raft.commit_index < leading.first_index:",
@@ -152,7 +151,7 @@ _RULES = (
     Rule(
         "lease_survives_a_transfer",
         "6.4.1",
-        "A leader that asks another member to take over no longer answers reads by its lease.",
+        "A leader that has started a leadership transfer no longer serves reads from its lease.",
         LINEARIZABLE_READS,
         "transfer.advance",
         "leading.lease_given_up = True",

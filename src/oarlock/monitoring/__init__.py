@@ -1,5 +1,6 @@
-"""Tells people and programs how a member is: health, status, turning points and metrics.
+"""Observability for a member: health, status, cluster events and metrics.
 
-`health` decides whether a member can serve requests. `pages` and `metrics` answer HTTP requests, and
-`listener` serves them for a program that embeds a member. `oarlock.server` has them on its client addresses.
+`health` decides whether a member can serve requests. `pages` and `metrics` are HTTP handlers, which
+`listener` serves for an embedded member and `oarlock.server` on its client addresses. `doctor` diagnoses a
+cluster from the statuses of its members.
 """

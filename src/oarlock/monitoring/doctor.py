@@ -1,9 +1,9 @@
-"""Finds out what is wrong with a cluster, from the status of each member that answers.
+"""Diagnoses a cluster from the statuses of the members that respond.
 
 `oarlock doctor` collects the statuses and prints the findings; this module has no side effects. The checks
-follow the questions of an operator. Which members answer, and are they a quorum? Is there a leader, and if
-not, who refused to vote, and why? Are entries committed, and if not, which members do not acknowledge them?
-The last checks are about disks, the membership, and members that lag.
+follow the questions of an operator. Which members respond, and are they a quorum? Is there a leader, and if
+not, who rejected the candidates, and why? Are entries committed, and if not, which members do not acknowledge
+them? The last checks are about disks, the membership, and members that lag.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ _LAG = 10_000
 _APPLY_LAG = 5_000
 """Number of committed entries that a member may have yet to apply before it is reported."""
 _SLOW_WRITE_SHARE = 0.2
-"""A disk counts as slow if one write in a hundred takes more than this share of the election timeout."""
+"""A disk counts as slow if one write in a hundred takes more than this fraction of the election timeout."""
 _RECENT_TIMEOUTS = 10.0
-"""Age in election timeouts from which on a refused vote is no longer reported."""
+"""Age in election timeouts after which a rejected vote is no longer reported."""
 
 
 class Severity(enum.IntEnum):
@@ -64,12 +64,12 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
     """Return what is wrong, the worst first.
 
     Args:
-        statuses: the answer of each endpoint, or the reason why there is none.
+        statuses: each endpoint's status, or the error from querying it.
     """
-    case = _Case(statuses)
+    view = _ClusterView(statuses)
     checks = (
         _unreachable,
-        _unasked,
+        _not_queried,
         _stopped,
         _waiting,
         _conflicts,
@@ -80,17 +80,17 @@ def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
         _differences,
         _machines,
         _versions,
-        _held_back,
+        _blocked_commits,
         _disks,
         _membership,
         _lagging,
         _connections,
     )
-    findings = [finding for check in checks for finding in check(case)]
+    findings = [finding for check in checks for finding in check(view)]
     return sorted(findings, key=lambda finding: -finding.severity)
 
 
-class _Case:
+class _ClusterView:
     """The statuses of all members of a cluster, combined for the checks of `oarlock doctor`."""
 
     def __init__(self, statuses: Mapping[str, Status | str]) -> None:
@@ -99,23 +99,23 @@ class _Case:
             endpoint: status for endpoint, status in statuses.items() if not isinstance(status, Status)
         }
         self.by_id = {status.id or status.name: status for status in answers}
-        """The members that answered."""
-        taking_part = [
+        """The members that responded."""
+        participating = [
             status
             for status in self.by_id.values()
             if status.state in ("serving", "bootstrapping") and not (status.removed or status.failed)
         ]
         self.configuration: ConfigurationStatus | None = max(
-            (status.configuration for status in taking_part if status.configuration.voters),
+            (status.configuration for status in participating if status.configuration.voters),
             key=lambda configuration: configuration.index,
             default=None,
         )
         members = () if self.configuration is None else self.configuration.members
         self.members: dict[str, MemberStatus] = {member.id: member for member in members}
-        leaders = [status for status in taking_part if status.role == "leader"]
+        leaders = [status for status in participating if status.role == "leader"]
         self.leader: Status | None = max(leaders, key=lambda status: status.term, default=None)
-        self.taking_part = taking_part
-        """The answers of members that take part."""
+        self.participating = participating
+        """The statuses of the participating members."""
 
     @property
     def voters(self) -> tuple[str, ...]:
@@ -138,8 +138,8 @@ class _Case:
         return {url: member for member in self.members.values() for url in member.client_urls}
 
     @cached_property
-    def unasked(self) -> list[str]:
-        """The members that were not asked, because the cluster has no client address of theirs."""
+    def not_queried(self) -> list[str]:
+        """The members that were not queried, because they have published no client address."""
         if any(self.member_at(endpoint) is None for endpoint in self.silent):
             return []  # one of these addresses may be theirs
         return [
@@ -154,7 +154,7 @@ class _Case:
         return ", ".join(self.name(member_id) for member_id in ids)
 
     def progressing(self) -> bool:
-        """Return whether there is a leader that hears a quorum."""
+        """Return whether there is a leader in contact with a quorum."""
         leader = self.leader
         if leader is None:
             return False
@@ -166,19 +166,19 @@ class _Case:
         return all(2 * sum(voter in heard for voter in half) > len(half) for half in self.halves)
 
 
-# ── which members answer ─────────────────────────────────────────────────────────────────────────────────
+# ---- Reachability
 
 
-def _unreachable(case: _Case) -> Iterator[Finding]:
-    for endpoint, problem in case.silent.items():
-        member = case.member_at(endpoint)
-        who = f"member {case.name(member.id)} at {endpoint}" if member is not None else endpoint
+def _unreachable(view: _ClusterView) -> Iterator[Finding]:
+    for endpoint, problem in view.silent.items():
+        member = view.member_at(endpoint)
+        who = f"member {view.name(member.id)} at {endpoint}" if member is not None else endpoint
         yield warning(
             f"{who} does not answer: {problem}",
-            "check that its process runs, what its log says, and that this machine can connect to it",
+            "check that it is running, read its log output, and check that this machine can connect to it",
             "" if member is None else member.id,
         )
-    clusters = sorted({status.cluster_id for status in case.by_id.values() if status.cluster_id})
+    clusters = sorted({status.cluster_id for status in view.by_id.values() if status.cluster_id})
     if len(clusters) > 1:
         yield critical(
             f"the endpoints belong to {len(clusters)} clusters: {', '.join(clusters)}",
@@ -187,20 +187,20 @@ def _unreachable(case: _Case) -> Iterator[Finding]:
         )
 
 
-def _unasked(case: _Case) -> Iterator[Finding]:
-    if case.unasked:
+def _not_queried(view: _ClusterView) -> Iterator[Finding]:
+    if view.not_queried:
         yield info(
-            f"not asked, because the cluster has no client address of theirs: {case.names(case.unasked)}",
+            f"not queried, because they have published no client address: {view.names(view.not_queried)}",
             "add their addresses to --endpoints. A member in your own program needs the argument `monitor`",
         )
 
 
-def _stopped(case: _Case) -> Iterator[Finding]:
-    for status in case.by_id.values():
+def _stopped(view: _ClusterView) -> Iterator[Finding]:
+    for status in view.by_id.values():
         if status.failed:
             yield warning(
-                f"{case.name(status.id)} has stopped: {status.failed}",
-                "end its process, and start it again when the cause is removed",
+                f"{view.name(status.id)} has stopped: {status.failed}",
+                "stop its process, fix the cause, and restart it",
                 status.id,
             )
 
@@ -214,31 +214,31 @@ _WAITING = {
 """State → the advice for a member that waits in it."""
 
 
-def _waiting(case: _Case) -> Iterator[Finding]:
-    for status in case.by_id.values():
+def _waiting(view: _ClusterView) -> Iterator[Finding]:
+    for status in view.by_id.values():
         if status.waiting and not status.failed:
             state = "" if status.state == "serving" else f" ({status.state})"
             yield Finding(
-                Severity.WARNING if case.progressing() else Severity.CRITICAL,
+                Severity.WARNING if view.progressing() else Severity.CRITICAL,
                 f"{status.name or status.id} does not participate{state}: {status.waiting}",
                 _WAITING.get(status.state, "wait, and check that the other members run"),
                 status.id,
             )
 
 
-def _conflicts(case: _Case) -> Iterator[Finding]:
-    for status in case.by_id.values():
+def _conflicts(view: _ClusterView) -> Iterator[Finding]:
+    for status in view.by_id.values():
         for conflict in status.conflicts:
             yield critical(
-                f"{case.name(status.id)} reports that {conflict.text}", CHOOSE_A_HISTORY, status.id
+                f"{view.name(status.id)} reports that {conflict.text}", CHOOSE_A_HISTORY, status.id
             )
 
 
-def _quarantines(case: _Case) -> Iterator[Finding]:
-    for status in case.by_id.values():
+def _quarantines(view: _ClusterView) -> Iterator[Finding]:
+    for status in view.by_id.values():
         for data in status.quarantined:
             yield info(
-                f"{case.name(status.id)} keeps {data.bytes >> 20} MiB in quarantine since "
+                f"{view.name(status.id)} keeps {data.bytes >> 20} MiB in quarantine since "
                 f"{moment(data.since)}, in {data.path}: {data.reason}",
                 "the member deletes it if it can prove that the cluster has everything in it. Otherwise, "
                 "look at it with `oarlock inspect`, and delete that directory when you no longer need it",
@@ -246,58 +246,58 @@ def _quarantines(case: _Case) -> Iterator[Finding]:
             )
 
 
-def _quorum_lost(case: _Case) -> Iterator[Finding]:
-    if case.progressing():
+def _quorum_lost(view: _ClusterView) -> Iterator[Finding]:
+    if view.progressing():
         return
-    working = {status.id for status in case.taking_part}
-    for half in case.halves:
-        absent = [voter for voter in half if voter not in working and voter not in case.unasked]
+    working = {status.id for status in view.participating}
+    for half in view.halves:
+        absent = [voter for voter in half if voter not in working and voter not in view.not_queried]
         here, needed = sum(voter in working for voter in half), len(half) // 2 + 1
         if len(half) - len(absent) < needed:
-            which = "" if len(case.halves) == 1 else " (of one half of a membership change)"
+            which = "" if len(view.halves) == 1 else " (of one half of a membership change)"
             yield critical(
                 f"quorum lost: {here} of {len(half)} voters{which} answer, and {needed} are needed; "
-                f"missing: {case.names(absent)}",
+                f"missing: {view.names(absent)}",
                 "start the missing members with their data directories. If these are lost for good, continue "
                 "with a member that is left: see `oarlock member recover --help`",
             )
 
 
-# ── the leader ─────────────────────────────────────────────────────────────────────────────────────────
+# ---- The leader
 
 
-def _no_leader(case: _Case) -> Iterator[Finding]:
+def _no_leader(view: _ClusterView) -> Iterator[Finding]:
     of_term: dict[int, set[str]] = {}
-    for status in case.taking_part:
+    for status in view.participating:
         if status.leader:
             of_term.setdefault(status.term, set()).add(status.leader)
     for term, leaders in sorted(of_term.items()):
         if len(leaders) > 1:
             yield critical(
-                f"two leaders in term {term}: {case.names(sorted(leaders))}",
+                f"two leaders in term {term}: {view.names(sorted(leaders))}",
                 "this is a bug in Oarlock: stop all writes, keep the data directories, and report it",
             )
-    if case.leader is not None or not case.taking_part:
+    if view.leader is not None or not view.participating:
         return
-    known = sorted({status.leader for status in case.taking_part if status.leader})
-    if known and all(status.leader for status in case.taking_part):
+    known = sorted({status.leader for status in view.participating if status.leader})
+    if known and all(status.leader for status in view.participating):
         return  # the leader was not asked
     yield critical(
         "there is no leader: "
-        + (f"only some members follow {case.names(known)}" if known else "no member that answers knows one"),
+        + (f"only some members follow {view.names(known)}" if known else "no responding member knows one"),
         "see the findings below. If there are none, try again in a second: an election may be in progress",
     )
-    for status in case.taking_part:
-        yield from _refusals(case, status)
+    for status in view.participating:
+        yield from _vote_rejections(view, status)
 
 
-def _refusals(case: _Case, status: Status) -> Iterator[Finding]:
+def _vote_rejections(view: _ClusterView, status: Status) -> Iterator[Finding]:
     for vote in status.votes:
         if vote.granted or vote.age > _RECENT_TIMEOUTS * status.election_timeout:
             continue
         asked = "would not vote" if vote.pre else "did not vote"
         yield warning(
-            f"{case.name(vote.member)} {asked} for {case.name(status.id)} in term {vote.term}: "
+            f"{view.name(vote.member)} {asked} for {view.name(status.id)} in term {vote.term}: "
             f"{vote.reason or 'no reason given'}",
             _advice_about_vote(Reason.of_rejection(vote.reason)),
             status.id,
@@ -308,11 +308,11 @@ def _advice_about_vote(reason: Reason | None) -> str:
     if reason is Reason.LOG_BEHIND:
         return "only a member with a more recent log can win: make sure that these members run"
     if reason in (Reason.LEADER_ALIVE, Reason.LEASE_HELD):
-        return "the member that refused still hears a leader: check the network between the two"
+        return "the voter is still in contact with a leader: check the network between the two"
     return "the next election will settle this"
 
 
-# ── alarms ─────────────────────────────────────────────────────────────────────────────────────────────
+# ---- Alarms
 
 _ALARMS = {
     "NOSPACE": (
@@ -330,8 +330,8 @@ _ALARMS = {
 _DISPUTED = AlarmStatus("CORRUPT", "0")
 
 
-def _alarms(case: _Case) -> Iterator[Finding]:
-    for alarm in sorted({alarm for status in case.taking_part for alarm in status.alarms}, key=str):
+def _alarms(view: _ClusterView) -> Iterator[Finding]:
+    for alarm in sorted({alarm for status in view.participating for alarm in status.alarms}, key=str):
         text, advice = _ALARMS.get(alarm.name, ("has an alarm", "see `oarlock alarm list`"))
         if alarm == _DISPUTED:
             yield critical(
@@ -340,11 +340,11 @@ def _alarms(case: _Case) -> Iterator[Finding]:
                 "directories. Then run `oarlock alarm disarm`",
             )
             continue
-        yield critical(f"{alarm.name}: {case.name(alarm.member)} {text}", advice, alarm.member)
+        yield critical(f"{alarm.name}: {view.name(alarm.member)} {text}", advice, alarm.member)
 
 
-def _differences(case: _Case) -> Iterator[Finding]:
-    found = [status.difference for status in case.taking_part if status.difference is not None]
+def _differences(view: _ClusterView) -> Iterator[Finding]:
+    found = [status.difference for status in view.participating if status.difference is not None]
     advice = "a command must do the same on every member: correct it, and change its code only with a version"
     for text in sorted({each.text for each in found}):
         if all(each.settled for each in found if each.text == text):
@@ -353,9 +353,9 @@ def _differences(case: _Case) -> Iterator[Finding]:
             yield warning(f"the replicas of the state machine differ: {text}", advice)
 
 
-def _machines(case: _Case) -> Iterator[Finding]:
-    for status in case.taking_part:
-        name, machine = case.name(status.id), status.machine
+def _machines(view: _ClusterView) -> Iterator[Finding]:
+    for status in view.participating:
+        name, machine = view.name(status.id), status.machine
         if machine is None:
             continue
         if machine.halted:
@@ -364,18 +364,18 @@ def _machines(case: _Case) -> Iterator[Finding]:
             )
         elif machine.snapshot_problem:
             text = f"{name} cannot write a snapshot: {machine.snapshot_problem}"
-            yield warning(text, "correct that, because the log grows until then", status.id)
+            yield warning(text, "fix the cause: the log grows until a snapshot succeeds", status.id)
         if machine.quarantined:
-            text = f"{name} keeps states that the majority has contradicted: {', '.join(machine.quarantined)}"
+            text = f"{name} keeps diverged states in quarantine: {', '.join(machine.quarantined)}"
             yield info(text, "they are backups: remove them if you do not need them", status.id)
 
 
-def _versions(case: _Case) -> Iterator[Finding]:
-    machine = None if case.leader is None else case.leader.machine
+def _versions(view: _ClusterView) -> Iterator[Finding]:
+    machine = None if view.leader is None else view.leader.machine
     if machine is None or max(machine.members.values(), default=0) <= machine.version:
         return
     members = ", ".join(
-        f"{name} has {version or 'not said'}" for name, version in sorted(machine.members.items())
+        f"{name} has {version or 'not announced one'}" for name, version in sorted(machine.members.items())
     )
     text = f"the state machine is at version {machine.version}: {members}"
     if machine.held_back_by:
@@ -384,28 +384,28 @@ def _versions(case: _Case) -> Iterator[Finding]:
         yield info(text, "switch with `upgrade`, after which there is no rollback")
 
 
-# ── commits and disks ──────────────────────────────────────────────────────────────────────────────────
+# ---- Commits and disks
 
 
-def _held_back(case: _Case) -> Iterator[Finding]:
+def _blocked_commits(view: _ClusterView) -> Iterator[Finding]:
     """Find followers that do not acknowledge entries, so that the leader cannot commit them."""
-    leader = case.leader
+    leader = view.leader
     if leader is None:
         return
     behind = []
     for peer in leader.peers:
         progress = peer.progress
-        if progress is None or peer.id not in {*case.voters, *leader.configuration.outgoing}:
+        if progress is None or peer.id not in {*view.voters, *leader.configuration.outgoing}:
             continue
         silent = progress.heard_age >= leader.election_timeout
         if silent:
-            behind.append(f"{case.name(peer.id)} (silent for {progress.heard_age:.1f} s)")
+            behind.append(f"{view.name(peer.id)} (silent for {progress.heard_age:.1f} s)")
         elif progress.match_index < leader.last_index and leader.commit_index < leader.last_index:
             missing = leader.last_index - progress.match_index
-            behind.append(f"{case.name(peer.id)} ({missing} entries behind)")
-    if not case.progressing():
+            behind.append(f"{view.name(peer.id)} ({missing} entries behind)")
+    if not view.progressing():
         yield critical(
-            f"the leader {case.name(leader.id)} is not in touch with a quorum, so nothing is committed: "
+            f"the leader {view.name(leader.id)} has no contact with a quorum, so nothing is committed: "
             + (", ".join(behind) or "no follower answers"),
             "check these members, and the network between them and the leader",
             leader.id,
@@ -419,39 +419,41 @@ def _held_back(case: _Case) -> Iterator[Finding]:
         )
     elif behind:
         yield warning(
-            f"followers that do not keep up: {', '.join(behind)}",
+            f"lagging followers: {', '.join(behind)}",
             "check these members: if another one fails, the cluster may stop",
             leader.id,
         )
     if leader.transferring_to:
         yield info(
-            f"{case.name(leader.id)} is handing leadership over to {case.name(leader.transferring_to)}",
+            f"{view.name(leader.id)} is transferring leadership to {view.name(leader.transferring_to)}",
             "wait a moment",
             leader.id,
         )
 
 
-def _disks(case: _Case) -> Iterator[Finding]:
-    for status in case.taking_part:
+def _disks(view: _ClusterView) -> Iterator[Finding]:
+    for status in view.participating:
         disk = status.disk
         if disk.blocked or disk.full:
-            state = "out of space: it takes no part until there is some" if disk.blocked else "nearly full"
+            state = (
+                "out of space: the member is paused until space is freed" if disk.blocked else "nearly full"
+            )
             yield Finding(
                 Severity.CRITICAL if disk.blocked else Severity.WARNING,
-                f"the disk of {case.name(status.id)} is {state}",
+                f"the disk of {view.name(status.id)} is {state}",
                 "free some space, or use a larger disk. The member then continues automatically",
                 status.id,
             )
         elif disk.stalled:
             yield critical(
-                f"the disk of {case.name(status.id)} hangs: a write has not finished for "
+                f"the disk of {view.name(status.id)} hangs: a write has not finished for "
                 f"{disk.oldest_write_age or 0.0:.1f} s",
                 "check the disk and its controller. The member cannot lead until its disk responds",
                 status.id,
             )
         elif disk.p99 is not None and disk.p99 > _SLOW_WRITE_SHARE * status.election_timeout:
             yield warning(
-                f"the disk of {case.name(status.id)} is slow: one write in a hundred takes "
+                f"the disk of {view.name(status.id)} is slow: one write in a hundred takes "
                 f"{disk.p99 * 1000:.0f} ms or more (median {(disk.median or 0.0) * 1000:.0f} ms)",
                 "use a faster disk, or one only for the log, or raise the election timeout on all members",
                 status.id,
@@ -459,45 +461,45 @@ def _disks(case: _Case) -> Iterator[Finding]:
         lag = status.commit_index - status.applied_index
         if lag > _APPLY_LAG:
             yield warning(
-                f"{case.name(status.id)} has yet to apply {lag} committed entries",
+                f"{view.name(status.id)} has yet to apply {lag} committed entries",
                 "this is normal after a start. Otherwise, its disk or processor is too slow",
                 status.id,
             )
 
 
-# ── membership and connections ─────────────────────────────────────────────────────────────────────────
+# ---- Membership and connections
 
 
-def _membership(case: _Case) -> Iterator[Finding]:
-    for status in case.by_id.values():
+def _membership(view: _ClusterView) -> Iterator[Finding]:
+    for status in view.by_id.values():
         if status.removed:
             yield warning(
-                f"{case.name(status.id)} was removed from the cluster and still runs",
+                f"{view.name(status.id)} was removed from the cluster and still runs",
                 "stop it. To use it again, add it as a new member with an empty data directory",
                 status.id,
             )
-        elif case.members and status.id not in case.members and not status.waiting:
+        elif view.members and status.id not in view.members and not status.waiting:
             yield warning(
                 f"{status.name or status.id} ({status.id}) is not a member of this cluster's configuration",
                 "add it with `oarlock member add`, or stop it",
                 status.id,
             )
-    configuration = case.configuration
+    configuration = view.configuration
     if configuration is None:
         return
     if configuration.joint:
         yield Finding(
-            Severity.INFO if case.progressing() else Severity.CRITICAL,
+            Severity.INFO if view.progressing() else Severity.CRITICAL,
             "a membership change is in progress: it needs a majority of the old voters, "
-            f"{case.names(configuration.outgoing)}, and of the new ones, {case.names(configuration.voters)}",
+            f"{view.names(configuration.outgoing)}, and of the new ones, {view.names(configuration.voters)}",
             "it completes automatically when the leader reaches both: start the members that are missing",
         )
-    elif not configuration.committed and case.leader is not None:
+    elif not configuration.committed and view.leader is not None:
         yield info(
             f"the membership change at index {configuration.index} is not committed yet: no other can begin",
             "wait. If this does not change, the leader does not reach a quorum of the new voters",
         )
-    if not case.silent and case.progressing():
+    if not view.silent and view.progressing():
         voters = len(configuration.voters)
         if voters % 2 == 0:
             yield info(
@@ -506,31 +508,31 @@ def _membership(case: _Case) -> Iterator[Finding]:
             )
 
 
-def _lagging(case: _Case) -> Iterator[Finding]:
-    leader = case.leader
-    if leader is None or case.configuration is None:
+def _lagging(view: _ClusterView) -> Iterator[Finding]:
+    leader = view.leader
+    if leader is None or view.configuration is None:
         return
     for peer in leader.peers:
         progress = peer.progress
         if progress is None or progress.heard_age >= leader.election_timeout:
-            if peer.id in case.configuration.learners:
+            if peer.id in view.configuration.learners:
                 yield warning(
-                    f"the leader does not hear the learner {case.name(peer.id)}",
+                    f"the leader has no contact with the learner {view.name(peer.id)}",
                     "start it, and check that the leader can reach its peer URL",
                     peer.id,
                 )
             continue
-        kind = "learner" if peer.id in case.configuration.learners else "follower"
+        kind = "learner" if peer.id in view.configuration.learners else "follower"
         missing = leader.commit_index - progress.match_index
         if progress.state == "snapshot":
             yield info(
-                f"the {kind} {case.name(peer.id)} receives a snapshot: {_share(peer)}",
+                f"the {kind} {view.name(peer.id)} receives a snapshot: {_share(peer)}",
                 "wait. If there is no progress, read that member's log messages",
                 peer.id,
             )
         elif missing > _LAG:
             yield info(
-                f"the {kind} {case.name(peer.id)} is {missing} entries behind",
+                f"the {kind} {view.name(peer.id)} is {missing} entries behind",
                 "wait. If the number grows, that member or its disk is too slow for the load",
                 peer.id,
             )
@@ -545,15 +547,15 @@ def _share(peer: PeerReport) -> str:
     return f"{progress.snapshot_received} of {progress.snapshot_size} bytes"
 
 
-def _connections(case: _Case) -> Iterator[Finding]:
-    """Find missing connections between members that answer. The silent ones were reported already."""
-    dead = {finding.member for finding in _unreachable(case)}
-    for status in case.taking_part:
+def _connections(view: _ClusterView) -> Iterator[Finding]:
+    """Find missing connections between responding members. The others were already reported."""
+    dead = {finding.member for finding in _unreachable(view)}
+    for status in view.participating:
         for peer in status.peers:
             link = peer.connection
-            if link is not None and not link.connected and peer.id in case.members and peer.id not in dead:
+            if link is not None and not link.connected and peer.id in view.members and peer.id not in dead:
                 yield warning(
-                    f"{case.name(status.id)} has no connection to {case.name(peer.id)} at "
+                    f"{view.name(status.id)} has no connection to {view.name(peer.id)} at "
                     f"{link.address or 'no address'}: {link.last_error or 'not tried yet'}",
                     "check that the member runs, that its peer URL is right, and that no firewall blocks it",
                     peer.id,
@@ -561,6 +563,6 @@ def _connections(case: _Case) -> Iterator[Finding]:
 
 
 def leader_among(statuses: Mapping[str, Status | str]) -> tuple[Status | None, bool]:
-    """Return the status of the member that leads, if any, and whether it is in touch with a majority."""
-    case = _Case(statuses)
-    return case.leader, case.progressing()
+    """Return the status of the member that leads, if any, and whether it is in contact with a quorum."""
+    view = _ClusterView(statuses)
+    return view.leader, view.progressing()

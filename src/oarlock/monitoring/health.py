@@ -1,4 +1,4 @@
-"""Decides whether a member can serve requests, in a form that a web framework can send as an answer."""
+"""Decides whether a member can serve requests, in a form that a web framework can send as a response."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from oarlock.runtime.status import Status
 class Health(NamedTuple):
     """Whether a member can serve requests, and why not: the body of a web page, and its HTTP status.
 
-    It counts as true if the member can serve requests.
+    The object is truthy if the member can serve requests.
     """
 
     page: dict[str, str]

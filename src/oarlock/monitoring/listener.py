@@ -1,6 +1,6 @@
 """A small HTTP listener for a program that embeds a member, with the pages that a server has.
 
-The pages change nothing, and show neither commands nor data of the state machine.
+The pages are read-only, and expose neither commands nor state machine data.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from oarlock.rpc.grpc import Limits, Server
 from oarlock.rpc.http2.exchange import Exchange, Handler
 
 _CONNECTIONS_MAX: Final = 256
-"""A few programs watch a member, each over a connection or two."""
+"""Only a few scrapers and probes are expected, each with a connection or two."""
 _BODY_BYTES_MAX: Final = 4096
 """No page needs a body."""
 
@@ -32,7 +32,7 @@ def _answer(pages: Handler, metrics: Handler, exchange: Exchange) -> None:
 
 
 def _metrics_page(replica: Member) -> Handler:
-    """Return the page `/metrics`, or one that says what it needs."""
+    """Return the page `/metrics`, or one that names the missing dependency."""
     try:
         from oarlock.monitoring.metrics import MetricsPage, member_metrics
     except ModuleNotFoundError as error:

@@ -1,9 +1,8 @@
 """Metrics about a member of a cluster for Prometheus, with etcd's names, so that its dashboards work.
 
-The server and a program that embeds a member have the same metrics for the same facts; the server adds those
-about its store and its clients. All are collected only when they are requested, from state that the member
-has anyway. Metrics that etcd does not have begin with ``oarlock_``. Labels have member IDs in hexadecimal, as
-in etcd.
+Servers and embedded members export the same metrics, and a server adds those about its store and clients. All
+are computed at scrape time from existing state. Metrics that etcd does not have begin with ``oarlock_``.
+Labels have member IDs in hexadecimal, as in etcd.
 """
 
 from __future__ import annotations
@@ -80,7 +79,7 @@ def member_metrics(status: Status) -> Iterator[Metric]:
         ),
         (
             "etcd_disk_wal_write_duration_seconds",
-            "The same: one system call writes and syncs.",
+            "Equals the fsync duration: one system call writes and syncs.",
             measured.writes,
         ),
         (
@@ -104,8 +103,10 @@ def _machine(status: Status) -> Iterator[Metric]:
         "Whether this member lacks a version to which others could switch.",
         status.name in machine.held_back_by,
     )
-    yield gauge("oarlock_machine_halted", "Whether this member applies nothing.", bool(machine.halted))
-    yield gauge("oarlock_machine_quarantined_states", "Contradicted states kept.", len(machine.quarantined))
+    yield gauge("oarlock_machine_halted", "Whether this member is halted.", bool(machine.halted))
+    yield gauge(
+        "oarlock_machine_quarantined_states", "Diverged states in quarantine.", len(machine.quarantined)
+    )
     yield gauge(
         "oarlock_snapshot_failing", "Whether the last snapshot failed.", bool(machine.snapshot_problem)
     )
@@ -121,9 +122,7 @@ def _consensus(status: Status) -> Iterator[Metric]:
     yield counter("etcd_server_leader_changes_seen_total", "Leader changes.", status.measured.leader_changes)
     yield gauge("etcd_server_proposals_committed_total", "Entries committed.", status.commit_index)
     yield gauge("etcd_server_proposals_applied_total", "Entries applied.", status.applied_index)
-    yield gauge(
-        "etcd_server_proposals_pending", "Proposals that wait for a result on this member.", status.proposals
-    )
+    yield gauge("etcd_server_proposals_pending", "Pending proposals on this member.", status.proposals)
     yield counter(
         "etcd_server_proposals_failed_total", "Proposals that failed on this member.", status.proposals_failed
     )
@@ -132,7 +131,7 @@ def _consensus(status: Status) -> Iterator[Metric]:
     )
     yield counter(
         "etcd_server_slow_read_indexes_total",
-        "Read index requests that had to be repeated.",
+        "Read index requests that were retried.",
         status.reads_late,
     )
     yield counter(

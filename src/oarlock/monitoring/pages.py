@@ -3,7 +3,7 @@
 =========================  ===================================================================================
 page                       200 means
 =========================  ===================================================================================
-/livez                     the process answers requests, and the member in it has not failed. A member that
+/livez                     the process serves requests, and the member in it has not failed. A member that
                            waits for its peers, its data or an operator is live
 /health                    the member knows a leader, and no alarm is active. ``exclude=NOSPACE`` ignores the
                            alarm NOSPACE. If a member is cut off from the majority, this page fails within
@@ -15,11 +15,11 @@ page                       200 means
                            ``exclude=non_learner``
 =========================  ===================================================================================
 
-The other pages always answer 200, with JSON:
+The other pages always return 200, with JSON:
 
 - /status: what this member knows about itself and the others, for `oarlock doctor`
-- /events: what happened on this member lately, such as elections, votes and lost peers, for `oarlock lab`.
-  ``?since=MARK`` returns only what is new since the answer with this mark
+- /events: this member's recent cluster events, such as elections, votes and lost peers, for
+  `oarlock lab`. ``?since=MARK`` returns only the events after the response that had this mark
 - /version: the version
 
 /livez and /readyz consist of checks, as in later releases of etcd 3.5: ``?verbose`` lists them,
@@ -105,7 +105,7 @@ class StatusPages:
         return 404, _TEXT, b"404 page not found\n"
 
     def _health(self, query: dict[str, list[str]]) -> Response:
-        """The answer of `/health`: JSON, but labelled as text, as in etcd."""
+        """The response for `/health`: JSON, but labelled as text, as in etcd."""
         excluded = query.get("exclude", ())
         status = self._replica.status()
         serializable = query.get("serializable", [""])[-1] == "true"

@@ -96,7 +96,7 @@ def drain(raft: Raft) -> Iterator[AppendEntries]:
     """
     buffer, log = raft.snapshots.buffer, raft.log
     buffer.forget_before(raft.term)
-    if raft.leader_id == NOBODY or raft.durable.out_of_space or raft.durable.restarting:
+    if raft.leader_id == NOBODY or raft.durable.disk_full or raft.durable.restarting:
         return
     while (
         log.last_index - log.stored_index < BATCH_ENTRIES_MAX

@@ -17,58 +17,56 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     id: int
     """This member's ID: between 1 and 2^64 - 1."""
     election_timeout: float = 0.5
-    """Seconds without a leader after which a member may stand for election. Each wait is drawn at random from
-    [election_timeout, 2 × election_timeout) (dissertation 3.4). Voters that heard a leader within this time
-    refuse other candidates (4.2.3), and a leader that has not heard from a quorum for this time steps down
-    (6.2)."""
+    """Seconds without a leader before a member may campaign. Each timeout is drawn at random from
+    [election_timeout, 2 × election_timeout) (dissertation 3.4). Voters that had contact with a leader within
+    this time reject other candidates (4.2.3), and a leader that had none with a quorum steps down (6.2)."""
     heartbeat_interval: float = 0.05
     """Seconds between a leader's heartbeats. Should be at most a fifth of the election timeout."""
     commit_delay: float = 0.0
-    """Seconds that a new commit index may wait for the next entries, which take it along to the followers.
-    It is sent at once to a follower whose own clients wait for it."""
+    """Seconds that a new commit index may wait to be piggybacked on the next entries. A follower whose
+    own clients are waiting for the commit gets it immediately."""
     spare_interval: float = 0.0
-    """Least number of seconds between two messages with entries for a *spare* follower: one that the latest
-    commit did not need. It then stores several batches with one write. It gets entries at once if its own
-    clients wait for them."""
+    """Minimum seconds between two messages with entries for an *off-quorum* follower, which the latest commit
+    did not need. Such a follower stores several batches with one write, unless its own clients are
+    waiting."""
     append_bytes_max: int = 1024 * 1024
-    """Largest size of the entries in one AppendEntries (10.2.2). A single larger entry is sent alone."""
+    """Maximum size of the entries in one AppendEntries (10.2.2). A single larger entry is sent alone."""
     inflight_messages_max: int = 256
-    """Number of AppendEntries with entries that one follower may not have acknowledged yet."""
+    """Maximum number of unacknowledged AppendEntries with entries, per follower."""
     inflight_bytes_max: int = 64 * 1024 * 1024
-    """Size of the entries that one follower may not have acknowledged yet."""
+    """Maximum size of unacknowledged entries, per follower."""
     uncommitted_bytes_max: int = 64 * 1024 * 1024
-    """Size of the proposed entries that are not committed yet. Beyond it, `Raft.propose` raises `Busy`."""
+    """Maximum size of uncommitted entries. Above this limit, `Raft.propose` raises `Busy`."""
     committed_bytes_max: int = 4 * 1024 * 1024
-    """Size of the committed entries in one `Ready`, so that applying them does not block the event loop for
-    long."""
+    """Maximum size of the committed entries in one `Ready`, so that they do not block the event loop."""
     pending_reads_max: int = 4096
-    """Number of reads that wait for confirmation. Beyond it, `Raft.read` raises `Busy`."""
+    """Maximum number of reads awaiting confirmation, above which `Raft.read` raises `Busy`."""
     log_entries_kept: int | None = None
     """Number of applied entries kept in memory for followers that lag slightly; others get a snapshot (5.1).
     None keeps all entries, for state machines without snapshots."""
     log_bytes_kept: int = 8 * 1024 * 1024
     """Size of the applied entries kept in memory. The log is trimmed when it exceeds a limit by a quarter."""
     log_bytes_max: int = 128 * 1024 * 1024
-    """Size up to which a leader keeps more entries than that, for responsive followers that still need
-    them. After a larger snapshot was offered, its size is the limit, up to four times this one."""
+    """Size up to which a leader retains further entries for responsive followers that still need them.
+    Offering a larger snapshot raises the limit to that snapshot's size, by a factor of four at most."""
     early_bytes_max: int = 0
-    """Memory in which a follower keeps the entries that arrive before the snapshot that it needs, so that the
-    leader need not keep them. With 0, this member neither keeps nor sends such early entries."""
+    """Size of a follower's buffer for the entries after a snapshot that it is still waiting for, so that the
+    leader need not retain them. With 0, this member neither buffers entries nor sends any for buffering."""
     lease_reads: bool = False
-    """Whether a leader answers reads without a confirmation round while it holds a lease (6.4.1): a quorum
-    that heard from it recently refuses other candidates. This relies on the members' clocks, see
-    `clock_drift_bound`. All members must have the same setting and the same `election_timeout`."""
+    """Whether a leader serves reads without a confirmation round while it holds a lease (6.4.1), during which
+    a quorum rejects other candidates. This relies on the members' clocks, see `clock_drift_bound`. All
+    members must have the same setting and the same `election_timeout`."""
     clock_drift_bound: float = 0.1
-    """Largest relative difference in speed between the clocks of two members, for `lease_reads`."""
+    """Maximum relative drift between the clocks of two members, for `lease_reads`."""
     disk_stall_timeout: float | None = None
-    """Seconds that a write may take before the disk counts as hanging: then a leader hands over, and the
-    member does not stand for election. None: the election timeout."""
+    """Seconds after which a pending write marks the disk as stalled. The member then transfers leadership and
+    does not campaign. None means the election timeout."""
     strict_reconfiguration: bool = True
-    """Whether to refuse a membership change if the leader is not in touch with a quorum of the new voters."""
+    """Whether to reject a membership change unless a quorum of the new voters is responding to the leader."""
 
     @property
     def stall_timeout(self) -> float:
-        """Seconds that a write may take before the disk counts as hanging."""
+        """The effective `disk_stall_timeout`, in seconds."""
         return self.election_timeout if self.disk_stall_timeout is None else self.disk_stall_timeout
 
     def __post_init__(self) -> None:

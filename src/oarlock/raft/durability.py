@@ -1,9 +1,8 @@
 """Tracks what a member has on disk, and what is being written.
 
-The core never waits for the disk. Several writes may be in progress, one for each `Ready`, and a crash may
-lose them. So what a member has decided (`Raft.term`, `Raft.voted_for` and the log) may differ from what it
-would find after a restart. This module tracks what it would find. Other members are only told what would
-survive a restart: see `Raft.send` and `Raft.send_after_stored`.
+The core never waits for the disk. Several writes may be in flight, one per `Ready`, and a crash may lose
+them. So the in-memory state (`Raft.term`, `Raft.voted_for` and the log) may be ahead of the durable state,
+which this module tracks. Peers only learn of durable state: see `Raft.send` and `Raft.send_after_stored`.
 
 ::
 
@@ -25,7 +24,7 @@ class _Write(msgspec.Struct, gc=False):
     """A write in progress, and what will be durable when it completes."""
 
     number: int
-    """Number of the `Ready` that asked for it."""
+    """Number of the `Ready` that contains the write."""
     term: Term
     voted_for: NodeId
     last_index: Index
@@ -42,7 +41,7 @@ class Durability:
     Args:
         log: the log as recovered from disk.
         hard_state: the hard state as recovered from disk.
-        stall_timeout: seconds that a write may take before the disk counts as hanging.
+        stall_timeout: seconds after which a pending write marks the disk as stalled.
     """
 
     def __init__(self, log: RaftLog, hard_state: HardState, stall_timeout: float) -> None:
@@ -50,9 +49,8 @@ class Durability:
         self.voted_for: NodeId = hard_state.voted_for
         self._log = log
         self._stall_timeout = stall_timeout
-        self.out_of_space = False
-        """Whether the disk is full, so that no entries can be applied. The driver sets this. The member then
-        accepts no more entries, because they would stay in memory indefinitely."""
+        self.disk_full = False
+        """Set by `Raft.set_disk_full`. New entries could not be applied, and would pile up in memory."""
         self._handed_out = (self.term, self.voted_for)
         """Term and vote of the latest write."""
         self._next_index: Index = log.last_index + 1
@@ -63,7 +61,7 @@ class Durability:
 
     @property
     def restarting(self) -> bool:
-        """Whether a snapshot has replaced the log, but that is not durable yet."""
+        """Whether a snapshot has replaced the log, and the replacement is not durable yet."""
         return self._restart_due or any(write.restarts_log for write in self._writes)
 
     @property
@@ -99,23 +97,21 @@ class Durability:
             self._log.stored_index = max(self._log.stored_index, done.last_index)
 
     def stalled(self, now: float) -> bool:
-        """Whether the disk hangs or is full: a write has been in progress for too long, or cannot succeed."""
-        return self.out_of_space or (
-            bool(self._writes) and now - self._writes[0].since >= self._stall_timeout
-        )
+        """Whether the disk is full, or the oldest write has exceeded the stall timeout."""
+        return self.disk_full or (bool(self._writes) and now - self._writes[0].since >= self._stall_timeout)
 
     def truncated(self, index: Index) -> None:
-        """Take note that the log was truncated from `index` on.
+        """Record that the log was truncated from `index` on.
 
-        Entries that are being written there do not count as stored when the write completes, because a later
-        write replaces them. That holds even if equal entries return in the meantime.
+        In-flight writes no longer count for these indexes, because a later write replaces them. This holds
+        even if identical entries are appended again in the meantime.
         """
         self._next_index = min(self._next_index, index)
         for write in self._writes:
             write.last_index = min(write.last_index, index - 1)
 
     def restarted(self) -> None:
-        """Take note that a snapshot replaced the log, including all entries that are being written."""
+        """Record that a snapshot replaced the log, including all entries that are being written."""
         self._next_index = self._log.first_index
         self._restart_due = True
         for write in self._writes:

@@ -1,14 +1,13 @@
-"""The election timer: how long a member trusts its leader (dissertation 3.4, 4.2.3).
+"""The election timer: when a member campaigns or sticks to its leader (dissertation 3.4, 4.2.3).
 
-Each message from the leader starts two time limits:
+Each message from the leader restarts two timeouts:
 
-- For one election timeout, the member refuses candidates, unless the leader hands over to them. This protects
-  the leader from candidates that do not hear it.
-- After a random time between one and two election timeouts, the member itself stands for election.
+- For one election timeout, the member rejects candidates, except in a leadership transfer. This protects the
+  leader from partitioned members.
+- After a random time between one and two election timeouts, the member itself campaigns.
 
-The random time is shorter if the leader's process is known to have ended. Without lease reads, it is also
-shorter after the member's own start. If there is a leader after all, the members that hear it refuse the
-PreVote.
+The randomized timeout is shorter if the leader is known to be down and, without lease reads, after startup.
+If there is a leader after all, its followers reject the PreVote.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ from oarlock.raft.reasons import Reason
 
 
 class ElectionTimer:
-    """The election timer of one member: when it stands for election, and how long it trusts its leader.
+    """The election deadline of one member, and its last contact with the leader.
 
-    The timer only keeps these times. `Raft` and the modules of the roles act on them.
+    The timer only stores these times. `Raft` and the roles act on them.
 
     Args:
-        random: determines the random part of each wait.
+        random: randomizes each timeout.
         now: when the member started, in seconds on the clock that all calls of `Raft` use.
     """
 
@@ -34,20 +33,20 @@ class ElectionTimer:
         self._config = config
         self._random = random
         self.deadline = math.inf
-        """When this member stands for election; infinity if it may not."""
+        """When this member campaigns, or infinity if it is not eligible."""
         self.heard_leader_at = -math.inf
         """When this member last heard from the current leader."""
         self._leader_lost_at = -math.inf
-        """When the driver reported that the leader's process had ended."""
+        """When the driver reported the leader as down."""
         self._retry_soon_until = -math.inf
-        """Until then, an unsuccessful candidate tries again soon, because there is probably no leader. This
-        lasts for one election timeout at most, in case there is one after all."""
+        """Until this time, a failed candidate retries quickly, because there is probably no leader. The
+        period is at most one election timeout, in case there is one."""
         self.lease_granted_until = now + config.election_timeout if config.lease_reads else -math.inf
-        """Until then, a leader may rely on this member to refuse other candidates (6.4.1). A member that has
-        just started does not know which leader it heard before."""
+        """Until this time, a leader may rely on this member to reject other candidates (6.4.1). After a
+        restart, the member must assume that it granted a lease just before."""
 
     def begin(self, now: float, may_stand: bool) -> None:
-        """Start the first wait. With lease reads it has full length, because a leader may rely on that."""
+        """Start the first timeout. It is not shortened with lease reads, as a leader may hold a lease."""
         shortest = self._config.election_timeout
         if not self._config.lease_reads:
             self._retry_soon_until = now + shortest
@@ -61,18 +60,17 @@ class ElectionTimer:
             self.lease_granted_until = now + self._config.election_timeout
 
     def lost_leader(self, now: float, may_stand: bool) -> None:
-        """Record that the leader's process has probably ended, and shorten the wait."""
+        """Record that the leader appears to be down, and shorten the timeout."""
         self.heard_leader_at = -math.inf
         self._leader_lost_at = now
         self._retry_soon_until = now + self._config.election_timeout
         if may_stand:
-            # A small random delay, so that the others also know about the leader when the first member asks
-            # them.
+            # Add jitter, so that the other members have noticed the failure when the first PreVote arrives.
             soon = now + self._config.heartbeat_interval * self._random.random()
             self.deadline = min(self.deadline, soon)
 
     def reason(self, now: float) -> Reason:
-        """Return the reason why this member stands for election."""
+        """Return why this member campaigns."""
         if now - self._leader_lost_at < self._config.election_timeout:
             return Reason.LEADER_DOWN
         if now < self._retry_soon_until:
@@ -80,12 +78,12 @@ class ElectionTimer:
         return Reason.ELECTION_TIMEOUT
 
     def rearm(self, now: float, *, may_stand: bool, stands: bool) -> None:
-        """Start a new wait of random length.
+        """Restart the timer with a randomized timeout.
 
         Args:
-            may_stand: whether this member may stand for election at the end of the wait.
-            stands: whether it already does. If there is probably no leader, it then asks again soon, because
-                the others may have started, or noticed the leader's end, only a moment ago.
+            may_stand: whether this member may campaign when the timer expires.
+            stands: whether it is already campaigning. If there is probably no leader, it then retries
+                quickly, because its peers may only just have started or noticed the failure.
         """
         shortest = self._config.election_timeout
         if stands and now < self._retry_soon_until:
@@ -93,6 +91,6 @@ class ElectionTimer:
         self._wait(now, shortest, may_stand)
 
     def _wait(self, now: float, shortest: float, may_stand: bool) -> None:
-        """Wait for up to twice the shortest time, so that members do not all stand for election at once."""
+        """Draw a timeout between `shortest` and twice that, to avoid split votes."""
         wait = shortest * (1 + self._random.random())
         self.deadline = now + wait if may_stand else math.inf

@@ -75,7 +75,7 @@ def step(raft: Raft, message: Message) -> None:
         case AppendEntries():
             _validate(raft, message)
             _on_leader_contact(raft, message.sender)
-            if message.previous_index < raft.log.base_index or raft.durable.out_of_space:
+            if message.previous_index < raft.log.base_index or raft.durable.disk_full:
                 # The entries were compacted, or the disk is full. Acknowledge the committed prefix, which
                 # always matches the leader's log: a rejection would make the leader resend everything.
                 _acknowledge(raft, message, raft.commit_index)

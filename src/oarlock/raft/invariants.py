@@ -1,6 +1,6 @@
-"""Properties that must always hold for one member, in each state and from one state to the next.
+"""Invariants of a single member: for each state, and for each transition between two states.
 
-Tests and the simulator check them after every step. That finds most bugs at the step that causes them, long
+Tests and the simulator check them after every step. This finds most bugs at the step that causes them, long
 before two members disagree. The checks are not part of the algorithm: `Raft` never calls them.
 
 ::
@@ -11,9 +11,9 @@ before two members disagree. The checks are not part of the algorithm: `Raft` ne
     after = View(raft)
     check_step(before, after)           # two states
 
-Both raise `InvariantViolated` with the member's ID, the violated property and the state. A check takes a few
-microseconds, however long the log is, because it only looks at the log's ends. Properties that concern
-several members (one leader per term, log matching, state machine safety) are checked by the simulator and
+Both raise `InvariantViolated` with the member's ID, the invariant and the state. A check takes a few
+microseconds, because it only inspects the ends of the log. Properties that concern several members (one
+leader per term, log matching, state machine safety) are checked by the simulator and
 `tests/raft/checkers.py`.
 """
 
@@ -92,7 +92,7 @@ def check(raft: Raft) -> None:
     if raft.role is Role.FOLLOWER:
         return
     if raft.role is not Role.LEADER and raft.leader_id != NOBODY:
-        _broken(raft, "a member that stands for election knows no leader")
+        _broken(raft, "a campaigning member knows no leader")
     if raft.role is not Role.PRE_CANDIDATE and raft.voted_for != raft.id:
         _broken(raft, "candidates and leaders have voted for themselves")
     if raft.role is Role.LEADER:
@@ -110,13 +110,13 @@ def _check_leader(raft: Raft) -> None:
         if (peer in progress) == (peer == raft.id):
             _broken(raft, "a leader tracks the progress of every other member")
     if raft.transferring == raft.id:
-        _broken(raft, "a leader hands over to another member")
+        _broken(raft, "a leader transfers leadership to another member")
     for peer, each in progress.items():
         if each.state is ProgressState.SNAPSHOT and (
             each.match_index >= raft.log.base_index
             or (each.inflight_messages and not each.snapshot_transfer.wants_entries)
         ):
-            _broken(raft, f"{peer:x} needs a snapshot: it lacks removed entries, and gets only early ones")
+            _broken(raft, f"{peer:x} needs a snapshot: it lacks compacted entries, and only buffers")
         if not 0 <= each.match_index < each.next_index <= last + 1:
             marks = f"match={each.match_index}, next={each.next_index}"
             _broken(raft, f"match < next <= last + 1 for {peer:x} ({marks})")
@@ -152,7 +152,7 @@ def check_step(before: View, after: View) -> None:
         _broken_step(before, after, "the commit index never decreases")
     if after.applied_index < before.applied_index:
         _broken_step(before, after, "the applied index never decreases")
-    # If the entry was removed in the meantime, it cannot be compared any more.
+    # An entry that was compacted in the meantime cannot be compared.
     if before.commit_index >= after.log.base_index and (
         after.log.term_at(before.commit_index) != before.commit_term
     ):
@@ -208,7 +208,7 @@ def _overlap(old: Configuration, new: Configuration) -> bool:
 
 
 def _reachable_within_a_term(start: Role) -> frozenset[Role]:
-    """Return the roles that a member can reach within a term. Becoming a candidate begins a new one."""
+    """Return the roles that a member can reach within a term. Becoming a candidate starts a new term."""
     reached: list[Role] = [start]
     for role in reached:
         reached += [to for to in TRANSITIONS[role] if to is not Role.CANDIDATE and to not in reached]

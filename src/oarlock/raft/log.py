@@ -1,4 +1,4 @@
-"""The entries that a member has in memory, and how far they are durable and committed.
+"""The in-memory log of a member, and how far they are durable and committed.
 
 ::
 
@@ -6,7 +6,7 @@
       removed    │  committed: never changes  │  durable on this member  │  being written │
 
 `stored_index` may also be lower than `commit_index`, if a quorum of other members stored an entry first.
-Removed entries were applied. A follower that still needs them gets a snapshot (dissertation 5.1).
+Compacted entries were applied. A follower that still needs them gets a snapshot (dissertation 5.1).
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from oarlock.errors import DataLost, LogForked, StorageError, invariant
 from oarlock.raft.types import CompactedPrefix, Entry, Index, Term
 
 BATCH_ENTRIES_MAX = 16384
-"""Largest number of entries in a batch. It limits the time to build and decode a batch of tiny entries."""
+"""Maximum number of entries in a batch, which bounds the time to build and decode a batch of tiny entries."""
 
 
 class RaftLog:
     """The log of one member: its entries in memory, and how far they are durable and committed.
 
-    The first entry in memory follows the *base*: the last entry that was removed from the log's beginning.
+    The first entry in memory follows the *base*: the last entry that was compacted.
 
     Invariants: indexes are consecutive; terms never decrease; `commit_index` and `stored_index` are at most
     `last_index`; committed entries are never truncated; only entries that are both committed and stored are
@@ -83,7 +83,7 @@ class RaftLog:
         return self._entries[-1].term if self._entries else self.base_term
 
     def term_at(self, index: Index) -> Term | None:
-        """Return the term of the entry at `index`, or None if the log does not have it (any more)."""
+        """Return the term of the entry at `index`, or None if it is beyond the log or was compacted."""
         position = index - self.base_index - 1
         if 0 <= position < len(self._entries):
             return self._entries[position].term
@@ -95,7 +95,7 @@ class RaftLog:
         return self._entries[index - self.base_index - 1]
 
     def slice(self, low: Index, high: Index) -> tuple[Entry, ...]:
-        """Return the entries from `low` to `high`, both included, or none if `high` is lower."""
+        """Return the entries from `low` to `high` inclusive, or none if `high` is lower."""
         if high < low:
             return ()
         invariant(low > self.base_index, "the entries are not in the log any more")
@@ -121,7 +121,7 @@ class RaftLog:
         return self.commit_index >= self.next_to_apply and self.stored_index >= self.next_to_apply
 
     def take_committed(self, bytes_max: int) -> tuple[tuple[Entry, ...], int]:
-        """Return the next entries for the state machine, each one once and in order, and their size.
+        """Return the next entries for the state machine, in order and exactly once, and their size.
 
         They are committed, and also durable on this member, so a state machine is never ahead of its own log.
         """
@@ -195,14 +195,14 @@ class RaftLog:
         return index
 
     def first_conflict(self, entries: Sequence[Entry]) -> tuple[int, bool]:
-        """Compare `entries` with this log, which agrees with them before the first one.
+        """Compare `entries` with this log, which is known to match up to the entry before them.
 
         Returns:
             The position in `entries` of the first one that this log does not have, or their number if it has
             all of them; and whether this log has a conflicting entry there.
 
         Raises:
-            LogForked: a term had two leaders, which takes voters with stale data.
+            LogForked: a term had two leaders, which is only possible if voters had stale data.
         """
         last = self.last_index
         if entries and entries[0].index == last + 1:
@@ -230,7 +230,7 @@ class RaftLog:
         return index, self.term_at(index) or 0
 
     def bytes_between(self, low: Index, high: Index) -> int:
-        """Return the size of the entries from `low` to `high`, both included, that are in memory."""
+        """Return the size of the entries from `low` to `high` inclusive that are in memory."""
         begin = max(low - self.base_index - 1, 0)
         end = min(high, self.last_index) - self.base_index
         return self._totals[end] - self._totals[begin] if begin < end else 0

@@ -1,7 +1,7 @@
-"""Changes a member's log, together with everything that depends on the log.
+"""Modifies a member's log, together with all state that is derived from it.
 
-The log determines the configuration in effect, the time on the cluster's clock and what has to be written to
-disk. No other module changes the log, so these always stay consistent with it.
+The log determines the current configuration, the cluster time and the pending writes. All modifications go
+through this module, which keeps them consistent.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def append(raft: Raft, entries: Sequence[Entry]) -> None:
-    """Append entries. A configuration among them is in effect from now on, committed or not (4.1)."""
+    """Append entries. A configuration among them takes effect immediately, committed or not (4.1)."""
     if not entries:
         return
     raft.log.append(entries)
@@ -34,14 +34,14 @@ def truncate(raft: Raft, index: Index) -> None:
     invariant(raft.leading is None, "a leader never overwrites its own log (3.5)")
     raft.log.truncate(index)
     raft.durable.truncated(index)
-    raft.clock.time = 0  # the last stamp was removed; the leader's next entries bring a new one
+    raft.clock.time = 0  # the last timestamp was removed; the leader's next entries bring a new one
     raft.tell(trace.LogTruncated(raft.id, index))
     if raft.configurations.truncated(index):
         raft.configuration_changed()
 
 
 def replace_by_snapshot(raft: Raft, snapshot: Snapshot) -> None:
-    """Replace the log by a durable snapshot: the next entry is the one after it (5.1)."""
+    """Discard the log, and restart it after a durable snapshot (5.1)."""
     raft.log.restart(CompactedPrefix(snapshot.index, snapshot.term))
     raft.durable.restarted()
     raft.configurations.restarted(snapshot)

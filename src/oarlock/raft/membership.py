@@ -1,4 +1,4 @@
-"""The configuration in effect, and the one that follows from a membership change (dissertation, chapter 4).
+"""Tracks the current configuration, and derives the next one from a change (dissertation, chapter 4).
 
 The last configuration in the log is in effect, committed or not (4.1). A change consists of one or more
 steps. Each step is a configuration entry, which is appended once the previous one is committed::
@@ -40,9 +40,9 @@ from oarlock.raft.types import (
 )
 
 MEMBERS_MAX = 64
-"""Largest number of members. Each one makes the leader slower, and more than a few voters have no use."""
+"""Maximum number of members. Each one slows the leader down, and more than a few voters bring no benefit."""
 PRIORITY_MAX = 1_000_000
-"""Highest priority of a member as leader."""
+"""Maximum leader priority of a member."""
 REMOVED_MAX = 64
 """Number of removed members whose IDs are remembered."""
 
@@ -71,8 +71,8 @@ def decode_configuration(data: bytes) -> Configuration:
 def bootstrap(configuration: Configuration) -> tuple[HardState, tuple[Entry, ...]]:
     """Return what each initial member stores before its first start: the configuration as entry 1 of term 1.
 
-    All of them need equal configurations. Then they start with equal logs, as if a leader of term 1 had
-    replicated the entry.
+    All initial members must pass the same configuration. They then start with identical logs, as if a leader
+    of term 1 had replicated the entry.
 
     Raises:
         UsageError: the configuration is invalid or joint.
@@ -85,7 +85,7 @@ def bootstrap(configuration: Configuration) -> tuple[HardState, tuple[Entry, ...
     return HardState(term=1, commit_index=1), (entry,)
 
 
-# ── the steps of a change ──────────────────────────────────────────────────────────────────────────────
+# ---- The steps of a change
 
 
 def planned(
@@ -95,10 +95,10 @@ def planned(
 
     Args:
         configuration: the current configuration, which is not joint.
-        caught_up: says whether a learner has caught up with the leader's log.
+        caught_up: returns whether a learner has caught up with the leader's log.
 
     Raises:
-        ChangeRefused: the change would break a rule; the reason says which.
+        ChangeRefused: the change is invalid; `reason` identifies the rule.
     """
     invariant(not configuration.joint, "a change starts from a configuration that is not joint")
     _check_names(configuration, change)
@@ -149,7 +149,7 @@ def after_joint(configuration: Configuration) -> Configuration:
 
 
 def without_others(configuration: Configuration, survivor: NodeId) -> Configuration:
-    """Return the configuration of a new cluster that one member begins without the others."""
+    """Return the configuration of a new cluster that is forced from a single member."""
     others = [node_id for node_id in configuration.ids if node_id != survivor]
     removed = [node_id for node_id in configuration.removed if node_id != survivor]
     member = configuration.member(survivor) or Member(survivor, "")
@@ -157,7 +157,7 @@ def without_others(configuration: Configuration, survivor: NodeId) -> Configurat
 
 
 def _remember(removed: Sequence[NodeId], more: Iterable[NodeId]) -> tuple[NodeId, ...]:
-    """Return the members that were removed last, including `more`."""
+    """Return the most recently removed members, including `more`."""
     return (*removed, *more)[-REMOVED_MAX:]
 
 
@@ -171,7 +171,7 @@ def _members(configuration: Configuration, change: Change, removed: Sequence[Nod
 
 
 def _check_names(configuration: Configuration, change: Change) -> None:
-    """Refuse a name or peer URL that belongs to another member, and an invalid priority."""
+    """Reject a name or peer URL that belongs to another member, and an invalid priority."""
     newcomers = (*change.add, *change.update)
     rewritten = {member.id for member in change.update}
     names: dict[str, NodeId] = {}
@@ -193,7 +193,7 @@ def _check_names(configuration: Configuration, change: Change) -> None:
 
 
 def _check_ids(configuration: Configuration, change: Change, caught_up: Callable[[NodeId], bool]) -> None:
-    """Refuse a change of members that do not exist, exist already, or have another role."""
+    """Reject a change that names unknown members, duplicates, or members in the wrong role."""
     arriving = [member.id for member in change.add]
     named = [*arriving, *change.promote, *change.demote, *change.remove]
     if not (named or change.update or change.history):
@@ -227,13 +227,13 @@ def _check_ids(configuration: Configuration, change: Change, caught_up: Callable
             raise ChangeRefused(ChangeReason.INVALID, f"{node_id:x} is already a learner")
 
 
-# ── the configuration in effect ────────────────────────────────────────────────────────────────────────
+# ---- The configuration in effect
 
 
 class ConfigurationHistory:
     """The configurations in a member's log, of which the last one is in effect.
 
-    If the log loses its last configuration, because it is truncated, the one before is in effect again.
+    If a truncation removes the last configuration, the previous one takes effect again.
     """
 
     def __init__(self, snapshot: Snapshot = NO_SNAPSHOT) -> None:
@@ -252,13 +252,13 @@ class ConfigurationHistory:
         return self._stack[-1][0]
 
     def at(self, index: Index) -> tuple[Index, Configuration]:
-        """Return the configuration that is in effect at `index`, and its own index before it."""
+        """Return the configuration that is in effect at `index`, as (entry index, configuration)."""
         return next(
             (at, each) for at, each in reversed(self._stack) if at <= index or at == self._stack[0][0]
         )
 
     def appended(self, entries: Iterable[Entry]) -> bool:
-        """Take note of appended entries. Return whether the configuration changed."""
+        """Record appended entries. Return whether the configuration changed."""
         changed = False
         for entry in entries:
             if entry.kind is CONFIGURATION:
@@ -281,5 +281,5 @@ class ConfigurationHistory:
             del self._stack[0]
 
     def restarted(self, snapshot: Snapshot) -> None:
-        """Start again with the configuration of a snapshot, which replaced the log."""
+        """Reset to the configuration of a snapshot that replaced the log."""
         self._stack = [(snapshot.configuration_index, snapshot.configuration)]

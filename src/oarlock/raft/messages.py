@@ -1,11 +1,11 @@
 """The messages that members send each other, with the names of the Raft paper.
 
 Every request except `TimeoutNow` has a reply with the same name and the suffix ``Reply``. `ProposeReply` is
-only sent to refuse. `term` is the sender's term, except in `PreVote` and a granted `PreVoteReply`, where it
-is the term that the election would have. Messages may be lost, delayed and reordered, and all except
+only sent as a rejection. `term` is the sender's term, except in `PreVote` and a granted `PreVoteReply`, where
+it is the term that the election would have. Messages may be lost, delayed and reordered, and all except
 `Propose` and `ChangeMembership` may be duplicated.
 
-The order of the fields is the format on the wire: new fields are only added at the end, with a default.
+The field order defines the wire format: new fields are only added at the end, with a default.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class _Message(msgspec.Struct, frozen=True, array_like=True, gc=False, tag_field
 class PreVote(_Message, frozen=True, tag=1):
     """Asks whether the receiver would vote for the sender, whose election timer has expired.
 
-    The receiver agrees if it has not heard from a leader lately, and the sender's log is at least as
+    The receiver agrees if it has had no recent contact with a leader, and the sender's log is at least as
     up-to-date as its own. It stores nothing and keeps its term (dissertation 9.6).
     """
 
@@ -33,33 +33,32 @@ class PreVote(_Message, frozen=True, tag=1):
 
 
 class PreVoteReply(_Message, frozen=True, tag=2):
-    """Answers a `PreVote`: whether this member would vote for the one that asked."""
+    """Grants or rejects a `PreVote`."""
 
     granted: bool
     reason: str = ""
-    """The reason for a refusal, for people and `oarlock doctor`. Members do not interpret it."""
+    """Why the vote was rejected, for operators and `oarlock doctor`. The core does not interpret it."""
 
 
 class RequestVote(_Message, frozen=True, tag=3):
-    """Asks for a vote for the sender, a candidate (dissertation 3.4).
+    """Requests the receiver's vote for a candidate (dissertation 3.4).
 
     The receiver votes once per term, only for a log that is at least as up-to-date as its own (3.6.1), and
-    stores its vote before it answers.
+    persists its vote before it replies.
     """
 
     last_log_index: Index
     last_log_term: Term
     transfer: bool = False
-    """Whether the leader requested this election. If so, voters may grant it although they still hear that
-    leader (4.2.3)."""
+    """Whether this is a leadership transfer, in which voters may vote despite a live leader (4.2.3)."""
 
 
 class RequestVoteReply(_Message, frozen=True, tag=4):
-    """Answers a `RequestVote`: grants or refuses the vote."""
+    """Grants or rejects a `RequestVote`."""
 
     granted: bool
     reason: str = ""
-    """The reason for a refusal, as in `PreVoteReply`."""
+    """Why the vote was rejected, as in `PreVoteReply`."""
 
 
 class AppendEntries(_Message, frozen=True, tag=5):
@@ -74,82 +73,83 @@ class AppendEntries(_Message, frozen=True, tag=5):
     commit_index: Index
     entries: tuple[Entry, ...] = ()
     round: int = 0
-    """The leader's latest confirmation round. Once a quorum has repeated it, the leader is known to have led
-    when the round began (see `oarlock.raft.reads`)."""
+    """The leader's latest confirmation round. A quorum that echoes it proves that the sender was still leader
+    when the round started (see `oarlock.raft.reads`)."""
     stored_index: Index = 0
-    """The leader's own log is durable up to this index. So the others notice if it returns with a stale copy:
-    see `oarlock.node.high_water_marks`. 0 in older releases."""
+    """The leader's own log is durable up to this index. This lets peers detect a later restart from a stale
+    data directory: see `oarlock.node.high_water_marks`. 0 in early builds of 0.1."""
     early_after: Index = 0
-    """If not 0, the follower needs a snapshot first, and should keep the entries after this index until then:
-    see `oarlock.raft.buffered_entries`. Older releases ignore this."""
+    """If not 0, the follower needs a snapshot first, and should buffer the entries after this index:
+    see `oarlock.raft.buffered_entries`. Early builds of 0.1 ignore this field."""
 
 
 class AppendEntriesReply(_Message, frozen=True, tag=6):
-    """Answers an `AppendEntries`: up to which index the follower's log equals the leader's.
+    """Reports how far the follower's log matches the leader's, in reply to `AppendEntries`.
 
-    If the follower refused the entries, the reply says up to which index the logs may be equal.
+    A rejection carries a hint at where the logs may match.
     """
 
     success: bool
     match_index: Index
-    """Success: the follower's durable log equals the leader's up to this index. Refusal: the refused
-    `previous_index`, so that the leader can recognize an old refusal; 0 if the leader's term is over."""
+    """On success, the follower's durable log matches the leader's up to this index. On rejection, the
+    rejected `previous_index`, by which the leader recognizes a stale reply, or 0 if its term is stale."""
     round: int = 0
-    """The round of the message that is answered."""
+    """Echoes the round of the request."""
     hint_index: Index = 0
-    """Refusal: the highest index at which the logs may agree."""
+    """On rejection, the highest index at which the logs may agree."""
     hint_term: Term = 0
-    """Refusal: the follower's term at `hint_index`."""
+    """On rejection, the follower's term at `hint_index`."""
     early_index: Index = 0
-    """Refusal: the follower keeps the early entries up to this index in memory. That promises nothing."""
+    """On rejection, the last entry that the follower has buffered. Buffered entries are not durable."""
     wants_early: bool = False
-    """Refusal: whether the message left no gap in the early entries, and the follower had space for it."""
+    """On rejection, whether the follower can buffer more: the message left no gap, and there was space."""
 
 
 class ReadIndex(_Message, frozen=True, tag=7):
     """Asks the leader for the index that a linearizable read has to wait for (dissertation 6.4).
 
-    The leader answers with its commit index, once a round of AppendEntries has confirmed that it still leads.
-    The sender serves the read when it has applied that index.
+    The leader replies with its commit index once a round of AppendEntries has confirmed its leadership. The
+    sender serves the read when it has applied that index.
     """
 
     context: int
-    """The sender's number for this read, which the reply repeats."""
+    """The sender's number for this read, which the reply echoes."""
 
 
 class ReadIndexReply(_Message, frozen=True, tag=8):
-    """Answers a `ReadIndex` with the index that the read has to wait for."""
+    """Returns the read index for a `ReadIndex`."""
 
     context: int
     index: Index
-    """The commit index that the read has to wait for. 0: the receiver could not confirm one, so the read
-    waits for the next leader, or is cancelled and requested again."""
+    """The commit index that the read has to wait for. If 0, leadership could not be confirmed, and the read
+    waits for the next leader or is retried after a timeout."""
 
 
 class Propose(_Message, frozen=True, tag=9):
     """Forwards clients' commands to the leader.
 
-    The receiver appends them only if it leads in the sender's term. Otherwise, it refuses the whole batch.
+    The receiver appends them only if it is the leader of the sender's term. Otherwise, it rejects the whole
+    batch.
     """
 
     batch: int
-    """The sender's number for this batch, which `ProposeReply` repeats."""
+    """The sender's number for this batch, which `ProposeReply` echoes."""
     commands: tuple[bytes, ...]
 
 
 class ProposeReply(_Message, frozen=True, tag=10):
-    """Refuses a batch of forwarded commands.
+    """Rejects a batch of forwarded commands.
 
-    None of them was appended, so the member that forwarded them may send them again.
+    None of the commands was appended, so they are safe to retry.
     """
 
     batch: int
     busy: bool = False
-    """True: the leader has too many uncommitted entries. False: the receiver of the batch does not lead."""
+    """True if the leader has too many uncommitted entries, False if the batch did not reach a leader."""
 
 
 class InstallSnapshot(_Message, frozen=True, tag=11):
-    """Offers a snapshot to a follower that needs entries which the leader's log no longer has.
+    """Offers a snapshot to a follower that needs entries which the leader has compacted.
 
     The follower fetches the snapshot over a separate connection, outside the core, and replaces its log and
     state (dissertation 5.1). Until then, the leader repeats this message as its heartbeat.
@@ -157,14 +157,13 @@ class InstallSnapshot(_Message, frozen=True, tag=11):
 
     snapshot: Snapshot
     size: int
-    """Number of bytes of the state machine's part, which has to be fetched."""
+    """Size in bytes of the state machine's data, which the follower has to fetch."""
     checksum: int
-    """CRC-32C of the state machine's part."""
+    """CRC-32C of the state machine's data."""
     round: int = 0
     """The leader's latest confirmation round, as in `AppendEntries`."""
     source: NodeId = NOBODY
-    """The other follower that has the snapshot; `NOBODY`: the leader has it. Older releases always ask the
-    leader."""
+    """The follower that holds the snapshot, or `NOBODY` for the leader. Early builds of 0.1 ignore this."""
 
     @property
     def holder(self) -> NodeId:
@@ -173,20 +172,20 @@ class InstallSnapshot(_Message, frozen=True, tag=11):
 
 
 class InstallSnapshotReply(_Message, frozen=True, tag=12):
-    """Answers an `InstallSnapshot`: how much of the snapshot has arrived, or that it is installed."""
+    """Reports how much of an offered snapshot has arrived, or that it is installed."""
 
     match_index: Index
     """As in a successful `AppendEntriesReply`; 0 until the snapshot is installed."""
     round: int = 0
-    """The round of the message that is answered."""
+    """Echoes the round of the request."""
     received: int = 0
-    """Number of bytes that have arrived, to show the progress."""
+    """Bytes received so far, for progress reports."""
     source: NodeId = NOBODY
-    """The `source` from which the follower fetches the snapshot; `NOBODY`: it cannot fetch it from there."""
+    """Echoes the offer's `source`, or is `NOBODY` if the follower cannot fetch from that member."""
 
 
 class TimeoutNow(_Message, frozen=True, tag=13):
-    """Tells a member to stand for election at once, because the leader hands over to it.
+    """Tells the target of a leadership transfer to campaign immediately.
 
     The member skips the PreVote (dissertation 3.10).
     """
@@ -196,25 +195,25 @@ class ChangeMembership(_Message, frozen=True, tag=14):
     """Forwards a membership change to the leader, which appends the new configuration to the log."""
 
     number: int
-    """The sender's number for this request, which the reply repeats."""
+    """The sender's number for this request, which the reply echoes."""
     change: Change
 
 
 class ChangeMembershipReply(_Message, frozen=True, tag=15):
-    """Answers a `ChangeMembership`: the index of the new configuration, or the reason for a refusal."""
+    """Returns the index of the new configuration, or the reason why `ChangeMembership` was rejected."""
 
     number: int
     index: Index
-    """Index of the new configuration. The change is made when this entry is committed in this term. 0: the
-    change was refused."""
+    """Index of the new configuration. The change succeeds if this entry commits in this term. 0 if the
+    change was rejected."""
     reason: int = 0
-    """A `ChangeReason`. If this and `index` are 0, the receiver does not lead."""
+    """A `ChangeReason`. If this and `index` are 0, the request did not reach a leader."""
     text: str = ""
-    """The reason for a refusal, for people."""
+    """The human-readable reason for a rejection."""
 
 
 class SnapshotPermit(_Message, frozen=True, tag=16):
-    """Asks the leader for a permit to write a snapshot, or gives the permit back.
+    """Requests or returns a permit to write a snapshot.
 
     At most a minority of the voters may write snapshots at the same time (dissertation 5.1.2).
     """
@@ -224,19 +223,19 @@ class SnapshotPermit(_Message, frozen=True, tag=16):
     newest: StoredSnapshot | None = None
     """The sender's newest snapshot, when it returns the permit. Other followers can fetch it."""
     in_doubt: bool = False
-    """Whether the sender's state may be wrong. Then it has no snapshot for others."""
+    """Whether the sender's state is unverified, so that it serves no snapshot to others."""
 
 
 class SnapshotPermitReply(_Message, frozen=True, tag=17):
-    """Answers a `SnapshotPermit`: whether the member that asked may write a snapshot.
+    """Grants or denies a `SnapshotPermit`.
 
-    The leader also sends it unasked, with `needed`, if another follower needs a snapshot.
+    The leader also sends this message unsolicited, with `needed`, if another follower needs a snapshot.
     """
 
     granted: bool
     needed: Index = 0
     """If not 0, the receiver should provide a snapshot of at least this index: it reports the one that it
-    has, or asks for a permit. Older releases ignore this."""
+    has, or requests a permit. Early builds of 0.1 ignore this field."""
 
 
 Message = (

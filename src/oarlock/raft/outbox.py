@@ -1,4 +1,4 @@
-"""Collects what the core asks of its driver, until the driver takes it as a `Ready`."""
+"""Collects the core's output until the driver takes it as a `Ready`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from oarlock.raft.types import Entry, HardState, ReadState, Snapshot
 
 
 class Outbox:
-    """Collects messages, answers and other work for the driver, which takes all of it as the next `Ready`."""
+    """The messages, read states and other work for the next `Ready`."""
 
     def __init__(self) -> None:
         self.number = 0
@@ -47,7 +47,7 @@ class Outbox:
         committed: tuple[Entry, ...],
         committed_bytes: int,
     ) -> Ready:
-        """Return everything as a `Ready`, together with what follows from the log, and clear the outbox."""
+        """Drain the outbox into a `Ready`, together with the entries to store and to apply."""
         self.number += 1
         ready = Ready(
             self.number,

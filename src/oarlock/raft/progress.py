@@ -26,7 +26,7 @@ from oarlock.raft.types import Index
 
 
 class ProgressState(enum.Enum):
-    """How a leader sends entries to a follower: one message at a time, continuously, or after a snapshot."""
+    """How a leader sends entries to a follower: one message at a time, pipelined, or after a snapshot."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -58,7 +58,7 @@ class CatchUp:
     """Whether the previous round was fast enough."""
 
     def acknowledged(self, match_index: Index, last_index: Index, now: float, limit: float) -> None:
-        """Begin the next round if the learner has finished the current one.
+        """Start the next round if the learner has finished the current one.
 
         Args:
             match_index: what the learner has acknowledged.
@@ -66,7 +66,7 @@ class CatchUp:
             limit: seconds that a round may take.
         """
         if match_index >= self.target:
-            # A learner that has the whole log would finish the next round at once.
+            # A learner that has the whole log would finish the next round immediately.
             self.done = now - self.began < limit or match_index >= last_index
             self.target = last_index
             self.began = now

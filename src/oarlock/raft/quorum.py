@@ -32,7 +32,7 @@ def agreed(configuration: Configuration, values: Mapping[NodeId, Value], default
     """Return the highest value that a quorum has reached. A voter without a value counts as `default`.
 
     For match indexes, this is the index that can be committed. For confirmation rounds, it is the latest
-    confirmed round. For the times at which voters last answered, it is the last time at which a quorum was
+    confirmed round. For the voters' last response times, it is the last time at which a quorum was
     responsive.
     """
     value = _agreed_half(configuration.voters, values, default)

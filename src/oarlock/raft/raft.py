@@ -1,11 +1,11 @@
 """One member of a Raft group: its state, its public methods and its role transitions.
 
-The driver calls the public methods. They change the state and collect work for the driver. `ready` returns
-this work. For a message, `step` first applies the term rule, which is the same for all messages. Then `votes`
-decides about votes, and the module of the current role handles the rest: `follower`, `candidate` or `leader`.
+The driver calls the public methods, which update the state and collect work for `ready` to return. `step`
+applies the term rule to every message, and then routes it: votes to `votes` and `pre_vote`, and the rest to
+the module of the current role (`follower`, `candidate` or `leader`).
 
 Most of the state is in separate objects: `log`, `durable`, `configurations`, `clock`, `snapshots` and
-`timer`. While this member leads, there is also `leading`.
+`timer`. A leader also has `leading`.
 """
 
 from __future__ import annotations
@@ -72,26 +72,26 @@ _ANY_ROLE = (RequestVote, PreVote, PreVoteReply, ProposeReply, ChangeMembershipR
 
 
 class Raft:
-    """Runs the Raft algorithm for one member of one group, without input and output of its own.
+    """Runs the Raft algorithm for one member of one group, without doing any I/O.
 
-    It is not thread-safe, and never blocks.
+    This class is not thread-safe, and never blocks.
 
-    After each call that may change something, the driver calls `ready` until it returns None, and does what
-    each result contains (see `oarlock.raft.ready`). It calls `timeout` when the clock reaches `deadline`.
+    After each call that may change something, the driver calls `ready` until it returns None, and processes
+    each result (see `oarlock.raft.ready`). It calls `timeout` when the clock reaches `deadline`.
 
     Args:
         config: the settings, including this member's ID.
         hard_state: the last stored hard state.
         entries: the stored log after `base`. For a new cluster, `bootstrap` creates it. A member that joins a
             running cluster starts without entries, and gets them from the leader.
-        random: the source of random election timeouts. With the same seed, a run repeats exactly.
+        random: the source of random election timeouts. With the same seed, a run is reproducible.
         now: seconds on any monotonic clock. All later calls must use the same clock.
         applied_index: index of the last entry that the state machine has applied, at least `base.index`.
         base: the last entry before `entries`. Earlier entries are not needed in memory.
         snapshot: the newest durable snapshot. Required if the beginning of the stored log was removed.
         configurations: the stored configuration entries after the snapshot, up to `base`.
         trace: called with every `oarlock.raft.trace.Event`.
-        on_turning_point: called only with the rare events, such as elections and membership changes.
+        on_turning_point: called only with cluster events, such as elections and membership changes.
 
     Raises:
         StorageError: the stored log is inconsistent, or entries are missing at its end.
@@ -142,22 +142,21 @@ class Raft:
         self.role = Role.FOLLOWER
         self.leader_id: NodeId = NOBODY
         self.leaderless_because = ""
-        """Why this member last gave up its leader, for people. Empty if a new leader replaced it directly."""
+        """Why this member last lost its leader, for display. Empty if a new leader followed directly."""
         self.leader_silence = 0.0
-        """How many seconds ago it had last heard from that leader: 0 if it led itself, and infinity if the
-        leader's process had ended."""
+        """Seconds that the lost leader had been silent: 0 if it was this member, infinity if it was down."""
         self.answered_round = 0
-        """The latest confirmation round of the current leader that this member has answered."""
+        """The latest confirmation round of the current leader that this member has echoed."""
         self.forwarded_reads: dict[int, float] = {}
-        """Contexts of the reads that the leader was asked about, and when, oldest first."""
+        """Context → send time of each read that was forwarded to the leader, oldest first."""
         self.votes: dict[NodeId, bool] = {}
-        """Answers to this member's current election or pre-vote."""
+        """Replies in this member's current election or pre-vote."""
         self.leading: LeaderState | None = None
         """The state that only a leader has; None while the role is not LEADER."""
         self.timer = ElectionTimer(config, random, now)
         self._begin_first_wait()
 
-    # ── what follows from the state ───────────────────────────────────────────────────────────────────────
+    # ---- Derived state
 
     @property
     def configuration(self) -> Configuration:
@@ -176,23 +175,23 @@ class Raft:
 
     @property
     def removed(self) -> bool:
-        """Whether this member knows that it was removed. It can never return with the same ID."""
+        """Whether this member's removal is committed. It can never return with the same ID."""
         return self.id in self.committed_configuration.removed
 
     @property
     def transferring(self) -> NodeId:
-        """The member to which this leader is handing over, or `NOBODY`."""
+        """The target of the leadership transfer in progress, or `NOBODY`."""
         leading = self.leading
         return NOBODY if leading is None or leading.transfer is None else leading.transfer.target
 
     @property
     def unverified(self) -> bool:
         """Whether the state machine may be corrupt: see `set_unverified`."""
-        return self.snapshots.in_doubt
+        return self.snapshots.unverified
 
     @property
     def alone(self) -> bool:
-        """Whether this member is the only voter, and so a quorum without the others."""
+        """Whether this member is the only voter, and thus a quorum by itself."""
         return self.configuration.voters == (self.id,) and not self.configuration.joint
 
     @property
@@ -219,14 +218,14 @@ class Raft:
 
     @property
     def progress(self) -> dict[NodeId, Progress]:
-        """A leader's knowledge about each other member; empty if this member does not lead."""
+        """The replication progress of each other member. Empty unless this member is the leader."""
         return self.leading.progress if self.leading is not None else {}
 
     def may_stand(self) -> bool:
-        """Whether this member may stand for election: it votes, or its removal is not committed (4.2.2)."""
+        """Whether this member may campaign: it is a voter, or its removal is not committed (4.2.2)."""
         return self.configuration.is_voter(self.id) or self.committed_configuration.is_voter(self.id)
 
-    # ── input from the driver ──────────────────────────────────────────────────────────────────────
+    # ---- Input from the driver
 
     def step(self, message: Message, now: float) -> None:
         """Handle a message from another member.
@@ -274,7 +273,7 @@ class Raft:
                     snapshot_sources.provide(self, message.needed)
 
     def timeout(self, now: float) -> None:
-        """Do what is due when the clock reaches `deadline`. An earlier call has no effect."""
+        """Handle the expiry of `deadline`: a leader sends heartbeats, others campaign. No-op before that."""
         self.now = now
         if now < self.deadline:
             return
@@ -284,7 +283,7 @@ class Raft:
             pre_vote.campaign(self)
 
     def hold_back(self) -> None:
-        """Do not stand for election until `begin` is called."""
+        """Do not campaign until `begin` is called."""
         self.timer.deadline = math.inf
 
     def begin(self, now: float) -> None:
@@ -305,15 +304,15 @@ class Raft:
             self.timer.deadline = max(self.now, self.timer.lease_granted_until)
 
     def leads(self, now: float) -> bool:
-        """Whether this member leads, has heard from a quorum recently, and is not handing over."""
+        """Whether this member is the leader, is in contact with a quorum, and has no transfer in progress."""
         self.now = now
         return self.leading is not None and self.leading.transfer is None and leader.has_quorum(self)
 
     def gives_up(self, now: float) -> bool:
-        """Whether `timeout` would now stand for election, or end or hand over this member's leadership.
+        """Whether `timeout` would now campaign, step down, or transfer leadership because of a stalled disk.
 
-        Then the driver first handles the messages that have arrived. If its process was paused, the expected
-        answer may be among them.
+        If so, the driver should first process the messages that have arrived: after a pause of the process,
+        they may include the expected heartbeat or reply.
         """
         self.now = now
         if self.role is Role.LEADER:
@@ -328,7 +327,7 @@ class Raft:
             with the current term. If it returns an entry of another term at their index, they are lost.
 
         Raises:
-            NotLeader: this member does not lead, or is handing over. Nothing was appended.
+            NotLeader: this member is not the leader, or is transferring leadership. Nothing was appended.
             Busy: there are too many uncommitted entries. Nothing was appended.
         """
         self.now = now
@@ -339,13 +338,13 @@ class Raft:
         return leader.propose(self, commands)
 
     def forward(self, batch: int, commands: Sequence[bytes], now: float) -> None:
-        """Send commands to the leader, at most once. If it refuses them, `Ready.rejected_batches` says so.
+        """Forward commands to the leader, at most once. `Ready.rejected_batches` reports a rejection.
 
         Args:
-            batch: a number for these commands, which is never used again.
+            batch: a unique number for these commands.
 
         Raises:
-            NotLeader: no leader is known, or this member leads. Nothing was sent.
+            NotLeader: no leader is known, or this member is the leader. Nothing was sent.
         """
         self.now = now
         if self.leader_id in (NOBODY, self.id):
@@ -365,8 +364,8 @@ class Raft:
             current term. If an entry of another term appears at this index, the change is lost.
 
         Raises:
-            NotLeader: this member does not lead. Nothing was appended.
-            ChangeRefused: the change breaks a rule, or another one is in progress. Nothing was appended.
+            NotLeader: this member is not the leader. Nothing was appended.
+            ChangeRefused: the change is invalid, or another one is in progress. Nothing was appended.
         """
         self.now = now
         if self.leading is None:
@@ -374,13 +373,13 @@ class Raft:
         return reconfiguration.change(self, change)
 
     def forward_change(self, number: int, change: Change, now: float) -> None:
-        """Ask the leader for a membership change. `Ready.changes` has the answer, unless a message is lost.
+        """Forward a membership change to the leader. The reply, unless it is lost, is in `Ready.changes`.
 
         Args:
-            number: a number for this request, which is never used again.
+            number: a unique number for this request.
 
         Raises:
-            NotLeader: no leader is known, or this member leads. Nothing was sent.
+            NotLeader: no leader is known, or this member is the leader. Nothing was sent.
         """
         self.now = now
         if self.leader_id in (NOBODY, self.id):
@@ -390,10 +389,10 @@ class Raft:
         )
 
     def transfer_leadership(self, target: NodeId, now: float, gone: Collection[NodeId] = ()) -> NodeId:
-        """Start to hand over to `target`, or to the most up-to-date member if that is `NOBODY` (3.10).
+        """Start a leadership transfer to `target`, or to the most up-to-date voter for `NOBODY` (3.10).
 
-        `transferring` names the target until the transfer ends. It has succeeded when another leader is
-        known, and is cancelled after an election timeout.
+        `transferring` names the target until the transfer ends. The transfer succeeds when another leader is
+        known, and is aborted after an election timeout.
 
         Args:
             gone: members that must not be chosen, because the driver has no connection to them.
@@ -402,7 +401,7 @@ class Raft:
             The ID of the target.
 
         Raises:
-            NotLeader: this member does not lead.
+            NotLeader: this member is not the leader.
             ChangeRefused: no member is suitable, or another transfer is in progress.
         """
         self.now = now
@@ -411,11 +410,11 @@ class Raft:
         return transfer.begin(self, target, gone)
 
     def peer_lost(self, peer: NodeId, now: float) -> None:
-        """Take note that a member's process has very probably ended, because its machine refuses connections.
+        """Report that a peer appears to be down, because its host refuses connections.
 
-        If it was the leader, or the target of a transfer, there is no need to wait for an election timeout. A
-        mistake does little harm, because PreVote asks whether the others have also lost the leader. With
-        lease reads, followers still wait, because the leader relies on that.
+        If the peer was the leader or the target of a transfer, there is no need to wait for an election
+        timeout. A false report does little harm, because PreVote checks whether the others have lost the
+        leader too. With lease reads, followers still wait for the lease to expire.
         """
         self.now = now
         if self.leading is not None:
@@ -425,20 +424,20 @@ class Raft:
 
     def set_disk_full(self, full: bool) -> None:
         """Report whether the disk is too full to apply entries. While it is, the member accepts none."""
-        self.durable.out_of_space = full
+        self.durable.disk_full = full
 
     def set_unverified(self, unverified: bool) -> None:
         """Report whether the state machine may be corrupt, so that peers prefer other members' snapshots."""
-        self.snapshots.in_doubt = unverified
+        self.snapshots.unverified = unverified
 
     def read(self, context: int, now: float) -> None:
-        """Ask for an index at which a read is linearizable (ReadIndex, dissertation 6.4).
+        """Request an index at which a read is linearizable (ReadIndex, dissertation 6.4).
 
-        The answer is in `Ready.reads`. If the leader changed, or did not answer for an election timeout, the
-        context is in `Ready.rejected_reads` instead: ask again, with a new context.
+        The result appears in `Ready.reads`. If the leader changes or does not reply within an election
+        timeout, the context appears in `Ready.rejected_reads` instead: retry with a new context.
 
         Args:
-            context: a number for this read, which is never used again.
+            context: a unique number for this read.
 
         Raises:
             NotLeader: no leader is known.
@@ -451,7 +450,7 @@ class Raft:
             reads.forward(self, context)
 
     def stored(self, number: int) -> None:
-        """Take note that Ready `number` and all previous ones are durable."""
+        """Report that Ready `number` and all previous ones are durable."""
         self.durable.stored(number)
         if self.trace is not None:
             self.trace(trace.Stored(self.id, number, self.log.stored_index))
@@ -461,7 +460,7 @@ class Raft:
             leader.advance_commit(self)
 
     def applied(self, index: Index) -> None:
-        """Take note that the state machine has applied everything up to `index`."""
+        """Report that the state machine has applied everything up to `index`."""
         if not self.applied_index <= index < self.log.next_to_apply:
             raise InvariantViolated(f"{index} was applied before it was returned, or after a later index")
         self.applied_index = index
@@ -483,10 +482,10 @@ class Raft:
             return None
         return outbox.take(hard_state, entries, committed, size)
 
-    # ── transitions ────────────────────────────────────────────────────────────────────────────────
+    # ---- Transitions
 
     def become_follower(self, term: Term, leader_id: NodeId, reason: str, detail: str = "") -> None:
-        """Follow a leader in `term`, or wait for one if `leader_id` is `NOBODY`.
+        """Become a follower in `term`, without a known leader if `leader_id` is `NOBODY`.
 
         Args:
             reason: a `Reason`, or the driver's own text.
@@ -512,7 +511,7 @@ class Raft:
             self._trace_role(reason, detail)
 
     def become_pre_candidate(self) -> None:
-        """Ask whether this member could win an election, before a new term disturbs the others (9.6)."""
+        """Check whether this member could win an election, before a new term disrupts the others (9.6)."""
         self._leave_for(Role.PRE_CANDIDATE)
         self._set_leader(NOBODY)
         self.rearm_election()
@@ -520,10 +519,10 @@ class Raft:
         pre_vote.send_requests(self)
 
     def become_candidate(self, transfer: bool = False) -> None:
-        """Start an election in a new term: vote for this member, and ask the others for their votes (3.4).
+        """Start an election in a new term: vote for this member, and request the others' votes (3.4).
 
         Args:
-            transfer: whether the leader hands over to this member (3.10), which skips the PreVote.
+            transfer: whether this is a leadership transfer (3.10), which skips the PreVote.
         """
         self._leave_for(Role.CANDIDATE)
         self.term += 1
@@ -534,7 +533,7 @@ class Raft:
         candidate.request_votes(self, transfer)
 
     def become_leader(self) -> None:
-        """Lead the term in which this member was elected."""
+        """Become the leader of the term in which this member was elected."""
         invariant(self.durable.term == self.term, "a leader's term is durable before it leads")
         invariant(self.durable.voted_for == self.id, "a leader's own vote is durable before it leads")
         self._leave_for(Role.LEADER)
@@ -558,10 +557,10 @@ class Raft:
         self.timer.heard_leader_at = -math.inf
         reads.reject_forwarded(self)
 
-    # ── used by the roles ──────────────────────────────────────────────────────────────────────────
+    # ---- Helpers for the roles
 
     def send(self, message: Message) -> None:
-        """Send a message as soon as the current term is durable, which usually means at once."""
+        """Send a message as soon as the current term is durable, which is usually immediately."""
         if self.durable.term == self.term:
             self.outbox.messages.append(message)
             if self.trace is not None:
@@ -570,13 +569,13 @@ class Raft:
             self.send_after_stored(message)
 
     def send_after_stored(self, message: Message) -> None:
-        """Send a message when everything decided so far is durable, because the message promises that."""
+        """Send a message once all state changes so far are durable, because the receiver relies on them."""
         self.outbox.messages_after_stored.append(message)
         if self.trace is not None:
             self.trace(trace.MessageQueued(self.id, message, True))
 
     def rearm_election(self) -> None:
-        """Restart the election timer. When it expires, this member stands for election (3.4)."""
+        """Restart the election timer with a randomized timeout (3.4)."""
         self.timer.rearm(self.now, may_stand=self.may_stand(), stands=self.role is not Role.FOLLOWER)
 
     def configuration_changed(self) -> None:
@@ -595,9 +594,9 @@ class Raft:
         self.tell(trace.RoleChanged(self.id, self.role.value, self.term, self.leader_id, text, cause))
 
     def tell(self, event: trace.Event) -> None:
-        """Trace a turning point: an event that is rare in a healthy cluster, however busy it is.
+        """Emit a cluster event: a trace event that is rare in a healthy cluster, regardless of load.
 
-        Events that every command causes only go to `trace`, so `on_turning_point` costs a command nothing.
+        Per-command events only go to `trace`, so `on_turning_point` adds nothing to the hot path.
         """
         if self.trace is not None:
             self.trace(event)

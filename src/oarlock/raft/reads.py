@@ -1,17 +1,15 @@
-"""Linearizable reads without log entries (dissertation 6.4): the leader makes sure that it still leads.
+"""Linearizable reads without log entries (dissertation 6.4): the leader confirms its leadership.
 
-In a **confirmation round**, a quorum confirms that it still follows the leader. A heartbeat or a read begins
-a round, and each round has a number. Every message to a follower carries the number of the latest round, and
-the follower's answer repeats it. Once a quorum has repeated round r or a later one, the leader knows that it
-still led when r began. So when a read arrives, the leader notes its commit index. It answers once a quorum
-has confirmed a round that was sent after the read arrived.
+Each heartbeat or read starts a numbered **confirmation round**. Every AppendEntries carries the latest round,
+and the reply echoes it. Once a quorum has echoed round r or a later one, the leader knows that it was still
+leader when r started. So the leader records its commit index when a read arrives, and replies once a quorum
+has confirmed a round that was sent after that.
 
-A **read lease** (6.4.1) avoids this wait: it is a time in which no other member can be elected. A voter that
-heard from the leader refuses every other candidate for an election timeout, by its own clock. A voter that
-has just started refuses all candidates for the same time. So once a quorum has repeated a round, the leader
-has a lease. It lasts for an election timeout from the *beginning* of that round, less a margin for
-differences between clocks. Only a leadership transfer overrides the voters' refusal. Therefore a leader that
-has asked another member to stand for election uses no leases for the rest of its term.
+A **read lease** (6.4.1), a period in which no other member can be elected, avoids this wait. After contact
+with the leader, and after its own startup, a voter rejects all other candidates for an election timeout on
+its own clock. So a confirmed round grants a lease of one election timeout from the *start* of that round,
+less a margin for clock drift. Only a leadership transfer overrides the voters' rejection, so a leader that
+has sent TimeoutNow uses no leases for the rest of its term.
 """
 
 from __future__ import annotations
@@ -29,34 +27,34 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 
-def read(raft: Raft, context: int, asker: NodeId) -> None:
-    """Answer with the current commit index, once it is confirmed that this member still leads."""
+def read(raft: Raft, context: int, requester: NodeId) -> None:
+    """Reply with the current commit index once this member's leadership is confirmed."""
     leading = leading_of(raft)
     if len(leading.reads) + len(leading.reads_before_first_commit) >= raft.config.pending_reads_max:
         raise Busy(f"{raft.config.pending_reads_max} reads are already waiting for confirmation")
     if raft.commit_index < leading.first_index:
-        leading.reads_before_first_commit.append((context, asker))
+        leading.reads_before_first_commit.append((context, requester))
     else:
-        _register(raft, context, asker)
+        _register(raft, context, requester)
 
 
 def first_entry_committed(raft: Raft) -> None:
-    """Begin the reads that waited for the first commit, which shows what earlier leaders had committed."""
+    """Release the reads that waited for the term's first commit, which establishes the commit index."""
     leading = leading_of(raft)
     waiting, leading.reads_before_first_commit = leading.reads_before_first_commit, []
-    for context, asker in waiting:
-        _register(raft, context, asker)
+    for context, requester in waiting:
+        _register(raft, context, requester)
 
 
-def _register(raft: Raft, context: int, asker: NodeId) -> None:
-    """Answer a read at once if that is safe, or add it to the next confirmation round."""
+def _register(raft: Raft, context: int, requester: NodeId) -> None:
+    """Serve a read immediately if that is safe, or add it to the next confirmation round."""
     leading = leading_of(raft)
     if raft.alone or has_lease(raft):
-        answer(raft, context, asker, raft.commit_index)
+        answer(raft, context, requester, raft.commit_index)
         return
     if leading.round_flushed == leading.round:
         leading.new_round(raft.now)
-    leading.reads.append((leading.round, context, asker, raft.commit_index))
+    leading.reads.append((leading.round, context, requester, raft.commit_index))
 
 
 def has_lease(raft: Raft) -> bool:
@@ -69,7 +67,7 @@ def has_lease(raft: Raft) -> bool:
 
 
 def confirm(raft: Raft) -> None:
-    """Answer the reads of all rounds that a quorum has repeated by now."""
+    """Release the reads of all rounds that a quorum has echoed."""
     leading = leading_of(raft)
     if not leading.reads and not raft.config.lease_reads:
         return
@@ -79,25 +77,25 @@ def confirm(raft: Raft) -> None:
     while leading.rounds_begun and leading.rounds_begun[0][0] <= confirmed:
         leading.lease_from = leading.rounds_begun.popleft()[1]
     while leading.reads and leading.reads[0][0] <= confirmed:
-        _, context, asker, index = leading.reads.popleft()
-        answer(raft, context, asker, index)
+        _, context, requester, index = leading.reads.popleft()
+        answer(raft, context, requester, index)
 
 
 def reject_all(raft: Raft) -> None:
-    """Reject all waiting reads, because this member stops leading."""
+    """Reject all waiting reads, because this member steps down."""
     leading = leading_of(raft)
-    for _, context, asker, _ in leading.reads:
-        answer(raft, context, asker, 0)
-    for context, asker in leading.reads_before_first_commit:
-        answer(raft, context, asker, 0)
+    for _, context, requester, _ in leading.reads:
+        answer(raft, context, requester, 0)
+    for context, requester in leading.reads_before_first_commit:
+        answer(raft, context, requester, 0)
 
 
-def answer(raft: Raft, context: int, asker: NodeId, index: Index) -> None:
-    """Answer a read of this or another member. Index 0 means that no index could be confirmed."""
-    if asker != raft.id:
+def answer(raft: Raft, context: int, requester: NodeId, index: Index) -> None:
+    """Deliver the result of a local or forwarded read. Index 0 means that no index could be confirmed."""
+    if requester != raft.id:
         if index:
-            leading_of(raft).awaited_by(asker, index)
-        raft.send(ReadIndexReply(term=raft.term, sender=raft.id, to=asker, context=context, index=index))
+            leading_of(raft).awaited_by(requester, index)
+        raft.send(ReadIndexReply(term=raft.term, sender=raft.id, to=requester, context=context, index=index))
     elif index:
         _confirmed(raft, context, index)
     else:
@@ -105,17 +103,17 @@ def answer(raft: Raft, context: int, asker: NodeId, index: Index) -> None:
 
 
 def _confirmed(raft: Raft, context: int, index: Index) -> None:
-    """Permit a read at this member as soon as `index` is applied."""
+    """Allow a local read as soon as `index` is applied."""
     raft.outbox.reads.append(ReadState(context, index))
     if raft.trace is not None:
         raft.trace(trace.ReadConfirmed(raft.id, context, index))
 
 
-# ── reads at other members, which ask the leader ───────────────────────────────────────────────────────
+# ---- Forwarded reads
 
 
 def forward(raft: Raft, context: int) -> None:
-    """Ask the leader for its commit index. Raise `NotLeader` without a leader, and `Busy` at the limit."""
+    """Request the leader's read index. Raise `NotLeader` without a leader, and `Busy` at the limit."""
     if raft.leader_id == NOBODY:
         raise NotLeader
     if len(raft.forwarded_reads) >= raft.config.pending_reads_max:
@@ -125,16 +123,16 @@ def forward(raft: Raft, context: int) -> None:
 
 
 def handle_reply(raft: Raft, message: ReadIndexReply) -> None:
-    """Permit the read that the leader has confirmed."""
-    # Index 0 means that it could not. Asking the same member again at once would repeat the same answer, so
-    # the read waits for the next leader, or until it is cancelled.
+    """Allow a forwarded read that the leader has confirmed."""
+    # Index 0 means unconfirmed. An immediate retry would get the same reply, so the read waits for the next
+    # leader or times out.
     if message.index and raft.forwarded_reads.pop(message.context, None) is not None:
         raft.log.check_committed(message.index, message.term)  # a leader's read index is of its own term
         _confirmed(raft, message.context, message.index)
 
 
 def reject_unanswered(raft: Raft) -> None:
-    """Reject reads without an answer for an election timeout, because a message was probably lost."""
+    """Reject forwarded reads that got no reply within an election timeout, assuming packet loss."""
     while raft.forwarded_reads:
         context, asked_at = next(iter(raft.forwarded_reads.items()))
         if asked_at > raft.now - raft.config.election_timeout:
@@ -144,6 +142,6 @@ def reject_unanswered(raft: Raft) -> None:
 
 
 def reject_forwarded(raft: Raft) -> None:
-    """Reject the reads that the previous leader was asked about, so that the next leader is asked."""
+    """Reject the reads that were forwarded to the previous leader, so that the driver retries them."""
     raft.outbox.rejected_reads.extend(raft.forwarded_reads)
     raft.forwarded_reads.clear()

@@ -1,26 +1,26 @@
-"""`Ready`: what the core asks its driver to do, and in which order.
+"""`Ready`: the core's output, and the order in which the driver must process it.
 
 For each `Ready`, the driver does the following, in this order:
 
-1. Send `messages` at once. A leader's AppendEntries travel while its own disk writes (dissertation 10.2.1).
-2. Store `hard_state` and `entries` together. Each Ready is stored completely or not at all, in the order of
-   `number`. `entries` replace the stored entries from their first index on. If `install` has a snapshot,
-   `entries` replace the whole log, which then starts after the snapshot. The snapshot is already durable.
-3. When this Ready and all previous ones are durable, send `messages_after_stored`. They are promises, such as
-   votes and acknowledgements. Then call `Raft.stored(number)`.
-4. If `install` has a snapshot, replace the state machine's state by it, and call `Raft.applied` with its
-   index. Then apply `committed` in order, and call `Raft.applied` with the last index. These entries are
-   already durable on this member, so a state machine is never ahead of its own log.
-5. Answer `reads`: each may be served once its index is applied. `rejected_reads` were not confirmed, because
-   the leader changed or a message was lost: ask again, or report the failure.
-6. Handle the answers to requests that were forwarded to the leader: `rejected_batches` were certainly not
-   appended, and `changes` answer membership changes.
-7. If `fetch` has a leader's offer of a snapshot, get the snapshot from its `holder`, check it and make it
+1. Send `messages` immediately. A leader replicates in parallel with its own disk write (dissertation 10.2.1).
+2. Store `hard_state` and `entries` together. Each Ready is stored atomically, in the order of `number`.
+   `entries` replace the stored entries from their first index on. If `install` has a snapshot, `entries`
+   replace the whole log, which then starts after the snapshot. The snapshot is already durable.
+3. When this Ready and all previous ones are durable, send `messages_after_stored`. Peers rely on these votes
+   and acknowledgements. Then call `Raft.stored(number)`.
+4. If `install` has a snapshot, restore the state machine from it, and call `Raft.applied` with its index.
+   Then apply `committed` in order, and call `Raft.applied` with the last index. These entries are already
+   durable on this member, so a state machine is never ahead of its own log.
+5. Serve each of `reads` once its index is applied. `rejected_reads` were not confirmed, because the leader
+   changed or a message was lost: retry them, or report the failure.
+6. Handle the replies to forwarded requests: `rejected_batches` were definitely not appended, and `changes`
+   has the results of membership changes.
+7. If `fetch` has a leader's offer of a snapshot, get the snapshot from its `holder`, verify it and make it
    durable. Then call `Raft.snapshots.fetched` or `Raft.snapshots.fetch_failed`. A new offer replaces the
    previous one.
 8. If `take_snapshot` is set, write a snapshot of the applied state, then call `Raft.snapshots.taken`.
 
-Steps 4 to 8 need not wait for step 3, and several Readys may be in progress. After a restart, answers to
+Steps 4 to 8 need not wait for step 3, and several Readys may be in progress. After a restart, replies to
 earlier requests may still arrive. So the driver must not reuse the number of an earlier read, batch or
 change.
 """
@@ -34,7 +34,7 @@ from oarlock.raft.types import Entry, HardState, ReadState, Snapshot
 
 
 class Ready(msgspec.Struct, frozen=True, gc=False):
-    """The work that the core asks its driver to do: store, send, apply and answer.
+    """A batch of work for the driver: state to store, messages to send, entries to apply, reads to serve.
 
     `oarlock.raft.ready` describes the fields, in the order in which the driver has to handle them.
     """

@@ -8,8 +8,8 @@ import enum
 class Reason(enum.StrEnum):
     """Why a member changed its role, rejected a vote or aborted a leadership transfer.
 
-    Code compares members of this enum, never their text. The values are templates for `str.format`, and are
-    frozen: vote rejections are sent to peers, and the digests of lab runs cover the others.
+    Code compares members of this enum, never their text. The values are templates for `str.format`. Those of
+    rejected votes are sent to peers and decoded by `of_rejection`, so they must not change.
     """
 
     # ---- Role changes

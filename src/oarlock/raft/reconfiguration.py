@@ -1,4 +1,4 @@
-"""How a leader changes the membership: it checks the change, takes each step, and informs removed members.
+"""The leader's side of a membership change: validate it, take each step, and notify removed members.
 
 `membership` derives the configurations, and this module decides when each one is appended: as soon as the
 previous one is committed, never earlier (dissertation 4.1, 4.3). Each step follows from the configuration in
@@ -35,7 +35,7 @@ def change(raft: Raft, requested: Change) -> Index:
     leading = leading_of(raft)
     if leading.transfer is not None:  # the target would have to wait for another entry (3.10)
         raise ChangeRefused(
-            ChangeReason.IN_PROGRESS, f"the leader is handing over to {leading.transfer.target:x}"
+            ChangeReason.IN_PROGRESS, f"the leader is transferring leadership to {leading.transfer.target:x}"
         )
     if raft.commit_index < leading.first_index:
         raise ChangeRefused(ChangeReason.IN_PROGRESS, "the leader has not committed an entry of its term yet")
@@ -48,7 +48,7 @@ def change(raft: Raft, requested: Change) -> Index:
 
 
 def track_new_members(raft: Raft) -> None:
-    """Start to send the log to new members. Removed members still get it until they have been told."""
+    """Start replicating to new members. Removed members are kept until they have been notified."""
     leading = leading_of(raft)
     leading.reconfiguring = True
     next_index = raft.log.last_index + 1
@@ -59,7 +59,7 @@ def track_new_members(raft: Raft) -> None:
 
 
 def _settled(raft: Raft) -> bool:
-    """Whether the committed configuration needs no further step, and all removed members have been told."""
+    """Whether the committed configuration needs no further step, and all removed members were notified."""
     configuration = raft.configuration
     return (
         not configuration.joint
@@ -108,7 +108,7 @@ def forget_removed(raft: Raft) -> None:
 
 
 def _removal_known(raft: Raft, progress: Progress) -> bool:
-    """Whether a follower was removed, and knows it or did not answer in time."""
+    """Whether a follower was removed, and has either received its removal or timed out."""
     if progress.leaving_until == math.inf:
         return False
     return raft.now >= progress.leaving_until or (
@@ -119,7 +119,7 @@ def _removal_known(raft: Raft, progress: Progress) -> bool:
 
 
 def _append(raft: Raft, configuration: Configuration) -> Index:
-    """Append a configuration, which is in effect from now on, and return its index."""
+    """Append a configuration, which takes effect immediately, and return its index."""
     index = raft.log.last_index + 1
     data = encode_configuration(configuration)
     leading_of(raft).uncommitted_bytes += len(data)
@@ -138,7 +138,7 @@ def _keeps_up(raft: Raft, learner: NodeId) -> bool:
 
 
 def _check_quorum(raft: Raft, configuration: Configuration) -> None:
-    """Refuse a change that would leave no responsive quorum, so that a mistake does not stop the cluster."""
+    """Reject a change that would leave no responsive quorum, so that a mistake does not stop the cluster."""
     progress = leading_of(raft).progress
     responding = [
         voter
@@ -155,7 +155,7 @@ def _check_quorum(raft: Raft, configuration: Configuration) -> None:
 
 
 def _step_down(raft: Raft) -> None:
-    """Stop leading after the removal of this voter, and let the best successor stand for election (4.2.2)."""
+    """Step down after this voter's removal, and tell the best successor to campaign (4.2.2)."""
     target = transfer.best_target(raft)
     if target != NOBODY:
         leading_of(raft).lease_given_up = True

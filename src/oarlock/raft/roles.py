@@ -21,4 +21,4 @@ TRANSITIONS: dict[Role, tuple[Role, ...]] = {
     Role.LEADER: (Role.FOLLOWER,),
 }
 """The roles that may follow each role. Only the `become_*` methods of `Raft` change the role, and they
-enforce this table. A follower becomes a candidate directly only if the leader hands over to it."""
+enforce this table. A follower becomes a candidate directly only in a leadership transfer."""

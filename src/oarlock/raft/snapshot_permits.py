@@ -1,9 +1,9 @@
 """Permits to write a snapshot, for at most a minority of the voters at the same time (dissertation 5.1.2).
 
 Writing a snapshot slows a member down. If only a minority is slow, the other members can commit without
-waiting for it. A member that fetches a snapshot is slow, too, and has a permit meanwhile. The leader grants
-the permits, and only keeps them in memory. They expire after a while, and a new leader does not know them.
-That is harmless, because safety does not depend on them.
+waiting for it. Fetching a snapshot is slow too, and also takes a permit. The leader keeps the permits only in
+memory: they expire, and a new leader starts without any. This is harmless, because safety does not depend on
+them.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ PERMIT_SECONDS = 120.0
 
 
 def request(raft: Raft, done: bool) -> None:
-    """Ask the leader for a permit, or return one. Without a leader, nothing happens: ask again later."""
+    """Request a permit from the leader, or return one. Without a leader this is a no-op: retry later."""
     if raft.leading is not None:
         if decide(raft, SnapshotPermit(term=raft.term, sender=raft.id, to=raft.id, done=done)):
             raft.outbox.take_snapshot = True
@@ -42,7 +42,7 @@ def request(raft: Raft, done: bool) -> None:
 
 
 def step(raft: Raft, message: SnapshotPermit) -> None:
-    """Answer another member's request for a permit, or take the permit back."""
+    """Handle another member's request for a permit, or its return."""
     progress = leading_of(raft).progress.get(message.sender)
     if progress is not None:
         progress.snapshot_transfer.unverified = message.in_doubt

@@ -9,7 +9,7 @@ consistent with the snapshots:
   snapshots for its own reasons, such as a long log.
 - *Offering.* A leader repeats InstallSnapshot with each heartbeat, until the follower has the snapshot.
   `snapshot_sources` finds the snapshot that is offered, usually that of another follower. Meanwhile, the
-  follower gets the entries after it: see `early_entries`.
+  follower buffers the entries after it: see `buffered_entries`.
 - *Installing.* If a follower's log lacks the last entry that the snapshot covers, the snapshot replaces the
   log. Otherwise the log also contains everything before that entry, and is kept.
 """
@@ -30,11 +30,10 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 _INSTALL_TIMEOUTS = 10
-"""Number of election timeouts for which a leader keeps the entries after a snapshot for a silent follower
-that has fetched a part of it. The follower may be busy with the snapshot, which is useless without the
-entries that follow."""
+"""Election timeouts for which a leader retains the entries after a snapshot for a silent follower that has
+started to fetch it. The follower may be busy installing the snapshot, which is useless without them."""
 _SNAPSHOT_FACTOR = 4
-"""How many times `Config.log_bytes_max` a leader keeps at most, for a follower with a large snapshot."""
+"""The multiple of `Config.log_bytes_max` that a leader retains at most, given a large snapshot."""
 
 
 class SnapshotState:
@@ -52,7 +51,7 @@ class SnapshotState:
         self.newest = newest
         """The newest durable snapshot. The log on disk always contains the entries after it."""
         self.damaged: Index = 0
-        """Index of the last snapshot that was found to be damaged."""
+        """Index of the last snapshot that was found to be corrupt."""
         self.describing: Index = 0
         """Index of the snapshot that is being written, or 0."""
         self.fetching: InstallSnapshot | None = None
@@ -62,38 +61,41 @@ class SnapshotState:
         self.unavailable: tuple[NodeId, Index, int] | None = None
         """The last snapshot that the driver could not fetch from another follower: see `_origin`."""
         self.buffer = BufferedEntries(raft.config.early_bytes_max)
-        """The entries that have arrived before the snapshot that this member needs."""
+        """Entries that arrived ahead of the snapshot that this member is waiting for."""
         self.installing: Index = 0
         """Index of the snapshot that is replacing the state machine's state, or 0."""
-        self.in_doubt = False
-        """Whether this member's state may be wrong. The driver says so, for example until it has compared the
-        state with the other members'. Meanwhile, they get no snapshot of it if there is another one."""
+        self.unverified = False
+        """Set by `Raft.set_unverified`, for example until a consistency check has passed."""
 
     @property
     def intact(self) -> StoredSnapshot | None:
-        """The newest durable snapshot, unless it is damaged."""
+        """The newest durable snapshot, unless it is corrupt."""
         damaged = self.newest is not None and self.newest.snapshot.index == self.damaged
         return None if damaged else self.newest
 
-    # ── writing a snapshot ─────────────────────────────────────────────────────────────────────────
+    # ---- Writing a snapshot
 
     def request_permit(self, now: float) -> None:
-        """Ask the leader for a permit to write a snapshot; `Ready.take_snapshot` grants it (5.1.2).
+        """Request a permit to write a snapshot; `Ready.take_snapshot` grants it (5.1.2).
 
-        If no permit is free, there is no answer: ask again after a while.
+        If no permit is free, nothing happens: retry later.
         """
         self._raft.now = now
         snapshot_permits.request(self._raft, done=False)
 
     def describe(self, index: Index) -> Snapshot:
-        """Return the description of a snapshot of the state at `index`, one of the last applied entries."""
+        """Record that a snapshot of `index` is being written, and return its metadata."""
+        self.describing = index
+        return self.metadata(index)
+
+    def metadata(self, index: Index) -> Snapshot:
+        """Return the metadata for a snapshot of the state at `index`, a recently applied entry."""
         raft = self._raft
         term = raft.log.term_at(index)
         known = index <= raft.applied_index and term is not None
         invariant(known, f"a snapshot of index {index} cannot be described")
         configuration_index, configuration = raft.configurations.at(index)
         time = raft.log.entry(index).time if index > raft.log.base_index else raft.clock.time
-        self.describing = index
         return Snapshot(index, term or 0, configuration, configuration_index, time)
 
     def taken(self, stored: StoredSnapshot, now: float) -> None:
@@ -112,7 +114,7 @@ class SnapshotState:
         snapshot_permits.request(self._raft, done=True)
 
     def found_damaged(self, index: Index) -> None:
-        """Stop offering the snapshot of `index`, which is damaged.
+        """Stop offering the snapshot of `index`, which is corrupt.
 
         If a follower needs a snapshot, `Ready.take_snapshot` asks for a newer one.
         """
@@ -122,7 +124,7 @@ class SnapshotState:
             if transfer.source == NOBODY and transfer.offered and transfer.offered.snapshot.index == index:
                 transfer.offer(None)
 
-    # ── fetching a snapshot that the leader offers ─────────────────────────────────────────────────
+    # ---- Fetching a snapshot that the leader offers
 
     def fetch_progress(self, received: int) -> None:
         """Record how many bytes of the snapshot have arrived."""
@@ -139,7 +141,7 @@ class SnapshotState:
         self.fetching = None
 
     def fetched(self, stored: StoredSnapshot, now: float) -> None:
-        """Record that the fetched snapshot is durable. Another Ready says whether to install it."""
+        """Record that the fetched snapshot is durable. `Ready.install` has it if it is still needed."""
         raft, snapshot = self._raft, stored.snapshot
         raft.now = now
         self.fetching = None
@@ -171,7 +173,7 @@ class SnapshotState:
         return newer
 
 
-# ── what every member does ─────────────────────────────────────────────────────────────────────────────
+# ---- Trimming the log
 
 
 def trim(raft: Raft) -> None:
@@ -180,7 +182,7 @@ def trim(raft: Raft) -> None:
     if kept is None:
         return
     bytes_kept = raft.config.log_bytes_kept
-    # Not after each entry, because removing the beginning of a list moves all the rest.
+    # Amortize: removing the head of a list is O(n).
     few = log.last_index - log.base_index <= kept + kept // 4
     if few and log.bytes <= bytes_kept + bytes_kept // 4:
         return
@@ -224,11 +226,11 @@ def _needed_after(raft: Raft) -> Index:
     return needed
 
 
-# ── what a follower does ───────────────────────────────────────────────────────────────────────────────
+# ---- Follower
 
 
 def install_snapshot(raft: Raft, message: InstallSnapshot) -> None:
-    """Handle the leader's offer: ask the driver to fetch the snapshot, unless the log already covers it."""
+    """Handle the leader's offer: have the driver fetch the snapshot, unless the log already covers it."""
     snapshots, offered = raft.snapshots, message.snapshot
     raft.answered_round = max(raft.answered_round, message.round)
     match_index = 0
@@ -263,5 +265,5 @@ def _covered(raft: Raft, snapshot: Snapshot) -> bool:
 
 
 def _origin(offer: InstallSnapshot) -> tuple[NodeId, Index, int]:
-    """Identify the snapshot and the member that has it. If either changes, a new transfer has to begin."""
+    """Identify the snapshot and its holder. If either changes, a new transfer starts."""
     return offer.holder, offer.snapshot.index, offer.checksum

@@ -14,7 +14,7 @@ from oarlock.raft.types import Configuration, Index, NodeId, Term
 
 
 class Event(msgspec.Struct, frozen=True, tag=True):
-    """Base class of trace events. Each describes something that happened at the member `node`."""
+    """Base class of trace events. Each describes something that happened on the member `node`."""
 
     node: NodeId
 
@@ -32,7 +32,7 @@ class RoleChanged(Event, frozen=True, tag=True):
 
 
 class VoteCast(Event, frozen=True, tag=True):
-    """The member granted or refused a vote, or a pre-vote."""
+    """The member granted or rejected a vote, or a pre-vote."""
 
     term: Term
     candidate: NodeId
@@ -52,7 +52,7 @@ class EntriesAppended(Event, frozen=True, tag=True):
 
 
 class LogTruncated(Event, frozen=True, tag=True):
-    """The member removed the entries from `index` on, because the leader has other ones."""
+    """The member removed the entries from `index` on, because they conflict with the leader's."""
 
     index: Index
 
@@ -92,13 +92,13 @@ class SnapshotInstalled(Event, frozen=True, tag=True):
 
 
 class TransferBegan(Event, frozen=True, tag=True):
-    """The leader started to hand over to `target`."""
+    """The leader started a leadership transfer to `target`."""
 
     target: NodeId
 
 
 class TransferGivenUp(Event, frozen=True, tag=True):
-    """The leader cancelled the transfer to `target`, and continues to lead."""
+    """The leader aborted the transfer to `target`, and remains leader."""
 
     target: NodeId
     reason: str
@@ -119,7 +119,7 @@ class MessageReceived(Event, frozen=True, tag=True):
 
 
 class MessageQueued(Event, frozen=True, tag=True):
-    """The member has a message to send: at once, or after a write to its disk if `after_stored` is true."""
+    """The member queued a message, which waits for a disk write if `after_stored` is true."""
 
     message: Message
     after_stored: bool

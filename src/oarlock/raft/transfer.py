@@ -1,21 +1,19 @@
-"""Leadership transfer: the leader hands over to another voter (dissertation 3.10).
+"""Leadership transfer to another voter (dissertation 3.10).
 
-A transfer can be requested. The leader also begins one if its disk hangs, or if a voter with a higher
-priority keeps up with the log.
+A transfer starts on request, when the leader's disk stalls, or when a voter with a higher priority has caught
+up.
 
 ::
 
     begin ──▶ no new commands; the target gets all entries ──▶ TimeoutNow ──▶ the target is elected
-                          │
-                          └─ not finished within an election timeout: cancelled, the old leader continues
+                          │ └─ not finished within an election timeout: aborted, the old leader continues
 
-TimeoutNow makes the target stand for election at once, without PreVote. Voters that hear a leader usually
-refuse other candidates. The target's RequestVote says that the leader requested the election, so they may
-vote for the target (4.2.3).
+TimeoutNow makes the target campaign immediately, without PreVote. Its RequestVote is marked as a transfer, so
+voters may grant it even though they have a live leader (4.2.3).
 
-Commands that arrive during a transfer wait until it ends. Those of the leader's own callers wait in its
-driver, because `propose` raises `NotLeader`. Those from other members wait here. If the transfer is
-cancelled, the leader appends them. Otherwise, it refuses them, and the other members send them again.
+Commands wait until the transfer ends: local ones in the driver, because `propose` raises `NotLeader`, and
+forwarded ones here. If the transfer is aborted, the leader appends them. Otherwise it rejects them, and their
+senders retry.
 """
 
 from __future__ import annotations
@@ -35,8 +33,8 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 _PREFERENCE_TIMEOUTS = 4
-"""Number of election timeouts after a leader's election, or its last attempt, before it tries to hand over to
-a preferred member."""
+"""Election timeouts that a leader waits, after its election or last attempt, before it transfers leadership
+to a member with a higher priority."""
 
 
 def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_stalled: bool = False) -> NodeId:
@@ -50,18 +48,19 @@ def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_sta
         if target in (NOBODY, leading.transfer.target):
             return leading.transfer.target
         raise ChangeRefused(
-            ChangeReason.IN_PROGRESS, f"the leader is already handing over to {leading.transfer.target:x}"
+            ChangeReason.IN_PROGRESS,
+            f"the leader is already transferring leadership to {leading.transfer.target:x}",
         )
     if target == NOBODY:
         target = best_target(raft, gone)
         if target == NOBODY:
-            raise ChangeRefused(ChangeReason.NO_TARGET, "no other voter is in touch with the leader")
+            raise ChangeRefused(ChangeReason.NO_TARGET, "no other voter is responding to the leader")
     elif target == raft.id:
         raise ChangeRefused(ChangeReason.NO_TARGET, f"{target:x} is already the leader")
     elif target not in raft.configuration.voters:
         raise ChangeRefused(ChangeReason.NO_TARGET, f"{target:x} is not a voter")
     elif not responsive(raft, leading.progress[target]):
-        raise ChangeRefused(ChangeReason.NO_TARGET, f"{target:x} is not in touch with the leader")
+        raise ChangeRefused(ChangeReason.NO_TARGET, f"{target:x} is not responding to the leader")
     leading.transfer = Transfer(target, raft.now + raft.config.election_timeout, disk_stalled)
     raft.tell(trace.TransferBegan(raft.id, target))
     advance(raft)
@@ -69,7 +68,7 @@ def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_sta
 
 
 def advance(raft: Raft) -> None:
-    """Tell the target to stand for election once it has all entries, and repeat that with each heartbeat."""
+    """Send TimeoutNow once the target has all entries, and again with each heartbeat."""
     leading = leading_of(raft)
     transfer = leading.transfer
     if transfer is None:
@@ -90,7 +89,7 @@ def take_over(raft: Raft, message: TimeoutNow) -> None:
 
 
 def timeout(raft: Raft) -> None:
-    """Continue or cancel a transfer, or check whether there is a reason for one."""
+    """Continue or abort the transfer in progress, or start one if needed."""
     leading = leading_of(raft)
     if leading.transfer is not None:
         if raft.now < leading.transfer.deadline:
@@ -114,7 +113,7 @@ def timeout(raft: Raft) -> None:
 
 
 def hold(raft: Raft, message: Propose) -> None:
-    """Keep forwarded commands until the transfer ends."""
+    """Hold forwarded commands until the transfer ends."""
     transfer = leading_of(raft).transfer
     size = sum(map(len, message.commands))
     if transfer is None or transfer.held_bytes + size > raft.config.uncommitted_bytes_max:
@@ -122,13 +121,13 @@ def hold(raft: Raft, message: Propose) -> None:
             ProposeReply(term=raft.term, sender=raft.id, to=message.sender, batch=message.batch, busy=True)
         )
         return
-    # A refusal would promise that they are not appended in this term.
+    # A rejection would tell the sender that these commands cannot be appended in this term.
     transfer.held.append(message)
     transfer.held_bytes += size
 
 
 def cancel(raft: Raft, reason: Reason) -> None:
-    """Cancel the transfer, continue to lead, and append the commands that were held."""
+    """Abort the transfer, remain leader, and append the commands that were held."""
     leading = leading_of(raft)
     transfer, leading.transfer = leading.transfer, None
     if transfer is None:
@@ -139,14 +138,14 @@ def cancel(raft: Raft, reason: Reason) -> None:
 
 
 def peer_lost(raft: Raft, peer: NodeId) -> None:
-    """Cancel the transfer at once if its target's process has ended."""
+    """Abort the transfer immediately if its target is down."""
     transfer = leading_of(raft).transfer
     if transfer is not None and transfer.target == peer:
         cancel(raft, Reason.TARGET_DOWN)
 
 
 def reject_held(raft: Raft) -> None:
-    """Refuse the commands that were held, because this member stops leading."""
+    """Reject the held commands, because this member steps down."""
     transfer = leading_of(raft).transfer
     if transfer is not None:
         for message in transfer.held:
@@ -164,7 +163,7 @@ def best_target(raft: Raft, gone: Collection[NodeId] = ()) -> NodeId:
 
 
 def _preferred(raft: Raft) -> NodeId:
-    """Return a voter with a higher priority than this member that keeps up, or `NOBODY`."""
+    """Return an up-to-date voter with a higher priority than this member's, or `NOBODY`."""
     if raft.commit_index < raft.configuration_index or raft.configuration.joint:
         return NOBODY
     own = _priority(raft, raft.id)

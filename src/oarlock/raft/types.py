@@ -19,16 +19,16 @@ NodeId = int
 Term = int
 """Raft's logical clock (dissertation 3.3). 0 is before the first election."""
 Index = int
-"""Position in the log. The first entry has index 1; 0 stands for the beginning of an empty log."""
+"""Position in the log. The first entry has index 1; 0 denotes the start of an empty log."""
 Milliseconds = int
-"""Time on the cluster's clock: see `oarlock.raft.cluster_clock`."""
+"""Cluster time: see `oarlock.raft.cluster_clock`."""
 
 NOBODY: NodeId = 0
-"""Stands for "no member" where an ID is expected, such as an unknown leader."""
+"""Means "no member" where an ID is expected, such as an unknown leader."""
 
 
 class EntryKind(enum.IntEnum):
-    """The kind of a log entry: says what its data means. The values are stored on disk and never change."""
+    """How to interpret the data of a log entry. The values are stored on disk and never change."""
 
     COMMAND = 0
     """The data is a command for the state machine."""
@@ -54,7 +54,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     kind: EntryKind = EntryKind.COMMAND
     data: bytes = b""
     time: Milliseconds = 0
-    """Time on the cluster's clock when a leader appended the entry (6.3). Never decreases along the log."""
+    """Cluster time when a leader appended the entry (6.3). Never decreases along the log."""
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -78,7 +78,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
     peer_urls: tuple[str, ...] = ()
     client_urls: tuple[str, ...] = ()
     priority: int = 0
-    """Preference as leader: a leader hands over to an up-to-date voter with a higher priority."""
+    """Leader priority: a leader transfers leadership to an up-to-date voter with a higher priority."""
 
     @property
     def label(self) -> str:
@@ -105,10 +105,10 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, gc=False):
     joining: tuple[NodeId, ...] = ()
     """Learners that the leader promotes automatically once they have caught up (4.2.1)."""
     removed: tuple[NodeId, ...] = ()
-    """The members that were removed last, oldest first. They can never return with the same ID."""
+    """The most recently removed members, oldest first. They can never return with the same ID."""
     history: int = 0
     """A random ID that distinguishes this log from those of other clusters with the same members; 0 if there
-    is none yet. The core only carries it along: see `oarlock.node.history`."""
+    is none yet. It is opaque to the core: see `oarlock.node.history`."""
 
     @property
     def joint(self) -> bool:
@@ -176,15 +176,15 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     update: tuple[Member, ...] = ()
     """Existing members, found by their IDs, with new names, addresses or priorities."""
     expected_index: Index = 0
-    """Index of the configuration that the caller knows: a newer one refuses the change. 0 means any."""
+    """Index of the configuration that the change is based on, which must be current. 0 means any."""
     history: int = 0
     """The history ID for a configuration that has none yet."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The description of a snapshot, which replaces the log up to `index` (dissertation 5.1).
+    """The metadata of a snapshot, which replaces the log up to `index` (dissertation 5.1).
 
-    It is stored together with the bytes of the state machine, which the core never sees.
+    The metadata is stored with the state machine's data, which the core never sees.
     """
 
     index: Index
@@ -196,11 +196,11 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
     configuration_index: Index = 0
     """Index of the entry that contained the configuration."""
     time: Milliseconds = 0
-    """Time on the cluster's clock at `index`."""
+    """Cluster time at `index`."""
 
 
 NO_SNAPSHOT = Snapshot(0, 0, Configuration())
-"""Stands for the snapshot of a member that has none."""
+"""Placeholder for a member without a snapshot."""
 
 
 class StoredSnapshot(msgspec.Struct, frozen=True, array_like=True):
@@ -208,13 +208,13 @@ class StoredSnapshot(msgspec.Struct, frozen=True, array_like=True):
 
     snapshot: Snapshot
     size: int
-    """Number of bytes of the state machine's part."""
+    """Size in bytes of the state machine's data."""
     checksum: int
-    """CRC-32C of the state machine's part."""
+    """CRC-32C of the state machine's data."""
 
 
 class CompactedPrefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The last entry that was removed from a log's beginning: its index and term, both 0 if there is none."""
+    """The index and term of the last compacted entry, both 0 if there is none."""
 
     index: Index = 0
     term: Term = 0
@@ -227,11 +227,11 @@ class SkippedEntries(msgspec.Struct, frozen=True):
     """Stored entries that a member does not load when it starts: its state or a snapshot includes them."""
 
     last: CompactedPrefix
-    """Index and term of the last omitted entry."""
+    """Index and term of the last skipped entry."""
     configurations: tuple[Entry, ...] = ()
-    """The omitted entries that contain configurations."""
+    """The skipped entries that contain configurations."""
     bytes: int = 0
-    """Size of the data in omitted entries that no snapshot covers."""
+    """Size of the data in skipped entries that no snapshot covers."""
 
 
 class Recovered(msgspec.Struct, frozen=True):
@@ -239,7 +239,7 @@ class Recovered(msgspec.Struct, frozen=True):
 
     hard_state: HardState
     entries: Sequence[Entry]
-    """Consecutive entries. The first one follows `base`, or the last omitted entry."""
+    """Consecutive entries. The first one follows `base`, or the last skipped entry."""
     base: CompactedPrefix = CompactedPrefix()
     left_out: SkippedEntries | None = None
 
@@ -256,7 +256,7 @@ class Recovered(msgspec.Struct, frozen=True):
             )
         before = self.base if self.left_out is None else self.left_out.last
         if snapshot.index < before.index:
-            return True  # entries that were left out are committed, like all entries in a snapshot
+            return True  # skipped entries are committed, like all entries in a snapshot
         if snapshot.index == before.index:
             return snapshot.term == before.term
         position = snapshot.index - before.index - 1

@@ -12,8 +12,6 @@ from oarlock.raft.types import NOBODY
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
-LOG_IS_BEHIND = "the log is behind"
-
 
 def request_vote(raft: Raft, message: RequestVote) -> None:
     """Grant one vote per term, to a candidate whose log is at least as up-to-date as this member's."""

@@ -1,9 +1,9 @@
-"""Tells the transport which members to connect to, and at which addresses.
+"""Keeps the transport's peer list in sync with the configuration.
 
 The transport connects to the members of the configuration in effect. While a change of the configuration is
 not committed, the previous members stay connected, too, because the change may be reverted. Removed members
 stay connected for two election timeouts, so that they learn of their removal. The transport also tries the
-addresses that were given when this member started: a member that has no log yet knows no others.
+addresses from the startup settings, which are all that a member without a log has.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from oarlock.runtime.replacement import is_lost_voter
 
 _log = logging.getLogger("oarlock.runtime")
 
-_GOODBYE_TIMEOUTS = 2
-"""Number of election timeouts for which a member that left remains connected."""
+_GRACE_TIMEOUTS = 2
+"""Number of election timeouts for which a removed member stays connected."""
 
 
 class Addresses:
     """Keeps the transport's list of members and their addresses up to date, for one Raft group.
 
     Args:
-        peers: the other members, with the addresses that were given when this member started.
+        peers: the other members, with their addresses from the startup settings.
     """
 
     def __init__(self, raft: Raft, transport: Transport, group: int, peers: Sequence[Member]) -> None:
@@ -40,8 +40,8 @@ class Addresses:
         self._peers = {member.id: member for member in peers if member.id != raft.id}
         self._known: dict[NodeId, Member] = {}
         """The members in the transport's list."""
-        self._told = False
-        """Whether the transport has a list, if only an empty one: then it can answer a leader that calls."""
+        self._initialized = False
+        """Whether the transport has a list. Even an empty one lets it reply to a leader that connects."""
         self._leaving: dict[NodeId, asyncio.TimerHandle] = {}
         self._removed: tuple[NodeId, ...] = ()
 
@@ -55,14 +55,14 @@ class Addresses:
         for node_id in self._known:
             if node_id in members or node_id in self._leaving:
                 continue
-            seconds = _GOODBYE_TIMEOUTS * raft.config.election_timeout
+            seconds = _GRACE_TIMEOUTS * raft.config.election_timeout
             self._leaving[node_id] = asyncio.get_running_loop().call_later(seconds, self._forget, node_id)
         for node_id in [node_id for node_id in self._leaving if node_id in members]:
             self._leaving.pop(node_id).cancel()
         known = {node_id: self._with_given_urls(member) for node_id, member in members.items()}
         known.update((node_id, self._known[node_id]) for node_id in self._leaving)
-        if known != self._known or not self._told:
-            self._known, self._told = known, True
+        if known != self._known or not self._initialized:
+            self._known, self._initialized = known, True
             self._set_members(known.values())
         removed = raft.committed_configuration.removed
         if removed != self._removed:
@@ -75,7 +75,7 @@ class Addresses:
         self._leaving.clear()
 
     def _with_given_urls(self, member: Member) -> Member:
-        """Add the addresses that were given at the start, unless another member has them now."""
+        """Add the addresses from the startup settings, unless they now belong to a replacement."""
         given = self._peers.get(member.id)
         if given is None or is_lost_voter(member):
             return member
@@ -88,12 +88,12 @@ class Addresses:
         self._set_members(self._known.values())
 
     def _set_members(self, members: Iterable[Member]) -> None:
-        """Pass the list to the transport, for the group and for its notes."""
+        """Pass the list to the transport, for the Raft group and its out-of-band group."""
         usable = self._set_usable(members)
         self._transport.set_members(notes_group(self._group), usable)
 
     def _set_usable(self, members: Iterable[Member]) -> list[Member]:
-        """Pass the list on, without members whose addresses this one cannot use. Return the result."""
+        """Pass the members with usable addresses to the transport, and return them."""
         members = list(members)
         try:
             self._transport.set_members(self._group, members)

@@ -1,13 +1,13 @@
-"""Applies committed entries to the state machine, in order and once, and installs snapshots.
+"""Applies committed entries to the state machine, in order and exactly once, and installs snapshots.
 
-Batches that take long are applied in a worker thread. Meanwhile, later batches wait, and the member continues
-to lead, follow and vote.
+Slow batches are applied in a worker thread. Meanwhile, later batches wait, and the member continues to lead,
+follow and vote.
 
-If the disk is full, the member takes no part in the cluster until there is space again.
+If the disk is full, the member pauses until space is freed.
 
-A member is *halted* if its state machine cannot apply an entry, or has a wrong state. It then applies nothing
-and answers no request, until a snapshot replaces the state. It still votes and stores entries, so that the
-members with other code keep their majority.
+A member is *halted* if its state machine cannot apply an entry, or has diverged. A halted member applies
+nothing and serves no requests until a snapshot replaces its state. It still votes and stores entries, so that
+the other members keep their quorum.
 """
 
 from __future__ import annotations
@@ -46,11 +46,11 @@ from oarlock.runtime.snapshot_writer import SnapshotWriter
 _log = logging.getLogger("oarlock.runtime")
 
 _SPACE_SECONDS = 1.0
-"""How often to retry when the disk is out of space."""
+"""Retry interval while the disk is full."""
 _HELD_BYTES_MAX = 256 << 20
-"""Memory for the entries that a halted member has not applied. Beyond it, the member stops."""
+"""Memory limit for the unapplied entries of a halted member, which stops if it is exceeded."""
 _ENTRY_BYTES = 200
-"""About the memory that an entry needs in addition to its data."""
+"""Approximate memory overhead of an entry."""
 
 
 class Applier:
@@ -61,7 +61,7 @@ class Applier:
         on_term: called before the first entries of a term are applied, while the log still has them.
 
     Attributes:
-        halted: why nothing is applied, or None.
+        halted: the error that halted the member, or None.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class Applier:
         snapshots: SnapshotWriter,
         fetching: SnapshotFetcher,
         observations: RuntimeMetrics,
-        turning_points: ClusterEvents,
+        events: ClusterEvents,
         on_configuration: Callable[[], None],
         on_term: Callable[[], None] = lambda: None,
     ) -> None:
@@ -90,14 +90,14 @@ class Applier:
         self._snapshots = snapshots
         self._fetching = fetching
         self._observations = observations
-        self._turning_points = turning_points
+        self._events = events
         self._on_configuration = on_configuration
         self._on_term = on_term
         self._term = 0
         self._task: asyncio.Task[None] | None = None
-        """Applies a batch that takes long."""
+        """Applies a slow batch."""
         self._waiting: deque[Ready] = deque()
-        """Readys that wait for that batch."""
+        """Readys queued behind the slow batch."""
         self._stopped = False
         self.halted: OarlockError | None = None
         self._held: list[Ready] = []
@@ -105,29 +105,29 @@ class Applier:
         self._held_bytes = 0
 
     def add(self, ready: Ready) -> None:
-        """Do what a `Ready` asks for, at once or after the earlier ones."""
+        """Process a `Ready` now, or queue it behind a slow batch."""
         if self._task is None:
-            self._fulfil(ready)
+            self._process(ready)
         elif ready.install is not None or ready.committed or ready.fetch is not None or ready.take_snapshot:
             self._waiting.append(ready)
 
     def halt(self, error: OarlockError) -> None:
-        """Apply nothing more, and refuse the requests that wait."""
+        """Stop applying entries, and fail the pending requests."""
         if str(error) != str(self.halted):
-            _log.error("this member applies nothing more: %s", error)
+            _log.error("this member has stopped applying entries: %s", error)
         self.halted = error
         self._proposals.fail_all(self.refusal)
         self._reads.fail_all(self.refusal)
 
     def refusal(self, sent: bool = False) -> RequestError:
-        """Return the exception for a request to a halted member. Only other code ends `Stopped`."""
+        """Return the exception for a request to a halted member. It is `Stopped` if new code is needed."""
         why = f"this member applies nothing: {self.halted}"
         if isinstance(self.halted, IncompatibleCode):
             return Stopped(why, outcome_unknown=sent)
         return OutcomeUnknown(why) if sent else Busy(why)
 
     def replace_state(self, source: NodeId, stored: StoredSnapshot) -> bool:
-        """Begin to fetch another member's snapshot for a halted one. Return False if it is of no use."""
+        """Start fetching a peer's snapshot for this halted member. Return False if it cannot be used now."""
         raft = self._raft
         busy = raft.snapshots.fetching is not None or raft.snapshots.installing or self._fetching.offer
         if (
@@ -136,12 +136,19 @@ class Applier:
             or not raft.applied_index < stored.snapshot.index < raft.log.next_to_apply
         ):
             return False
-        offer = InstallSnapshot(raft.term, source, raft.id, stored.snapshot, stored.size, stored.checksum)
+        offer = InstallSnapshot(
+            term=raft.term,
+            sender=source,
+            to=raft.id,
+            snapshot=stored.snapshot,
+            size=stored.size,
+            checksum=stored.checksum,
+        )
         self._fetching.fetch(offer, then=self._resume)
         return True
 
     def _resume(self, snapshot: Snapshot) -> None:
-        """Install a snapshot whose entries the log has, and apply those after it."""
+        """Install a snapshot that the log already covers, and apply the held entries after it."""
         if self.halted is None or self._stopped or self._raft.snapshots.installing:
             return
         held = self._held
@@ -159,7 +166,7 @@ class Applier:
             raise self.halted
 
     def stop(self) -> None:
-        """Begin nothing more. Idempotent."""
+        """Start no new work. Idempotent."""
         self._stopped = True
 
     async def close(self) -> None:
@@ -167,7 +174,7 @@ class Applier:
         if self._task is not None:
             await asyncio.wait([self._task])
 
-    def _fulfil(self, ready: Ready) -> None:
+    def _process(self, ready: Ready) -> None:
         if ready.install is not None:
             self._install(ready.install)
         if ready.committed:
@@ -195,12 +202,7 @@ class Applier:
             self._applied(ready, commands, ours, began, results)
 
     def _applied(
-        self,
-        ready: Ready,
-        commands: list[Command],
-        ours: Ours,
-        began: float,
-        results: list[Any],
+        self, ready: Ready, commands: list[Command], ours: Ours, began: float, results: list[Any]
     ) -> None:
         entries = ready.committed
         self._observations.applied(self._clock() - began)
@@ -215,59 +217,54 @@ class Applier:
                     self._on_configuration()
 
     async def _apply_later(
-        self,
-        ready: Ready,
-        commands: list[Command],
-        ours: Ours,
-        began: float,
-        obstacle: TakesLong | DiskFull,
+        self, ready: Ready, commands: list[Command], ours: Ours, began: float, obstacle: TakesLong | DiskFull
     ) -> None:
-        """Apply a batch that could not be applied at once, then continue with the Readys that wait."""
+        """Finish a slow or blocked batch, then process the queued Readys."""
         try:
-            results = await self._overcome(obstacle, commands, ready.committed[-1].index)
+            results = await self._apply_blocked(obstacle, commands, ready.committed[-1].index)
             self._task = None
             if self._stopped:
                 return
             self._applied(ready, commands, ours, began, results)
             while self._waiting and self._task is None:
-                self._fulfil(self._waiting.popleft())
+                self._process(self._waiting.popleft())
             self._reads.applied(self._raft.applied_index)
         except Exception as error:
             self._task = None
             self._host.fail(error)
         self._host.wake()
 
-    async def _overcome(
+    async def _apply_blocked(
         self, obstacle: TakesLong | DiskFull, commands: list[Command], index: Index
     ) -> list[Any]:
-        """Apply the commands in a worker thread, or as soon as there is space on the disk."""
+        """Apply the commands in a worker thread, or retry until the disk has space."""
         durable = self._raft.durable
         while not self._stopped:
             try:
                 if isinstance(obstacle, TakesLong):
                     results = await obstacle.beside(self._host.in_thread)
                 else:
-                    if not durable.out_of_space:
-                        _log.error("this member takes no part until there is space again: %s", obstacle)
-                        self._turning_points.add("disk", "takes no part, because its disk is out of space")
+                    if not durable.disk_full:
+                        _log.error("disk full: pausing until space is freed: %s", obstacle)
+                        self._events.add("disk", "paused because its disk is full")
                         self._raft.set_disk_full(True)
                     await asyncio.sleep(_SPACE_SECONDS)
                     results = self._machine.apply(commands, index)
             except (TakesLong, DiskFull) as another:
                 obstacle = another
                 continue
-            if durable.out_of_space:
+            if durable.disk_full:
                 self._raft.set_disk_full(False)
-                _log.warning("there is space again: this member takes part")
-                self._turning_points.add("disk", "takes part again, because there is space on its disk")
+                _log.warning("disk space was freed: resuming")
+                self._events.add("disk", "resumed after disk space was freed")
             return results
         return []
 
     def _install(self, snapshot: Snapshot) -> None:
-        """Replace the state by a snapshot. The results of the commands that it includes are not known."""
+        """Install a snapshot. The results of the commands that it covers are unknown."""
         self._fetching.install(snapshot)
         if self.halted is not None:
-            _log.warning("a snapshot has replaced this member's state: it applies entries again")
+            _log.warning("a snapshot has replaced this member's state: resuming")
         self.halted, self._held, self._held_bytes = None, [], 0
         self._raft.applied(snapshot.index)
         self._proposals.skipped(snapshot.term)

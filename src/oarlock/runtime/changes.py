@@ -1,13 +1,12 @@
 """Requests membership changes and leadership transfers for this member's callers.
 
 A membership change is complete when its final configuration is committed, and applied by this member
-(dissertation, chapter 4). The request is repeated until then, or until it times out. So callers need not care
-about lost messages and new leaders. Repeating is safe, because a leader refuses a change that has already
-been made. If an earlier attempt made the change, this refusal counts as success.
+(dissertation, chapter 4). The request is retried until then or until it times out, which hides lost messages
+and leader changes from the caller. Retries are safe, because a leader rejects a change that is already in
+effect. If an earlier attempt made the change, that rejection counts as success.
 
-The request is also repeated while another change is in progress, because that change ends on its own. If too
-few members answer the leader, the request is repeated for at most two election timeouts. All other refusals
-are passed on to the caller.
+The request is also retried while another change is in progress, and for up to two election timeouts if too
+few members respond to the leader. All other rejections are raised to the caller.
 """
 
 from __future__ import annotations
@@ -38,17 +37,17 @@ class _Request:
     sent: bool = False
     """Whether the change was sent, so that a leader may have appended it."""
     quorum_until: float = 0.0
-    """Until when a missing quorum is tolerated; 0 if the quorum was not missing yet."""
+    """Deadline for retries after `NO_QUORUM`; 0 before the first such rejection."""
 
 
 class ChangeRequests:
     """Changes membership and leadership on behalf of one member's callers.
 
     Args:
-        first_number: number of the first request. It has to be random, so that after a restart, answers to
-            old requests do not match new ones.
-        removed: a future that is done once this member was removed from the cluster.
-        peers: the members with the addresses that were given when this one started.
+        first_number: number of the first request. It must be random, so that replies to requests from before
+            a restart do not match new ones.
+        removed: a future that completes when this member is removed from the cluster.
+        peers: the members with their addresses from the startup settings.
     """
 
     def __init__(
@@ -67,24 +66,24 @@ class ChangeRequests:
         self._clock = host.clock
         self._wake = host.wake
         self._removed = removed
-        # A vacant seat has no address in the log, so then the one from the settings counts.
+        # A lost voter has no address in the log, so fall back to the settings.
         entries = (member for member in (*raft.configuration.members, *peers) if member.id == raft.id)
         self._peer_urls = next((member.peer_urls for member in entries if member.peer_urls), ())
-        self._asked: dict[int, asyncio.Future[ChangeMembershipReply]] = {}
+        self._requested: dict[int, asyncio.Future[ChangeMembershipReply]] = {}
         self._applied: deque[tuple[Index, Term]] = deque(maxlen=64)
-        """The latest configuration entries that were applied here."""
+        """The latest configuration entries that were applied locally."""
 
     def answered(self, reply: ChangeMembershipReply) -> None:
-        """Handle the leader's answer to a change that was forwarded."""
-        future = self._asked.pop(reply.number, None)
+        """Handle the leader's reply to a forwarded change."""
+        future = self._requested.pop(reply.number, None)
         if future is not None and not future.done():
             future.set_result(reply)
 
     def configuration_applied(self, index: Index, term: Term) -> None:
-        """Remember a configuration entry that was applied here."""
+        """Record that a configuration entry was applied."""
         self._applied.append((index, term))
 
-    # ── membership ─────────────────────────────────────────────────────────────────────────────────
+    # ---- Membership
 
     async def change(self, change: Change, timeout: float) -> Configuration:
         """Make a change: see `Runtime.change_membership`."""
@@ -100,7 +99,7 @@ class ChangeRequests:
             return self._raft.committed_configuration
 
     async def _append(self, request: _Request) -> tuple[Index, Term] | None:
-        """Let the leader append the change. Return the entry's index and term, or None to try again."""
+        """Have the leader append the change. Return the entry's index and term, or None to retry."""
         raft = self._raft
         await self._until(request, lambda: raft.leader_id != NOBODY and not raft.transferring)
         sent_before = request.sent
@@ -112,7 +111,7 @@ class ChangeRequests:
                 reply = await self._forward(request)
                 if reply is None:
                     return None
-                request.sent = sent_before  # the answer settles this attempt
+                request.sent = sent_before  # the reply decides this attempt
                 if not reply.index and not reply.reason:
                     raise NotLeader(NOBODY)
                 if not reply.index:
@@ -124,15 +123,15 @@ class ChangeRequests:
         except ChangeRefused as refusal:
             if sent_before and await self._made_before(request):
                 raise _AlreadyApplied from None
-            if refusal.reason is not ChangeReason.IN_PROGRESS and not self._may_pass(request, refusal):
+            if refusal.reason is not ChangeReason.IN_PROGRESS and not self._is_transient(request, refusal):
                 raise
             await self._pause(request)
             return None
         request.sent = True
         return index, term
 
-    def _may_pass(self, request: _Request, refusal: ChangeRefused) -> bool:
-        """Return whether the reason is a missing quorum that may still answer."""
+    def _is_transient(self, request: _Request, refusal: ChangeRefused) -> bool:
+        """Return whether to retry a rejection for lack of a quorum, which may be transient."""
         if refusal.reason is not ChangeReason.NO_QUORUM:
             return False
         now = self._clock()
@@ -141,9 +140,9 @@ class ChangeRequests:
         return now < request.quorum_until
 
     async def _made_before(self, request: _Request) -> bool:
-        """Return whether an earlier attempt made the change, so that the leader refuses this one.
+        """Return whether an earlier attempt made the change, which would explain a rejection.
 
-        The leader may know that sooner than this member.
+        This waits briefly, because the leader learns of the commit before this member does.
         """
         seconds = min(2 * self._raft.config.election_timeout, request.deadline - self._clock())
         try:
@@ -158,7 +157,7 @@ class ChangeRequests:
         self._number += 1
         number = self._number
         future: asyncio.Future[ChangeMembershipReply] = asyncio.get_running_loop().create_future()
-        self._asked[number] = future
+        self._requested[number] = future
         try:
             self._raft.forward_change(number, request.change, self._clock())
             request.sent = True
@@ -170,7 +169,7 @@ class ChangeRequests:
                 raise
             return None  # a message was lost
         finally:
-            self._asked.pop(number, None)
+            self._requested.pop(number, None)
 
     async def _made(self, request: _Request, index: Index, term: Term) -> bool:
         """Wait until an entry is applied at this index. Return False if another entry has replaced ours."""
@@ -193,16 +192,16 @@ class ChangeRequests:
         await self._conditions.until(condition, request.deadline - self._clock())
 
     async def _pause(self, request: _Request) -> None:
-        """Wait for a moment before the next attempt."""
+        """Back off before the next attempt."""
         seconds = self._raft.config.heartbeat_interval
         if self._clock() + seconds >= request.deadline:
             raise TimeoutError
         await asyncio.sleep(seconds)
 
-    # ── leadership ─────────────────────────────────────────────────────────────────────────────────
+    # ---- Leadership
 
     async def hand_over(self, timeout: float, gone: Callable[[], list[NodeId]]) -> NodeId:
-        """Hand leadership over: see `Runtime.hand_over`. Return early if nobody is left to take over.
+        """Transfer leadership to any voter: see `Runtime.hand_over`. Return early if none is connected.
 
         Args:
             gone: returns the members that are not connected.
@@ -222,11 +221,13 @@ class ChangeRequests:
                     continue  # the target has just stopped, too: another member may take over
                 if refusal.reason is ChangeReason.NO_TARGET:
                     break
-                _log.warning("leadership was not handed over: %s", refusal)  # another member may respond
+                _log.warning("leadership transfer failed: %s", refusal)  # another member may respond
             except Stopped:
                 break  # this member has failed meanwhile, and can no longer wait for anything
             except RequestError:
-                _log.info("leadership was handed over, but no member has taken over within %.3g s", timeout)
+                _log.info(
+                    "stepped down for a leadership transfer, but no leader was elected within %.3g s", timeout
+                )
         return NOBODY
 
     async def transfer(
@@ -234,9 +235,9 @@ class ChangeRequests:
         target: NodeId,
         timeout: float,
         gone: Collection[NodeId],
-        hopeless: Callable[[], bool] = lambda: False,
+        abort: Callable[[], bool] = lambda: False,
     ) -> NodeId:
-        """Transfer leadership: see `Runtime.transfer_leadership`. Stop waiting once it is `hopeless`."""
+        """Transfer leadership: see `Runtime.transfer_leadership`. Stop waiting if `abort` returns True."""
         raft = self._raft
         if raft.role is not Role.LEADER:
             raise NotLeader(raft.leader_id)
@@ -246,7 +247,7 @@ class ChangeRequests:
 
         def over() -> bool:
             aborted = raft.role is Role.LEADER and raft.term == term and not raft.transferring
-            return aborted or (raft.term > term and raft.leader_id != NOBODY) or hopeless()
+            return aborted or (raft.term > term and raft.leader_id != NOBODY) or abort()
 
         try:
             await self._conditions.until(over, timeout)
@@ -259,7 +260,7 @@ class ChangeRequests:
             )
         return raft.leader_id
 
-    # ── this member's own entry ────────────────────────────────────────────────────────────────────
+    # ---- This member's own entry
 
     async def publish(self, own: MemberAttributes) -> None:
         """Update this member's entry in the configuration to match its settings, however long that takes."""
@@ -269,12 +270,12 @@ class ChangeRequests:
         fields = {field: value for field, value in msgspec.structs.asdict(own).items() if value is not None}
         while True:
             try:
-                await self._conditions.until(self._knows_itself, delay)
+                await self._conditions.until(self._own_entry_applied, delay)
                 member = raft.configuration.member(raft.id)
                 if member is not None:
                     changed = msgspec.structs.replace(member, **fields)
                     if changed != member:
-                        # Only if nothing else has changed: an operator may be changing our addresses.
+                        # Compare-and-swap: an operator may be changing our addresses.
                         seen = raft.configuration_index
                         await self.change(Change(update=(changed,), expected_index=seen), 2 * delay)
                     return
@@ -294,32 +295,34 @@ class ChangeRequests:
                 _log.debug("this member's name and addresses are not published yet: %s", error)
                 await asyncio.sleep(delay)
 
-    def _knows_itself(self) -> bool:
+    def _own_entry_applied(self) -> bool:
         """Return whether this member's entry in the configuration is committed and applied.
 
-        Then it is durable here: a member with a name has started before, and if it returns without data, it
-        has lost something.
+        The entry is then durable locally. A published name therefore proves that the member has run before,
+        and has lost data if it returns without any.
         """
         raft = self._raft
         applied = raft.configuration_index <= raft.applied_index
         return applied and raft.configuration.member(raft.id) is not None
 
-    def seats_to_take(self) -> Change | None:
-        """Return the change that `take_seats` would make now."""
+    def pending_replacement(self) -> Change | None:
+        """Return the change that `replace_lost_voters` would make now."""
         return complete_replacement(self._raft.configuration, self._raft.id, self._peer_urls)
 
-    async def take_seats(self) -> None:
-        """Take the seat of this member's lost predecessor after catching up, or its own one back, if any."""
+    async def replace_lost_voters(self) -> None:
+        """Once caught up, take over a lost predecessor's voter slot, or reclaim this member's own."""
         raft = self._raft
         delay = raft.config.election_timeout
         while True:
             try:
-                await self._conditions.until(self._knows_itself, delay)
-                change = self.seats_to_take()
+                await self._conditions.until(self._own_entry_applied, delay)
+                change = self.pending_replacement()
                 if change is None:
                     return
                 await self.change(change, 2 * delay)
-                took = "its own seat back" if change.update else "the seat of its lost predecessor"
+                took = (
+                    "its own voter slot back" if change.update else "the voter slot of its lost predecessor"
+                )
                 _log.info("this member has taken %s", took)
             except TimeoutError:
                 continue
@@ -331,18 +334,18 @@ class ChangeRequests:
 
 
 class _AlreadyApplied(Exception):
-    """The membership already is as requested, because an earlier attempt of the same request succeeded."""
+    """An earlier attempt of the same request has already made the change."""
 
 
 def is_made(change: Change, configuration: Configuration) -> bool:
     """Return whether the configuration is the result of the change."""
-    taking_part = configuration.ids
+    participating = configuration.ids
     return (
         (not change.history or configuration.history != 0)
-        and all(member.id in taking_part for member in change.add)
+        and all(member.id in participating for member in change.add)
         and all(node_id in configuration.voters for node_id in change.promote)
         and all(node_id in configuration.learners for node_id in change.demote)
-        and all(node_id not in taking_part for node_id in change.remove)
+        and all(node_id not in participating for node_id in change.remove)
         and all(
             configuration.member(member.id) == member
             for member in change.update

@@ -16,7 +16,7 @@ from oarlock.runtime.deadlines import report
 class Conditions:
     """The callers that wait until the core reaches a certain state.
 
-    Like an empty list, the object counts as false if no caller waits.
+    The object is falsy while there are no waiters.
     """
 
     def __init__(self) -> None:
@@ -27,11 +27,11 @@ class Conditions:
         return bool(self._waiting)
 
     async def until(self, condition: Callable[[], bool], seconds: float | None) -> None:
-        """Return when `condition` holds. None sets no time limit.
+        """Return when `condition` holds. A `seconds` of None means no timeout.
 
         Raises:
-            TimeoutError: it did not hold in time.
-            Stopped: the member stops.
+            TimeoutError: the condition did not hold in time.
+            Stopped: the member is stopping.
         """
         if self._closed:
             raise Stopped("the replica is stopping")

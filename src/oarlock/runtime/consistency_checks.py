@@ -1,11 +1,10 @@
-"""Compares parts of the members' data while the members run, without writing to the log.
+"""Compares parts of the members' data online, without writing to the log.
 
-One member names a part and tells the others the value of its own data there. Each member that hears of a part
-for the first time tells all others its own value. So every member gets all values, and can judge itself
-(`oarlock.runtime.hash_vote`). Members of older releases, and those that do not run, say nothing.
+One member broadcasts the name of a part with its own value for it. Every member that sees the part for the
+first time broadcasts its value too. So each member collects all values and can judge its own
+(`oarlock.runtime.hash_vote`). Members that are down, or run an early build of 0.1, do not respond.
 
-What a part is, and what its value is, depends on the state machine. For the same part, members with equal
-data have equal values.
+The state machine defines parts and their values, which must be equal for equal data.
 """
 
 from __future__ import annotations
@@ -21,17 +20,17 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.raft import Configuration, NodeId
 from oarlock.runtime.out_of_band import OutOfBand
 
-PATIENCE = 5.0
+TIMEOUT = 5.0
 """Seconds to wait for the values of all voters."""
 _RETRY_SECONDS = 0.1
-"""Seconds until this member's data are read again, if it had not applied enough of the log."""
-_NOTE_BYTES_MAX = 1 << 20
+"""Retry interval for reading a part while this member has not applied enough of the log."""
+_PAYLOAD_BYTES_MAX = 1 << 20
 _CHECKS_MAX = 256
-"""Parts that are compared at the same time. A member asks for a few per second."""
+"""Maximum number of concurrent checks. A member starts a few per second."""
 
 
 class Member(Protocol):
-    """The part of a `Runtime` that is needed here."""
+    """The subset of `Runtime` that consistency checks use."""
 
     notes: OutOfBand
 
@@ -41,7 +40,7 @@ class Member(Protocol):
     def configuration(self) -> Configuration: ...
 
 
-class _Statement(msgspec.Struct, frozen=True, array_like=True):
+class _Report(msgspec.Struct, frozen=True, array_like=True):
     """One member's value of a part, as it is sent to the others."""
 
     part: bytes
@@ -52,10 +51,10 @@ class ConsistencyChecks:
     """Compares parts of one member's data with those of the other members.
 
     Args:
-        read: returns the value of a part of this member's data, or None if it has none yet, for example
-            because this member lags. Then it is asked again for a while.
-        found: called once for each part, with the values of all members that have stated one. This member is
-            always among them.
+        read: returns the value of a part of this member's data, or None if it is not available yet, for
+            example because this member lags. The call is then retried until the timeout.
+        found: called once for each part, with the values of all members that have reported one. This member
+            is always among them.
     """
 
     def __init__(
@@ -63,43 +62,43 @@ class ConsistencyChecks:
         member: Member,
         read: Callable[[bytes], Awaitable[bytes | None]],
         found: Callable[[bytes, Mapping[NodeId, bytes]], None],
-        patience: float = PATIENCE,
+        timeout: float = TIMEOUT,
     ) -> None:
         self._member = member
         self._read = read
         self._found = found
-        self._patience = patience
+        self._timeout = timeout
         self._open: dict[bytes, dict[NodeId, bytes]] = {}
-        """The values so far of each part that is being compared."""
-        self._over: deque[bytes] = deque(maxlen=_CHECKS_MAX)
-        """Parts whose comparison has ended: late values do not start it again."""
+        """Part → the values received so far, for each check in progress."""
+        self._finished: deque[bytes] = deque(maxlen=_CHECKS_MAX)
+        """Recently finished parts, so that late values do not restart their checks."""
         self._unread: asyncio.Queue[bytes] = asyncio.Queue()
         member.notes.on_note = self._on_note
 
     def __len__(self) -> int:
-        """Return how many comparisons are in progress."""
+        """Return the number of checks in progress."""
         return len(self._open)
 
     def ask(self, part: bytes, value: bytes | None = None) -> bool:
-        """Compare a part of the data with all other members. Return whether a comparison has begun.
+        """Compare a part of the data with all other members. Return whether a check was started.
 
-        Each part is only compared once. To compare the same data again, add something to the part.
+        Each part is only compared once. To compare the same data again, add a nonce to the part.
 
         Args:
             value: this member's value, if it is known already.
         """
-        if part in self._open or part in self._over or len(self._open) >= _CHECKS_MAX:
+        if part in self._open or part in self._finished or len(self._open) >= _CHECKS_MAX:
             return False
         self._open[part] = {}
-        asyncio.get_running_loop().call_later(self._patience, self._end, part)
+        asyncio.get_running_loop().call_later(self._timeout, self._end, part)
         if value is None:
             self._unread.put_nowait(part)
         else:
-            self._tell(part, value)
+            self._broadcast(part, value)
         return True
 
     async def run(self) -> None:
-        """Read this member's data whenever a comparison needs them. Runs until cancelled."""
+        """Read this member's data whenever a check needs it. Runs until cancelled."""
         loop = asyncio.get_running_loop()
         try:
             while True:
@@ -110,31 +109,31 @@ class ConsistencyChecks:
                 if value is None:
                     loop.call_later(_RETRY_SECONDS, self._unread.put_nowait, part)
                     continue
-                self._tell(part, value)
+                self._broadcast(part, value)
         finally:
-            self._member.notes.on_note = lambda sender, note: None
-            self._open.clear()  # so that no timer ends a comparison
+            self._member.notes.on_note = lambda sender, payload: None
+            self._open.clear()  # turns the pending timers into no-ops
 
-    def _tell(self, part: bytes, value: bytes) -> None:
-        """Tell all members this one's value."""
+    def _broadcast(self, part: bytes, value: bytes) -> None:
+        """Broadcast this member's value."""
         own, members = self._member.node_id, self._member.configuration.ids
-        note = msgspec.msgpack.encode(_Statement(part, value))
-        self._member.notes.send(note, [member for member in members if member != own])
+        payload = msgspec.msgpack.encode(_Report(part, value))
+        self._member.notes.send(payload, [member for member in members if member != own])
         self._state(part, own, value)
 
-    def _on_note(self, sender: NodeId, note: bytes) -> None:
-        if len(note) > _NOTE_BYTES_MAX:
+    def _on_note(self, sender: NodeId, payload: bytes) -> None:
+        if len(payload) > _PAYLOAD_BYTES_MAX:
             return
         try:
-            said = msgspec.msgpack.decode(note, type=_Statement)
+            report = msgspec.msgpack.decode(payload, type=_Report)
         except DECODE_ERRORS:
-            return  # a note of a later version
+            return  # a message of another kind, or from a later version
         if sender in self._member.configuration.ids:
-            self.ask(said.part)
-            self._state(said.part, sender, said.value)
+            self.ask(report.part)
+            self._state(report.part, sender, report.value)
 
     def _state(self, part: bytes, member: NodeId, value: bytes) -> None:
-        """Add a member's value, and end the comparison if it was the last one."""
+        """Add a member's value, and finish the check if all voters have reported."""
         values = self._open.get(part)
         if values is not None:
             values[member] = value
@@ -144,6 +143,6 @@ class ConsistencyChecks:
     def _end(self, part: bytes) -> None:
         values = self._open.pop(part, None)
         if values is not None:
-            self._over.append(part)
+            self._finished.append(part)
             if self._member.node_id in values:
                 self._found(part, values)

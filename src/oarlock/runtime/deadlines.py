@@ -1,4 +1,4 @@
-"""Lets requests expire, with a single timer for all of them.
+"""Expires requests with a single shared timer.
 
 Most requests are answered long before their deadline, so a timer for each would be wasted work.
 """
@@ -25,7 +25,7 @@ class DeadlineTimer:
         self._timer: asyncio.TimerHandle | None = None
 
     def watch(self, deadline: float) -> None:
-        """Take a new deadline into account."""
+        """Make sure that the timer fires by `deadline`."""
         if deadline < self.due:
             self.close()
             self.due = deadline
@@ -37,17 +37,17 @@ class DeadlineTimer:
             self._timer = None
 
     def _fire(self) -> None:
-        # Reset first, because `sweep` makes callbacks, which may add new deadlines.
+        # Reset first, because `sweep` runs callbacks, which may add new deadlines.
         self._timer = None
         self.due = math.inf
         self.watch(self._sweep(asyncio.get_running_loop().time()))
 
 
 def report(error: Exception) -> None:
-    """Report an exception of a caller's callback. It must not affect the member or other callers.
+    """Report an exception from a caller's callback, without affecting the member or other callers.
 
     Raises:
-        InvariantViolated: if that is the exception, because then nothing may continue.
+        InvariantViolated: re-raised, because it is always fatal.
     """
     if isinstance(error, InvariantViolated):
         raise error

@@ -1,4 +1,4 @@
-"""Logs each change of the leader in one line, with the members' names, the votes and the reason."""
+"""Logs each leader change in one line, with the members' names, the votes and the reason."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _log = logging.getLogger("oarlock.runtime")
 
 
 class LeaderChangeLog:
-    """Logs each change of the leader once: the new leader, its votes, and why the previous one was given up.
+    """Logs each leader change once: the new leader, its votes, and why the previous one was lost.
 
     Only the new leader knows its votes, so the other members log the change without them.
     """
@@ -33,7 +33,7 @@ class LeaderChangeLog:
         self._leader, self._term = raft.leader_id, raft.term
         if raft.leader_id == NOBODY:
             if raft.term > term:
-                return  # an election has begun: its result is logged
+                return  # an election has started: only its result is logged
             if before == raft.id:
                 _log.warning("this member, %s, is no longer the leader%s", self._name(before), self._reason())
             else:
@@ -50,7 +50,7 @@ class LeaderChangeLog:
         self._previous = name
 
     def _voters(self) -> str:
-        """Name the members that voted for this one, if it was elected by several."""
+        """List this member's voters, if it is the leader and was not elected alone."""
         raft = self._raft
         others = [
             voter
@@ -62,7 +62,7 @@ class LeaderChangeLog:
         return f" with the votes of {_listed(sorted(map(self._name, (raft.id, *others))))}"
 
     def _reason(self) -> str:
-        """Say why the latest leader was given up."""
+        """Describe why the previous leader was lost."""
         raft = self._raft
         if isinf(raft.leader_silence):
             return ": its process has ended"
@@ -75,7 +75,7 @@ class LeaderChangeLog:
 
 
 def member_name(raft: Raft, member_id: NodeId) -> str:
-    """Return the name of a member for people, or its ID if the configuration in effect has none."""
+    """Return a member's display name, or its ID if the current configuration has no name for it."""
     member = raft.configuration.member(member_id)
     return member.label if member is not None and member.name else f"{member_id:x}"
 

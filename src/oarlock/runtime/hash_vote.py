@@ -1,10 +1,10 @@
-"""Decides which members are wrong when their data differ.
+"""Decides by quorum which members have diverged when their data differs.
 
-Each member states a value of its own data, such as the checksum of a part at the same index of the log. The
-rule is: a member is wrong only if a quorum of the voters agrees on another value.
+Each member reports a value for its data, such as a checksum at an agreed log index. A member has diverged
+only if a quorum of the voters agrees on a different value.
 
-- At most one value has a quorum. So no two members, whatever they have heard, can each find the other wrong.
-- A wrong member is not part of that quorum. So the cluster can do without it while it gets its data again.
+- At most one value has a quorum. So two members can never blame each other, whichever reports they received.
+- A diverged member is not part of that quorum, so the cluster stays available during its repair.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ Value = TypeVar("Value", bound=Hashable)
 
 
 class Verdict(enum.Enum):
-    """Whether one member's data are right, judged by the values of several members."""
+    """Whether one member's data is correct, judging by the values of several members."""
 
     RIGHT = "right"
-    """A quorum agrees with it. Other members may still be wrong."""
+    """A quorum agrees with the member. Other members may still have diverged."""
     WRONG = "wrong"
     """A quorum agrees on another value."""
     DISPUTED = "disputed"
-    """There are different values, and none has a quorum: nobody knows which members are wrong."""
+    """The values differ and none has a quorum, so it is unknown which members have diverged."""
     UNCONFIRMED = "unconfirmed"
-    """There is only one value so far, but no quorum has stated it."""
+    """All values so far are equal, but too few for a quorum."""
 
 
 def judge(configuration: Configuration, member: NodeId, values: Mapping[NodeId, Value]) -> Verdict:
-    """Return whether a member's data are right, given the values of some members, including its own."""
+    """Return whether a member's data is correct, given the values of some members, including its own."""
     right = agreed_value(configuration, values)
     if right is not None:
         return Verdict.RIGHT if values[member] == right else Verdict.WRONG
@@ -41,7 +41,7 @@ def judge(configuration: Configuration, member: NodeId, values: Mapping[NodeId, 
 
 
 def agreed_value(configuration: Configuration, values: Mapping[NodeId, Value]) -> Value | None:
-    """Return the value that a quorum has stated, or None."""
+    """Return the value that a quorum has reported, or None."""
     for value in dict.fromkeys(values.values()):
         votes = {member: stated == value for member, stated in values.items()}
         if vote_result(configuration, votes) is VoteResult.WON:

@@ -1,6 +1,6 @@
-"""Records how fast a member's disk is and how its elections went, for status and metrics.
+"""Records a member's disk latency and election results, for status and metrics.
 
-Recording is cheap, so it is always on: people usually look at the figures only after a problem has begun.
+Recording is cheap, so it is always on: the figures are usually needed only after a problem has started.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ _RECENT_WRITES = 512
 BOUNDS: Final = tuple(0.001 * 2**power for power in range(14))
 """Upper bounds of a histogram's buckets, in seconds: the ones that etcd uses for disks."""
 _ROUND_TRIP_BOUNDS: Final = tuple(0.0001 * 2**power for power in range(16))
-"""The ones that etcd uses for round trips."""
+"""The buckets that etcd uses for round trips."""
 SLOW_APPLY: Final = 0.1
-"""Seconds from which on applying a batch counts as slow. etcd warns at the same limit."""
+"""Threshold in seconds for a slow apply, as in etcd."""
 
 
 class Histogram(msgspec.Struct):
@@ -58,7 +58,7 @@ class RuntimeMetrics:
         snapshots: how long it took to write each snapshot.
         leader: ID of the current leader, or `NOBODY` if none is known.
         leader_changes: how often this member learned of a new leader.
-        votes: by member ID, the member's latest answer to a request for its vote, and when it arrived.
+        votes: by member ID, the member's latest vote reply, and when it arrived.
         round_trips: by member ID, how long round trips to the member took.
     """
 
@@ -98,6 +98,6 @@ class RuntimeMetrics:
         return self._recent_writes[-1] if self._recent_writes else None
 
     def write_quantile(self, share: float) -> float | None:
-        """Return the number of seconds within which this share of the recent writes was durable."""
+        """Return a quantile of the recent write latencies, in seconds."""
         ordered = sorted(self._recent_writes)
         return ordered[min(int(share * len(ordered)), len(ordered) - 1)] if ordered else None

@@ -1,4 +1,4 @@
-"""Keeps the bulk work on snapshots from slowing down the rest of a member."""
+"""Throttles bulk work on snapshots, so that it does not starve the rest of a member."""
 
 from __future__ import annotations
 
@@ -7,16 +7,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 _DISK_SECONDS = 0.03
-"""A piece of work that takes longer than this has probably waited for the disk, which the log needs, too."""
+"""Work that takes longer than this has probably waited for the disk, which it shares with the log."""
 
 
 @contextmanager
 def unhurried(clock: Callable[[], float]) -> Iterator[None]:
-    """Pause after a piece of work in a worker thread, for as long as it kept the processor or the disk busy.
+    """Sleep after a unit of work in a worker thread, for as long as that work kept the CPU or disk busy.
 
-    So the member's other threads can use both for at least half of the time. The pause does not include short
-    waits for the interpreter lock, because the other threads were busy meanwhile. On virtual time, work takes
-    no time, and there is no pause.
+    This leaves at least half of both to the member's other threads. Short waits for the GIL do not count,
+    because other threads were running then. On virtual time, work takes no time and there is no sleep.
     """
     began, busy = clock(), time.thread_time()
     yield

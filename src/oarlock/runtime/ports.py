@@ -30,26 +30,24 @@ from oarlock.raft.types import (
 class LogStorage(Protocol):
     """Stores the hard state and the log of one member durably.
 
-    The data of one call of `append` becomes durable completely or not at all. It is never durable before the
-    data of earlier calls.
+    Each `append` is atomic, and never becomes durable before an earlier one.
 
-    Each call of `append` passes a function `on_durable`, which the storage calls when the data is durable.
-    These functions are called in the order of the writes, on the event loop's thread, and never before
-    `append` has returned. If a write fails, its `on_durable` and all later ones receive the error. Nothing
-    is retried.
+    The storage calls each append's `on_durable` callback when its data is durable: in write order, on the
+    event loop's thread, and never before `append` has returned. If a write fails, its `on_durable` and all
+    later ones receive the error. Nothing is retried.
     """
 
     @property
     def size(self) -> int:
-        """Bytes that the log takes on the disk."""
+        """Size of the log on disk, in bytes."""
 
     @property
     def bytes_max(self) -> float:
-        """Bytes that the log may take on the disk."""
+        """Maximum size of the log on disk, in bytes."""
 
     @property
     def full(self) -> bool:
-        """Whether the disk has no space for more log files. The last file still has some."""
+        """Whether the disk has no space for more log files. The last file still has free space."""
 
     @property
     def lacks_snapshot_space(self) -> bool:
@@ -78,7 +76,7 @@ class LogStorage(Protocol):
         on_durable: Callable[[BaseException | None], None],
         base: CompactedPrefix | None = None,
     ) -> None:
-        """Store and sync, without blocking. `entries` replace everything stored from their first index on.
+        """Write and fsync, without blocking. `entries` replace everything stored from their first index on.
 
         With `base`, they replace the whole log, which then starts after `base`: a snapshot was installed.
         """
@@ -118,19 +116,18 @@ class SnapshotReceiver(Protocol):
         """Check size and checksum, and make the snapshot durable.
 
         Raises:
-            WireError: the bytes are not those that were announced. They are deleted.
+            WireError: the data does not match the announced size or checksum, and was deleted.
             StorageError: the disk failed.
         """
 
     def close(self) -> None:
-        """Pause. The received bytes are kept for the next attempt."""
+        """Suspend the transfer. The received bytes are kept for the next attempt."""
 
 
 class SnapshotStorage(Protocol):
     """Stores the snapshots of one member durably, both those that it wrote and those that it received.
 
-    After a crash, a snapshot exists completely or not at all. The newest one is kept until a newer one is
-    durable.
+    Snapshots are written atomically. The newest one is kept until a newer one is durable.
     """
 
     def load(self) -> StoredSnapshot | None:
@@ -163,9 +160,9 @@ class SnapshotStorage(Protocol):
 
 
 class Founding(Protocol):
-    """Decides whether a member may take part in its cluster.
+    """Decides whether a member may participate in its cluster.
 
-    A member that has possibly lost its data must not take part. `oarlock.node.admission` implements this.
+    A member that may have lost its data must not participate. `oarlock.node.admission` implements this.
     """
 
     async def begin(
@@ -184,13 +181,13 @@ class Founding(Protocol):
         """Handle the commit of a new term's first entry, of a configuration, or of a snapshot."""
 
     def forked(self, leader: NodeId, error: LogForked) -> None:
-        """Handle a leader that lacks committed entries: none of its messages may arrive any more."""
+        """Handle a leader that lacks committed entries: its messages must no longer be delivered."""
 
     def heard(self, messages: list[Message]) -> None:
-        """Handle messages from other members while this one waits."""
+        """Handle messages from other members while this member waits for admission."""
 
     async def close(self) -> None:
-        """Stop waiting: neither function is called after this."""
+        """Stop waiting: neither `take_part` nor `fail` is called afterwards."""
 
 
 class PeerStatus(Protocol):
@@ -209,11 +206,11 @@ class Transport(Protocol):
     Each message is either delivered once and unchanged, or dropped. It only reaches the member to which it is
     addressed, and really comes from the member that it names as its sender. Messages usually arrive in the
     order in which they were sent, but this is not guaranteed. `send` never blocks, and does not raise if a
-    peer cannot be reached. The size of all queues is limited.
+    peer cannot be reached. All queues are bounded.
     """
 
     connection_observers: list[Callable[[NodeId, bool, str], None]]
-    """Called when a connection to a peer was made or lost, in the latter case with the reason."""
+    """Called when a connection to a peer is established or lost, in the latter case with the reason."""
 
     def register(
         self,
@@ -226,37 +223,37 @@ class Transport(Protocol):
         """Deliver the messages of `group` in batches, on the event loop's thread.
 
         Args:
-            on_lost: called when the process of a connected peer is gone: its connection ended, and its
-                machine refuses new ones.
-            on_removed: called when a peer refuses us because we were removed.
+            on_lost: called when a connected peer goes down: its connection closed, and its host refuses new
+                ones.
+            on_removed: called when a peer rejects this member because it was removed.
         """
 
     def unregister(self, group: int) -> None: ...
 
     def set_members(self, group: int, members: Iterable[Member]) -> None:
-        """Set where the members are, which may include our own entry. Connections to others are closed.
+        """Set the members and their addresses, with or without this one, and close all other connections.
 
-        A peer that sends us something gets an answer even if it is not among them, where possible: the log of
-        a member that was away for long does not say where the others are now.
+        Where possible, replies still reach a sender that is not on the list, because a member that was down
+        for a long time may have outdated addresses.
         """
 
     def set_removed(self, group: int, removed: Iterable[NodeId]) -> None:
-        """Refuse connections from members that were removed for good, and tell them why."""
+        """Reject connections from permanently removed members, and report the reason to them."""
 
     def serve_snapshots(self, group: int, open_snapshot: Callable[[Index], SnapshotReader | None]) -> None:
-        """Answer other members' `fetch_snapshot`. `open_snapshot` is called on the event loop's thread."""
+        """Serve other members' `fetch_snapshot`. `open_snapshot` is called on the event loop's thread."""
 
     def fetch_snapshot(
         self, group: int, source: NodeId, index: Index, offset: int
     ) -> AsyncGenerator[bytes, None]:
         """Yield the bytes of another member's snapshot from `offset` on, in chunks with checksums.
 
-        The transfer has its own connection, so that heartbeats never wait for it, and is no faster than the
-        consumer.
+        The transfer has its own connection, so that heartbeats never wait for it, and is subject to the
+        consumer's backpressure.
 
         Raises:
             SnapshotUnavailable: the source does not have this snapshot.
-            OSError: the connection failed. Try again from where the transfer ended.
+            OSError: the connection failed. Retry from the last offset.
             WireError: the source does not speak our protocol.
         """
 

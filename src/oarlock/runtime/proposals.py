@@ -3,8 +3,8 @@
 The states of a proposal::
 
     QUEUED ──▶ SENT in term t ──▶ applied here: the caller gets the result
-      ▲            │
-      └────────────┘  refused by the receiver, or an entry of a term after t is applied here first
+      ▲            │ └────────────┘  rejected by the receiver, or an entry of a term after t is applied here
+      first
                       (the proposal is then sent again, in a later term)
 
 Each proposal has a tag: a random number that identifies the process, and a sequence number. By this tag, the
@@ -12,12 +12,12 @@ process recognizes its own proposals when it applies the log.
 
 The receiver appends a proposal only in the term in which it was sent, and the terms in the log never
 decrease. So if an entry of a later term is applied before the proposal, the proposal is not in the log, and
-can safely be sent again. The outcome remains unknown if the caller's time runs out while the proposal is
-SENT, or if this member gets a snapshot in place of entries that may include the proposal.
+can safely be sent again. The outcome remains unknown if the caller times out while the proposal is SENT, or
+if this member gets a snapshot in place of entries that may include the proposal.
 
 Consecutive proposals with the same timeout form a *bundle*, until it is sent or has the size of a batch. A
-bundle passes through these states as a whole, so a busy member keeps its books once per bundle, and not once
-per command. Its commands follow each other in the log. If only the first ones are applied, it is split.
+bundle passes through these states as a whole, so a busy member does its bookkeeping per bundle instead of per
+command. A bundle's commands are contiguous in the log. If only a prefix is applied, the bundle is split.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ _QUEUED: Term = 0
 ANY: Term = 0
 """A proposal that may be appended in any term."""
 _BATCHES_MAX = 1024
-"""Number of forwarded batches that are remembered. If an older one is refused, its callers time out."""
+"""Number of forwarded batches that are remembered. If an older one is rejected, its callers time out."""
 
 
 def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
@@ -73,16 +73,16 @@ class _Bundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` en
     """Proposals that share their state and their limits. The first one's tag is the tag of the bundle."""
 
     commands: list[bytes]
-    """Each one after its tag."""
+    """Each prefixed with its tag."""
     callers: list[OnDone]
     requests: list[Any]
     timeout: float
     deadline: float
     only_in: Term = ANY
-    """The only term in which it may be appended."""
+    """The only term in which the bundle may be appended."""
     sent_in: Term = _QUEUED
     batch: int = 0
-    """The latest batch in which it was forwarded; 0 if this member appended it as the leader."""
+    """The latest batch in which the bundle was forwarded; 0 if this member appended it as the leader."""
 
     def tag(self, place: int) -> bytes:
         return self.commands[place][:TAG_BYTES]
@@ -97,14 +97,14 @@ class _Bundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` en
 
 
 class Proposals:
-    """The commands of one member's callers that have no result yet.
+    """The pending commands of one member's callers.
 
     Args:
         origin: 64 random bits, which distinguish this process from all others that propose commands.
-        first_batch: number of the first batch that is sent to the leader. It has to be random, so that after
-            a restart, refusals of old batches do not match new ones.
-        count_max: number of proposals that may wait; above it, `add` raises `Busy`.
-        bytes_max: total size of the proposals that may wait.
+        first_batch: number of the first batch that is sent to the leader. It must be random, so that
+            rejections of batches from before a restart do not match new ones.
+        count_max: maximum number of pending proposals, above which `add` raises `Busy`.
+        bytes_max: maximum total size of pending proposals.
         batch_bytes_max: size of the commands that are sent to the leader in one message.
     """
 
@@ -126,15 +126,15 @@ class Proposals:
         """Tags of QUEUED bundles. Some may have been answered meanwhile."""
         self._open: _Bundle | None = None
         """The newest bundle, while proposals may join it."""
-        self._open_room = 0
-        """The bytes that may still join that bundle."""
+        self._open_capacity = 0
+        """Remaining capacity of the open bundle, in bytes."""
         self._batch = first_batch
         self._batches: dict[int, tuple[bytes, ...]] = {}
-        """The bundles in each forwarded batch, in case it is refused."""
+        """The bundles in each forwarded batch, in case it is rejected."""
         self._applied_term: Term = 0
         self._refused_in: Term = 0
-        """The latest term in which a batch was refused. Its leader has stepped down, and nobody else can lead
-        that term, so nothing is sent before the next one."""
+        """The latest term in which a batch was rejected. That term's only leader has stepped down, so nothing
+        is sent until the next term."""
         self._expiry = DeadlineTimer(self._expire)
 
     def __len__(self) -> int:
@@ -153,7 +153,7 @@ class Proposals:
             only_in: a term in which this member leads. In a later one, the proposal fails with `NotLeader`.
 
         Raises:
-            Busy: too many proposals wait already. Nothing was done.
+            Busy: too many proposals are pending. Nothing was queued.
             UsageError: the command is too large.
         """
         self._seal()
@@ -162,8 +162,8 @@ class Proposals:
             limit = self._batch_bytes_max - _TAG.size
             raise UsageError(f"the command has {len(data)} bytes; the limit is {limit}")
         if self._count >= self._count_max or self._bytes + size > self._bytes_max:
-            raise Busy(f"{self._count} commands with {self._bytes} bytes wait already: retry later")
-        self._open_room = min(self._batch_bytes_max, self._bytes_max - self._bytes) - size
+            raise Busy(f"{self._count} commands with {self._bytes} bytes are already pending: retry later")
+        self._open_capacity = min(self._batch_bytes_max, self._bytes_max - self._bytes) - size
         self._number += 1
         self._count += 1
         self._bytes += size
@@ -183,9 +183,9 @@ class Proposals:
             return False
         command = _TAG.pack(self._origin, self._number + 1) + data
         size = len(command)
-        if size > self._open_room or self._count >= self._count_max:
+        if size > self._open_capacity or self._count >= self._count_max:
             return False
-        self._open_room -= size
+        self._open_capacity -= size
         self._number += 1
         self._count += 1
         self._bytes += size
@@ -195,7 +195,7 @@ class Proposals:
         return True
 
     def _seal(self) -> None:
-        """Let no more proposals join the open bundle. If some have, its time begins now, so none has less."""
+        """Close the open bundle. If proposals have joined, restart its timeout so that none expires early."""
         bundle, self._open = self._open, None
         if bundle is not None and len(bundle.commands) > 1:
             bundle.deadline = asyncio.get_running_loop().time() + bundle.timeout
@@ -227,11 +227,11 @@ class Proposals:
                 bundle.sent_in, bundle.batch = raft.term, batch
 
     def refused(self, batch: int, busy: bool) -> None:
-        """Handle the leader's refusal of a forwarded batch, which was certainly not appended."""
+        """Handle the rejection of a forwarded batch, which was definitely not appended."""
         for tag in reversed(self._batches.pop(batch, ())):
             bundle = self._waiting.get(tag)
             if bundle is None or bundle.sent_in == _QUEUED or bundle.batch != batch:
-                continue  # it was answered or sent again meanwhile, so this refusal no longer matters
+                continue  # completed or resent in the meantime, so this rejection is stale
             if busy:
                 self._fail(tag, partial(Busy, "the leader has too many uncommitted entries: retry later"))
             else:
@@ -242,7 +242,7 @@ class Proposals:
     def commands(self, entries: Sequence[Entry]) -> tuple[list[Command], Ours]:
         """Return the commands among committed entries. Those of this process get their request object.
 
-        A bundle of which only a part is among them is split, so that `applied` answers whole bundles.
+        A partly committed bundle is split, so that `applied` only completes whole bundles.
         """
         entries = [entry for entry in entries if entry.kind is COMMAND]
         requests: list[Any] = [None] * len(entries)
@@ -272,10 +272,10 @@ class Proposals:
         return commands, ours
 
     def applied(self, ours: Ours, results: Sequence[Any], term: Term) -> None:
-        """Answer the callers, because committed entries up to one of `term` were applied.
+        """Deliver the results of applied entries, the last of which is from `term`.
 
         Args:
-            ours: what `commands` returned with them.
+            ours: as returned by `commands` for these entries.
             results: the result of each command.
         """
         for place, tag in ours.items():
@@ -285,10 +285,10 @@ class Proposals:
             self._lost_before(term)
 
     def skipped(self, term: Term) -> None:
-        """Answer callers whose outcome is unknown, because a snapshot up to an entry of `term` was installed.
+        """Fail the proposals whose outcome is hidden by an installed snapshot that ends in `term`.
 
-        Whatever was sent in that term or before may be among the entries that the snapshot replaces. Sending
-        it again could apply it twice.
+        The snapshot may cover anything that was sent in that term or earlier, so a retry could apply it
+        twice.
         """
         self._applied_term = max(self._applied_term, term)
         for tag, bundle in list(self._waiting.items()):
@@ -296,18 +296,18 @@ class Proposals:
                 self._fail(tag, partial(OutcomeUnknown, "a snapshot may include the command"))
 
     def close(self) -> None:
-        """Answer all callers, because the replica is stopping."""
+        """Fail all proposals, because the replica is stopping."""
         self._expiry.close()
         self.fail_all(lambda sent: Stopped("the replica is stopping", outcome_unknown=sent))
 
     def fail_all(self, error: Callable[[bool], BaseException]) -> None:
-        """Answer all callers with an exception, which depends on whether their command was sent."""
+        """Fail all proposals with `error(sent)`, where `sent` says whether the command was sent."""
         self._seal()
         for tag, bundle in list(self._waiting.items()):
             self._fail(tag, partial(error, bundle.sent_in != _QUEUED))
 
     def _lost_before(self, term: Term) -> None:
-        """Queue again, in order, what was sent before `term` and not applied: it never will be."""
+        """Requeue, in order, the bundles that were sent before `term` and can no longer be applied."""
         self._applied_term = term
         lost = [tag for tag, bundle in self._waiting.items() if 0 < bundle.sent_in < term]
         for tag in sorted(lost, reverse=True):  # the rest of a split bundle comes last in `_waiting`
@@ -323,8 +323,8 @@ class Proposals:
             tag = self._queue.popleft()
             bundle = self._waiting.get(tag)
             if bundle is None:
-                continue  # it was answered meanwhile
-            if bundle is self._open:  # a caller that was answered during `send` has added it
+                continue  # completed in the meantime
+            if bundle is self._open:  # added by a callback during `send`
                 self._seal()
             if bundle.only_in != ANY and bundle.only_in != term:
                 self._fail(tag, NotLeader)
@@ -339,8 +339,8 @@ class Proposals:
 
     def _remember_batch(self, batch: int, tags: tuple[bytes, ...]) -> None:
         self._batches[batch] = tags
-        # Refusals arrive soon or never, so the oldest batches are dropped once they are answered.
-        # A batch whose callers have long timeouts must not keep all later ones, so their number is limited.
+        # Rejections arrive soon or never, so drop the oldest batches once they complete. The limit keeps a
+        # batch with a long timeout from pinning all later ones.
         while self._batches:
             oldest = next(iter(self._batches))
             unanswered = any(tag in self._waiting for tag in self._batches[oldest])
@@ -362,7 +362,7 @@ class Proposals:
         return earliest
 
     def _fail(self, tag: bytes, error: Callable[[], BaseException]) -> None:
-        """Give each caller in a bundle an exception of its own, because raising one changes it."""
+        """Give each caller in a bundle its own exception, because raising mutates the traceback."""
         if (bundle := self._waiting.get(tag)) is not None:
             self._finish(tag, [error() for _ in bundle.callers])
 
@@ -380,7 +380,7 @@ class Proposals:
                 else:
                     on_done(outcome, None)
             except InvariantViolated as violated:
-                fatal = violated  # raised after the others have their answer, because nobody else knows them
+                fatal = violated  # deferred: the other callers would never get their results
             except Exception as raised:
                 report(raised)
         if fatal is not None:

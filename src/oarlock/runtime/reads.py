@@ -1,7 +1,7 @@
 """Delays linearizable reads until the local state is recent enough (ReadIndex, dissertation 6.4).
 
-Reads that arrive together share a *context*: a numbered request to the leader, which answers with an index.
-Once this member has applied the log up to that index, these reads are served from its local state.
+Reads that arrive together share a *context*: a numbered request to the leader, which replies with a read
+index. Once this member has applied the log up to that index, these reads are served from its local state.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ class Reads:
     """The linearizable reads of one member's callers that cannot be served yet.
 
     Args:
-        first_context: number of the first request to the leader. It has to be random, so that after a
-            restart, answers to old requests do not match new ones.
-        count_max: number of reads that may wait; above it, `add` raises `Busy`.
-        retry_after: seconds after which the leader is asked again, because messages may be lost.
+        first_context: number of the first request to the leader. It must be random, so that replies to
+            requests from before a restart do not match new ones.
+        count_max: maximum number of pending reads, above which `add` raises `Busy`.
+        retry_after: seconds after which a request is retried, because messages may be lost.
     """
 
     def __init__(self, first_context: int, *, count_max: int, retry_after: float) -> None:
@@ -41,14 +41,14 @@ class Reads:
         self._retry_after = retry_after
         self._count = 0
         self._queue: list[_Read] = []
-        self._asked: dict[int, tuple[float, list[_Read]]] = {}
-        """Contexts without an answer, each with the time of the request and its reads."""
+        self._requested: dict[int, tuple[float, list[_Read]]] = {}
+        """Unconfirmed contexts, each with the time of the request and its reads."""
         self._confirmed: list[tuple[Index, float, list[_Read]]] = []
         """Reads that wait until an index is applied, each group with the time of its request."""
         self.fresh_at = -math.inf
         """The local state includes everything that was committed by this time of the core's clock."""
         self.late = 0
-        """Number of contexts for which the leader had to be asked again."""
+        """Number of contexts that timed out and were retried."""
         self.failed = 0
         """Number of reads that timed out."""
         self._expiry = DeadlineTimer(self._expire)
@@ -64,10 +64,10 @@ class Reads:
         """Call `on_ready` exactly once, later: with None when the local state is recent enough.
 
         Raises:
-            Busy: too many reads wait already.
+            Busy: too many reads are pending.
         """
         if self._count >= self._count_max:
-            raise Busy(f"{self._count} reads wait already: retry later")
+            raise Busy(f"{self._count} reads are already pending: retry later")
         self._count += 1
         deadline = now + timeout
         self._queue.append(_Read(on_ready, timeout, deadline))
@@ -75,7 +75,7 @@ class Reads:
             self._expiry.watch(deadline)
 
     def ask(self, raft: Raft, now: float) -> None:
-        """Ask the leader for a confirmation for the queued reads. Without a leader, they stay queued."""
+        """Request a read index for the queued reads. Without a leader, they stay queued."""
         self._requeue_unanswered(now)
         if not self._queue:
             return
@@ -84,23 +84,23 @@ class Reads:
             raft.read(self._context, now)
         except (NotLeader, Busy):
             return
-        self._asked[self._context] = (now, self._queue)
+        self._requested[self._context] = (now, self._queue)
         self._queue = []
         self._expiry.watch(now + self._retry_after)
 
     def confirmed(self, context: int, index: Index) -> None:
         """Let the reads of a context wait until `index` is applied."""
-        asked, waiters = self._asked.pop(context, (0.0, []))
+        asked, waiters = self._requested.pop(context, (0.0, []))
         if waiters:
             self._confirmed.append((index, asked, waiters))
 
     def rejected(self, context: int) -> None:
-        """Queue the reads of a context again, because the leader changed."""
-        _, waiters = self._asked.pop(context, (0.0, []))
+        """Requeue the reads of a context, because the leader changed."""
+        _, waiters = self._requested.pop(context, (0.0, []))
         self._queue = [waiter for waiter in waiters if not waiter.done] + self._queue
 
     def applied(self, index: Index) -> None:
-        """Answer the reads that waited for this index or an earlier one."""
+        """Release the reads that waited for this index or an earlier one."""
         if not self._confirmed:
             return
         ready = [item for item in self._confirmed if item[0] <= index]
@@ -115,20 +115,22 @@ class Reads:
         self.fail_all(lambda: Stopped("the replica is stopping"))
 
     def fail_all(self, error: Callable[[], BaseException]) -> None:
-        """Answer all reads with an exception."""
+        """Fail all pending reads."""
         for waiter in self._all():
             self._finish(waiter, error())
 
     def _all(self) -> list[_Read]:
         groups = [
             self._queue,
-            *(waiters for _, waiters in self._asked.values()),
+            *(waiters for _, waiters in self._requested.values()),
             *(waiters for _, _, waiters in self._confirmed),
         ]
         return [waiter for group in groups for waiter in group if not waiter.done]
 
     def _requeue_unanswered(self, now: float) -> None:
-        late = [context for context, (asked, _) in self._asked.items() if now - asked >= self._retry_after]
+        late = [
+            context for context, (asked, _) in self._requested.items() if now - asked >= self._retry_after
+        ]
         self.late += len(late)
         for context in late:
             self.rejected(context)
@@ -149,7 +151,7 @@ class Reads:
         )
         self._confirmed = [item for item in alive if item[2]]
         self._requeue_unanswered(now)
-        if self._queue or self._asked:
+        if self._queue or self._requested:
             earliest = min(earliest, now + self._retry_after)
         return earliest
 

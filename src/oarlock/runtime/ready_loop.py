@@ -1,10 +1,10 @@
-"""Drives one core: takes each `Ready`, and stores, sends, applies and answers what it contains.
+"""Drives one core: takes each `Ready`, and does the storing, sending and applying that it calls for.
 
 Safety depends on this file. The order of the steps is that of `oarlock.raft.ready`:
 
-- A `Ready` has two kinds of messages. Its `messages` are sent at once. Its `messages_after_stored` are
-  promises, such as votes, so they wait until this `Ready` and all earlier ones are durable.
-- The state machine gets the committed entries in order, once (`Applier`).
+- A `Ready` has two kinds of messages. Its `messages` are sent immediately. Its `messages_after_stored`, such
+  as votes and acknowledgements, wait until this `Ready` and all earlier ones are durable.
+- The state machine gets the committed entries in order, exactly once (`Applier`).
 - A snapshot is durable before it is installed.
 - After a failure of the disk or of the state machine, nothing more is sent, stored or answered.
 
@@ -40,23 +40,23 @@ _log = logging.getLogger("oarlock.runtime")
 
 _VOTES = (PreVoteReply, RequestVoteReply)
 _TIMER_LOST_SECONDS = 0.1
-"""A timer that is this late is set again: it never fires if a test had moved the event loop's clock."""
+"""A timer that is this late is re-armed, because it never fires after a test has moved the loop's clock."""
 _TIMER_SECONDS_MIN = 0.001
-"""The shortest timer. uvloop rounds shorter ones down to nothing, so the loop would spin until then."""
+"""The shortest timer. uvloop rounds shorter ones down to zero, which would busy-wait."""
 _ITERATIONS_TO_READ = 4
-"""Iterations of the event loop that must pass before the core may give up on a silent member. In each, the
-loop reads up to 256 KiB from each socket, so the largest message of a leader is then complete. Without
-anything to read, they take well below a millisecond."""
+"""Event loop iterations to wait before the core may time out a silent peer. Each reads up to 256 KiB per
+socket, which adds up to a leader's largest message. Idle iterations take well under a millisecond."""
 
 
 class ReadyLoop:
-    """Connects one Raft core to storage, transport and state machine, and does what the core asks for.
+    """Connects one Raft core to storage, transport and state machine, and processes its output.
 
     Args:
         send: sends messages to other members.
         on_configuration: called when the configuration in effect changed.
         on_failure: called with the error if this member cannot continue.
-        on_fork: called with the leader and the error if it lacks committed entries. None: this member fails.
+        on_fork: called with the leader and the error if it lacks committed entries. If None, this member
+            fails.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class ReadyLoop:
         changes: ChangeRequests,
         conditions: Conditions,
         observations: RuntimeMetrics,
-        turning_points: ClusterEvents,
+        events: ClusterEvents,
         on_configuration: Callable[[], None],
         on_failure: Callable[[BaseException], None],
         on_fork: Callable[[int, LogForked], None] | None = None,
@@ -87,7 +87,7 @@ class ReadyLoop:
         self._changes = changes
         self._conditions = conditions
         self._observations = observations
-        self._turning_points = turning_points
+        self._events = events
         self._elections = LeaderChangeLog(raft, observations)
         self._on_configuration = on_configuration
         self._on_failure = on_failure
@@ -101,7 +101,7 @@ class ReadyLoop:
         self._scheduled = False
         self._stopped = False
         self._iterations_read = 0
-        """Iterations that have passed since the core wanted to give up on another member."""
+        """Iterations that have passed since a peer's timeout became due."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = math.inf
 
@@ -123,7 +123,7 @@ class ReadyLoop:
                 try:
                     self.raft.step(message, now)
                 except WireError as error:
-                    _log.warning("dropped a message that no correct member sends: %s", error)
+                    _log.warning("dropped an invalid message: %s", error)
                 except LogForked as error:
                     if self._on_fork is None:
                         raise
@@ -135,7 +135,7 @@ class ReadyLoop:
         self.schedule()
 
     def stop(self) -> None:
-        """Do nothing more. Idempotent. The state machine may still finish a batch: see `close`."""
+        """Stop processing. Idempotent. The state machine may still finish a batch: see `close`."""
         self._stopped = True
         self._applier.stop()
         if self._timer is not None:
@@ -143,7 +143,7 @@ class ReadyLoop:
             self._timer = None
 
     async def close(self) -> None:
-        """Do nothing more, and wait until the state machine has finished. Idempotent."""
+        """Stop processing, and wait until the state machine has finished. Idempotent."""
         self.stop()
         await self._applier.close()
 
@@ -169,7 +169,7 @@ class ReadyLoop:
                 self._reads.ask(self.raft, now)
             ready = self.raft.ready()
             if ready is not None:
-                self._fulfil(ready)
+                self._process(ready)
                 if self.raft.has_more:
                     self.schedule()  # in the next iteration, so that other tasks can run
             if self.raft.leader_id != self._observations.leader:
@@ -183,10 +183,10 @@ class ReadyLoop:
             self.fail(error)
 
     def _must_read_first(self, now: float) -> bool:
-        """Return whether to read the sockets before the core gives up on a member that seems silent.
+        """Return whether to read the sockets before the core times out a peer that seems silent.
 
-        After this process was suspended, its timers fire before it has read what arrived meanwhile. Nothing
-        else is done until then: the leader, for example, may have been deposed long ago.
+        After this process was suspended, its timers fire before it has read what arrived meanwhile. All other
+        work waits too, because a leader, for example, may have been deposed long ago.
         """
         if self._iterations_read == _ITERATIONS_TO_READ or not self.raft.gives_up(now):
             return False
@@ -194,7 +194,7 @@ class ReadyLoop:
         self.schedule()
         return True
 
-    def _fulfil(self, ready: Ready) -> None:
+    def _process(self, ready: Ready) -> None:
         if ready.messages:
             self._send(ready.messages)
         if ready.must_store:
@@ -234,7 +234,7 @@ class ReadyLoop:
             seconds = self._clock() - since
             self._observations.written(seconds)
             if seconds >= self.raft.config.stall_timeout:
-                self._turning_points.add("disk", f"waited {seconds:.1f} s for its disk")
+                self._events.add("disk", f"waited {seconds:.1f} s for its disk")
             self.raft.stored(number)
             if messages:
                 self._send(messages)
@@ -243,7 +243,7 @@ class ReadyLoop:
         self.schedule()
 
     def _set_timer(self) -> None:
-        """Set the timer, unless it fires early enough. It may fire too early, and is then set again."""
+        """Arm the timer unless it already fires by the core's deadline. Firing early is harmless."""
         due = self.raft.deadline
         if due < self._timer_due or self._now > self._timer_due + _TIMER_LOST_SECONDS:
             if self._timer is not None:
@@ -258,7 +258,7 @@ class ReadyLoop:
         self.schedule()
 
     def fail(self, error: BaseException) -> None:
-        """Stop this member: it is not known what its disk or its state machine contains."""
+        """Stop this member: the state of its disk or state machine is unknown."""
         if self._stopped:
             return
         self.stop()

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -24,6 +25,7 @@ from oarlock.machine import InThread, Machine
 from oarlock.raft import Configuration, Entry, HardState, Index, bootstrap
 from oarlock.raft.types import NOBODY, CompactedPrefix, Recovered, StoredSnapshot
 from oarlock.runtime.ports import LogStorage, SnapshotStorage
+from oarlock.runtime.proposals import settle
 
 
 class InitialState(msgspec.Struct, frozen=True, gc=False):
@@ -51,12 +53,12 @@ async def recover(
     """Load log and snapshot, make them consistent, and restore the state machine if it needs it.
 
     Args:
-        initial: the configuration with which to found the cluster if nothing is stored. None: with an empty
-            log, this member waits until a leader sends it one.
+        initial: the configuration with which to bootstrap the cluster if nothing is stored. If None, a member
+            with an empty log waits for a leader to replicate to it.
 
     Raises:
         StorageError: the stored data cannot be used. The message names the file and the problem.
-        UsageError: the storage does not belong to a founding member.
+        UsageError: the storage does not belong to an initial member.
     """
     recovered = log.load()
     stored = None if snapshots is None else await in_thread(snapshots.load)
@@ -70,7 +72,7 @@ async def recover(
             )
         start = _starting_point(recovered, recovered.hard_state, None)
         return msgspec.structs.replace(start, applied_index=machine.applied_index)
-    start = await _settled(log, recovered, stored)
+    start = await _reconcile(log, recovered, stored)
     # An empty state machine is restored faster from the snapshot, even if the log has all entries.
     index = machine.applied_index
     if index < start.base.index or index == 0:
@@ -83,13 +85,13 @@ async def _first_start(log: LogStorage, recovered: Recovered, initial: Configura
     if initial is None:
         return InitialState(recovered.hard_state, (), CompactedPrefix(), None)
     if recovered.hard_state.term:
-        raise UsageError("the storage has a term but no log: it does not belong to a founding member")
+        raise UsageError("the storage has a term but no log: it does not belong to an initial member")
     hard_state, entries = bootstrap(initial)
     await _append(log, hard_state, entries, None)
     return InitialState(hard_state, entries, CompactedPrefix(), None)
 
 
-async def _settled(log: LogStorage, recovered: Recovered, stored: StoredSnapshot) -> InitialState:
+async def _reconcile(log: LogStorage, recovered: Recovered, stored: StoredSnapshot) -> InitialState:
     """Make the log consistent with the newest snapshot."""
     index, term = stored.snapshot.index, stored.snapshot.term
     hard_state = recovered.hard_state
@@ -158,11 +160,5 @@ async def _append(
 ) -> None:
     durable: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-    def on_durable(error: BaseException | None) -> None:
-        if error is None:
-            durable.set_result(None)
-        else:
-            durable.set_exception(error)
-
-    log.append(hard_state, entries, on_durable, base)
+    log.append(hard_state, entries, partial(settle, durable, None), base)
     await durable

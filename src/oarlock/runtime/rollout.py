@@ -1,10 +1,10 @@
 """`Rollout`: switches a cluster to a new version of its state machine, once every member has that version.
 
-Each member announces the version of its code in notes. Members of older releases say nothing, and so hold the
-switch back, as do members that are down. Learners count, because they apply the log, too.
+Each member announces the version of its code in out-of-band messages. Members that announce nothing, because
+they run 0.1 or are down, block the switch. Learners count, because they apply the log, too.
 
-An announcement can be out of date: its sender may be rolled back just then. That is safe, because such a
-member applies neither the switch nor a later snapshot, and says why.
+An announcement can be stale, because its sender may just have been rolled back. This is safe: such a member
+applies neither the switch nor a later snapshot, and reports the reason.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ class Versioned(Protocol):
 
 
 class Announcement(msgspec.Struct, frozen=True, tag="version"):
-    """A note in which a member says which code it runs."""
+    """The out-of-band message in which a member announces the version of its code."""
 
     version: int
     configuration: Index
-    """The index of the sender's configuration. After a membership change, all members have to speak again."""
+    """The index of the sender's configuration. After a membership change, all members must announce again."""
     automatic: bool
     """Whether the sender lets the leader switch without an operator."""
     halted: bool
@@ -53,10 +53,10 @@ _decode = msgspec.msgpack.Decoder(Announcement).decode
 
 
 class Rollout:
-    """Announces one member's version, and logs the switch if this member leads.
+    """Announces one member's version, and proposes the switch while this member is the leader.
 
     Args:
-        automatic: False: only `switch` does it.
+        automatic: if False, the cluster only switches when `switch` is called.
     """
 
     def __init__(self, runtime: Runtime, machine: Versioned, *, automatic: bool = True) -> None:
@@ -64,10 +64,10 @@ class Rollout:
         self._machine = machine
         self._automatic = automatic
         self._clock = asyncio.get_running_loop().time
-        self._heard: dict[NodeId, tuple[Announcement, float]] = {}
+        self._announcements: dict[NodeId, tuple[Announcement, float]] = {}
         self._logged: tuple[Term, int] = (0, 0)
-        """The term in which this member has logged a switch, and its version."""
-        runtime.notes.listeners.append(self._hear)
+        """The term and version of the last switch that this member proposed."""
+        runtime.notes.listeners.append(self._on_announcement)
 
     async def run(self) -> None:
         """Announce and switch. Runs until cancelled."""
@@ -78,9 +78,9 @@ class Rollout:
             if news != said or self._clock() >= due:
                 said, due = news, self._clock() + _ANNOUNCE_SECONDS
                 runtime.notes.send(msgspec.msgpack.encode(news[0]), runtime.others)
-            self._heard = {
+            self._announcements = {
                 member: heard
-                for member, heard in self._heard.items()
+                for member, heard in self._announcements.items()
                 if self._clock() < heard[1] + _VALID_SECONDS and runtime.is_connected(member)
             }
             if runtime.leader_id == runtime.node_id:
@@ -108,7 +108,7 @@ class Rollout:
         """Switch to the version of this member's code, and return the cluster's version.
 
         Raises:
-            WrongVersion: another member does not have that version, or does not answer.
+            WrongVersion: another member does not have that version, or does not respond.
         """
         wanted = self._machine.code_version
         await self._runtime.barrier(timeout)
@@ -125,13 +125,13 @@ class Rollout:
     async def _lead(self) -> None:
         runtime = self._runtime
         if isinstance(runtime.halted, IncompatibleCode):
-            able = [each for each, (said, _) in self._heard.items() if not said.halted]
+            able = [each for each, (said, _) in self._announcements.items() if not said.halted]
             if able := [each for each in sorted(able) if runtime.configuration.is_voter(each)]:
                 await runtime.transfer_leadership(able[0])
             return
         version = self._common_version()
         if version > self._machine.version and not self.manual and self._logged != (runtime.term, version):
-            # At once, so that no membership change gets between the decision and the entry.
+            # Synchronously, so that no membership change comes between the decision and the entry.
             index = runtime.append(encode_switch(version))
             self._logged = runtime.term, version
             _log.info("all members have version %d: the cluster switches to it at index %d", version, index)
@@ -148,7 +148,7 @@ class Rollout:
         return min(versions, default=0)
 
     def _announced(self) -> dict[NodeId, Announcement | None]:
-        heard = {member: said for member, (said, _) in self._heard.items()}
+        heard = {member: said for member, (said, _) in self._announcements.items()}
         heard[self._runtime.node_id] = self._own()
         return {member: heard.get(member) for member in self._runtime.configuration.ids}
 
@@ -156,7 +156,7 @@ class Rollout:
         index, halted = self._runtime.raft.configuration_index, self._runtime.halted is not None
         return Announcement(self._machine.code_version, index, self._automatic, halted)
 
-    def _hear(self, sender: NodeId, note: bytes) -> None:
-        with suppress(*DECODE_ERRORS):  # another kind of note
+    def _on_announcement(self, sender: NodeId, payload: bytes) -> None:
+        with suppress(*DECODE_ERRORS):  # a message of another kind
             if sender in self._runtime.configuration.ids:
-                self._heard[sender] = _decode(note), self._clock()
+                self._announcements[sender] = _decode(payload), self._clock()

@@ -49,15 +49,16 @@ class Runtime:
         machine: the state machine. Its `applied_index` says which entries it already has.
         config: the core's settings. `config.id` is this member's ID. If `config.log_entries_kept` is None,
             the value follows from `policy`.
-        initial: the configuration with which to found the cluster if the storage is empty. None: this member
-            joins a cluster, and waits until a leader sends it the log.
-        snapshots: stores the snapshots. None: this member writes and accepts none, and keeps the whole log.
+        initial: the configuration with which to bootstrap the cluster if the storage is empty. If None, this
+            member joins a cluster, and waits until a leader sends it the log.
+        snapshots: stores the snapshots. If None, this member neither writes nor accepts any, and keeps the
+            whole log.
         peers: members with addresses to try in addition to those in the log.
         own: the name, client URLs and priority that the configuration should have for this member.
         policy: when to write snapshots.
         group: identifies this group's messages if several groups share the transport.
         host: this process's clock, threads and randomness.
-        founding: asks the other founding members whether this one may take part. None: it may at once.
+        founding: the admission check, which decides when this member may participate. None skips it.
         refuse_when_full: whether commands fail with `NoRoom` while the disk is full. Otherwise, they wait.
 
     Attributes:
@@ -102,10 +103,10 @@ class Runtime:
         self._own = own
         self._policy = policy or SnapshotPolicy()
         self._group = group
-        self._host = msgspec.structs.replace(host or Host(), wake=self._wake, fail=self._fail)
+        self._host = msgspec.structs.replace(host or Host(), wake=self._wake, fail=self.fail)
         self._clock = self._host.clock
         self._limits = limits or RuntimeLimits()
-        self._founding = founding
+        self._admission = founding
         self._refuse_when_full = refuse_when_full
         self._leaving: asyncio.Task[None] | None = None
         # These are created by `start`, around the recovered state:
@@ -113,13 +114,13 @@ class Runtime:
         self._changes: ChangeRequests
         self._addresses: Addresses
         self._publishing: asyncio.Task[None] | None = None
-        self._taking_seats: asyncio.Task[None] | None = None
+        self._replacing: asyncio.Task[None] | None = None
         self._closed = False
         self.notes = OutOfBand(transport, group, config.id)
         self._conditions = Conditions()
         self.observations = RuntimeMetrics()
         """Measurements since the start, for metrics."""
-        self._turning_points = ClusterEvents(config.id, lambda member_id: member_name(self.raft, member_id))
+        self._events = ClusterEvents(config.id, lambda member_id: member_name(self.raft, member_id))
         random = self._host.random
         self._proposals = Proposals(
             random.getrandbits(64),
@@ -139,15 +140,15 @@ class Runtime:
         self.configuration_observers: list[Callable[[Configuration], None]] = []
         """Called with each new configuration in effect."""
 
-    # ── start and end ──────────────────────────────────────────────────────────────────────────────
+    # ---- Start and shutdown
 
     async def start(self) -> None:
-        """Load what is stored, and take part.
+        """Load the stored state, and start participating.
 
         Raises:
             StorageError: the stored data cannot be used. The message names the file and the problem.
-            DataLost: this member has lost its data, or has a stale copy. Nothing was applied.
-            UsageError: the storage does not belong to a founding member.
+            DataLost: this member has lost its data, or has a stale data directory. Nothing was applied.
+            UsageError: the storage does not belong to an initial member.
         """
         snapshots = self._snapshot_storage
         start = await recover(self._storage, snapshots, self._machine, self._initial, self._host.in_thread)
@@ -157,9 +158,9 @@ class Runtime:
             _log.warning("this state machine has no snapshots: the whole log is kept, also in memory")
             snapshots = None
         ready_loop = self._assemble(start, snapshots)
-        del start  # the core has its own copy of the log, which becomes shorter
+        del start  # the core has its own copy of the log, and trims it
         log = self.raft.log
-        self._turning_points.add(
+        self._events.add(
             "start",
             f"started with its log up to entry {log.last_index}, of which {log.commit_index} are committed",
             self.raft.term,
@@ -169,16 +170,16 @@ class Runtime:
         if snapshots is not None:
             self._transport.serve_snapshots(self._group, self._snapshots.open)
         ready_loop.schedule()
-        # Neither waits for the other: a name that another member has is refused for as long as that has it.
-        self._taking_seats = self._loop.create_task(self._changes.take_seats())
+        # These tasks are independent, because publishing blocks for as long as another member has the name.
+        self._replacing = self._loop.create_task(self._changes.replace_lost_voters())
         if self._own is not None:
             self._publishing = self._loop.create_task(self._changes.publish(self._own))
 
     async def _begin(self) -> None:
-        """Take part, once the other members have confirmed that this one has not lost its data."""
-        founding, raft = self._founding, self.raft
+        """Start participating once the peers have confirmed that this member has not lost its data."""
+        founding, raft = self._admission, self.raft
         if founding is None:
-            self._take_part()
+            self._participate()
             return
         raft.hold_back()
         self._register(founding.heard, lambda peer: None)
@@ -186,12 +187,12 @@ class Runtime:
             lambda: raft.configuration,
             position=lambda: (raft.term, raft.log.last_index),
             has_leader=lambda: raft.leader_id != NOBODY,
-            take_part=self._take_part,
-            fail=self._fail,
+            take_part=self._participate,
+            fail=self.fail,
             raft=raft,
         )
 
-    def _take_part(self) -> None:
+    def _participate(self) -> None:
         self.raft.begin(self._clock())
         self._register(self._running().receive, self._on_lost)
         self.notes.open()
@@ -204,7 +205,9 @@ class Runtime:
             self._group,
             on_messages,
             on_lost=on_lost,
-            on_removed=lambda peer: self._was_removed(f"{member_name(self.raft, peer)} refuses it"),
+            on_removed=lambda peer: self._was_removed(
+                f"{member_name(self.raft, peer)} rejected its connection"
+            ),
         )
 
     def _assemble(self, start: InitialState, snapshots: SnapshotStorage | None) -> ReadyLoop:
@@ -227,7 +230,7 @@ class Runtime:
             snapshot=start.snapshot,
             configurations=start.configurations,
             trace=host.trace,
-            on_turning_point=self._turning_points.traced,
+            on_turning_point=self._events.traced,
         )
         self._snapshots = SnapshotWriter(
             raft,
@@ -258,7 +261,7 @@ class Runtime:
             peers=self._peers,
         )
         self._addresses = Addresses(raft, self._transport, group, self._peers)
-        self._transport.connection_observers.append(self._turning_points.connection)
+        self._transport.connection_observers.append(self._events.connection)
         self._applier = applier = Applier(
             raft,
             host,
@@ -269,7 +272,7 @@ class Runtime:
             snapshots=self._snapshots,
             fetching=self._fetching,
             observations=self.observations,
-            turning_points=self._turning_points,
+            events=self._events,
             on_configuration=self._on_configuration,
             on_term=self._on_commit,
         )
@@ -284,19 +287,19 @@ class Runtime:
             changes=self._changes,
             conditions=self._conditions,
             observations=self.observations,
-            turning_points=self._turning_points,
+            events=self._events,
             on_configuration=self._on_configuration,
             on_failure=self._on_failure,
-            on_fork=None if self._founding is None else self._founding.forked,
+            on_fork=None if self._admission is None else self._admission.forked,
         )
         return self._ready_loop
 
     async def close(self, *, hand_over: bool = False) -> None:
-        """Stop taking part. Waiting callers get `Stopped`. The stored data is kept. Idempotent.
+        """Stop the member. Pending requests fail with `Stopped`. The stored data is kept. Idempotent.
 
         Args:
-            hand_over: if this member leads, hand leadership over first, so that the others need not wait for
-                an election timeout.
+            hand_over: if this member is the leader, transfer leadership first, so that the others need not
+                wait for an election timeout.
         """
         if self._closed:
             return
@@ -307,12 +310,12 @@ class Runtime:
         if self._ready_loop is not None:
             self._transport.unregister(self._group)
             self.notes.close()
-            self._transport.connection_observers.remove(self._turning_points.connection)
-            if self._founding is not None:
-                await self._founding.close()
+            self._transport.connection_observers.remove(self._events.connection)
+            if self._admission is not None:
+                await self._admission.close()
             await self._ready_loop.close()
             self._addresses.close()
-            for task in (self._taking_seats, self._publishing):
+            for task in (self._replacing, self._publishing):
                 if task is not None:
                     task.cancel()
                     await asyncio.wait([task])
@@ -326,12 +329,12 @@ class Runtime:
     async def _write_last_snapshot(self) -> None:
         sound = self.halted is None and not self.raft.unverified
         if self.snapshot_at_close and sound and not self.failed.done() and not self.removed.done():
-            self._proposals.close()  # their callers need not wait for it
+            self._proposals.close()  # callers need not wait for the snapshot
             self._reads.close()
-            with suppress(StorageError):  # it was logged, and the log has everything
+            with suppress(StorageError):  # already reported, and the Raft log has everything
                 await self._snapshot_now()
 
-    # ── requests ───────────────────────────────────────────────────────────────────────────────────
+    # ---- Requests
 
     def propose(
         self,
@@ -351,10 +354,10 @@ class Runtime:
                 from the state machine.
             request: passed to this member's state machine together with the data: see `Command.request`.
             timeout: seconds; None for the default.
-            only_in: a term in which this member leads. The command is not repeated in a later term, but fails
+            only_in: a term in which this member leads. The command is not retried in a later term, but fails
                 with `NotLeader`.
         """
-        seconds = self._limits.request_timeout if timeout is None else timeout  # `_seconds`, without a call
+        seconds = self._limits.request_timeout if timeout is None else timeout  # `_seconds`, inlined
         try:
             if not self._closed and self._proposals.join(data, on_done, request, seconds, only_in):
                 return  # the rest was done for the first proposal of its bundle
@@ -382,9 +385,9 @@ class Runtime:
                 error, such as `Busy` or `Stopped`. It may be called before this method returns.
             timeout: seconds; None for the default.
             max_staleness: seconds. Commands that were committed within this time before the call may be
-                missing. So a recent confirmation can serve again, without asking the leader. The time counts
-                from when that confirmation was requested, by this member's own clock, so it does not depend
-                on the network or on other clocks. Commands that were answered on this member are always
+                missing. This lets a recent confirmation be reused without contacting the leader. The time
+                counts from when that confirmation was requested, by this member's own clock, so it does not
+                depend on the network or on other clocks. Commands that completed on this member are always
                 included.
         """
         try:
@@ -412,10 +415,10 @@ class Runtime:
         await future
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait, however long, until a condition holds that depends only on the state of this member.
+        """Wait without a timeout for a condition that depends only on this member's state.
 
         Raises:
-            Stopped: the member stops, or was removed.
+            Stopped: the member is stopping, or was removed.
         """
         self._running()
         await self._conditions.until(lambda: condition() or self.removed.done(), None)
@@ -423,11 +426,11 @@ class Runtime:
             raise Stopped("this member was removed from the cluster")
 
     def append(self, data: bytes) -> Index:
-        """Append a command to the leader's log at once, without a caller. Raises `NotLeader` or `Busy`."""
+        """Append a command to the leader's log now, ignoring its result. Raises `NotLeader` or `Busy`."""
         self._running().schedule()
         return self.raft.propose([bytes(TAG_BYTES) + data], self._clock())
 
-    # ── the state ──────────────────────────────────────────────────────────────────────────────────
+    # ---- State machine
 
     async def write_snapshot(self) -> StoredSnapshot:
         """Return a durable snapshot of all that is applied. Raises `StorageError` or `Stopped`."""
@@ -440,22 +443,19 @@ class Runtime:
         snapshots.take()
         await self._snapshot_written()
         if snapshots.newest is None or snapshots.newest.snapshot.index < index:
-            raise StorageError("cannot write a snapshot now: the member's log says why")
+            raise StorageError("cannot write a snapshot now: see the member's log output")
         return snapshots.newest
 
     async def _snapshot_written(self) -> None:
-        while self._snapshots.writing:  # noqa: ASYNC110 - at the end, no ready loop checks conditions
+        while self._snapshots.writing:  # noqa: ASYNC110 - the ready loop is stopped during shutdown
             await asyncio.sleep(_POLL_SECONDS)
 
     def describe_applied(self) -> Snapshot:
-        """Return the description of a snapshot of the current state, for a copy outside the storage."""
-        snapshots = self.raft.snapshots
-        describing, snapshot = snapshots.describing, snapshots.describe(self.applied_index)
-        snapshots.describing = describing
-        return snapshot
+        """Return the snapshot metadata for the applied state, for example for a backup."""
+        return self.raft.snapshots.metadata(self.applied_index)
 
     def halt(self, error: OarlockError) -> None:
-        """Apply and answer nothing until a snapshot replaces the state: see `oarlock.runtime.applier`."""
+        """Stop applying and serving until a snapshot replaces the state: see `oarlock.runtime.applier`."""
         self._applier.halt(error)
 
     def check_state(self) -> None:
@@ -464,17 +464,18 @@ class Runtime:
             raise self._applier.refusal()
 
     def replace_state(self, source: NodeId, stored: StoredSnapshot) -> bool:
-        """Let a halted member fetch another one's snapshot. Return False if it cannot be used now."""
+        """Fetch a peer's snapshot for this halted member. Return False if it cannot be used now."""
         return self._applier.replace_state(source, stored)
 
     def fail(self, error: BaseException) -> None:
         """Stop this member, because it cannot continue."""
-        self._fail(error)
+        if self._ready_loop is not None:
+            self._ready_loop.fail(error)
 
-    # ── membership and leadership ──────────────────────────────────────────────────────────────────
+    # ---- Membership and leadership
 
     async def change_membership(self, change: Change, timeout: float | None = None) -> Configuration:
-        """Change the cluster's members (chapter 4). Any member accepts this, and asks the leader.
+        """Change the cluster's members (chapter 4). A follower forwards the request to the leader.
 
         Returns:
             The committed configuration with the change. New members start as learners. The leader promotes
@@ -499,21 +500,21 @@ class Runtime:
             The new leader, which is usually, but not certainly, the target.
 
         Raises:
-            NotLeader: this member does not lead.
+            NotLeader: this member is not the leader.
             ChangeRefused: no member can take over (`NO_TARGET`), or the target did not take over in time and
                 this member remains the leader (`ABORTED`).
-            RequestTimeout: this member no longer leads, and does not know the new leader.
+            RequestTimeout: this member has stepped down, but does not know the new leader.
             Stopped: the member is not running.
         """
         self._running()
         return await self._changes.transfer(target, self._seconds(timeout), self._disconnected())
 
     async def hand_over(self, timeout: float | None = None) -> NodeId:
-        """If this member leads, let the most up-to-date other member lead. Call this before stopping.
+        """Before a shutdown, transfer leadership to the most up-to-date voter, if this member leads.
 
         Args:
-            timeout: seconds; None for two election timeouts. Without a possible successor, this returns at
-                once.
+            timeout: seconds; None for two election timeouts. Without a possible successor, this returns
+                immediately.
 
         Returns:
             The new leader; 0 if this member did not lead, or no member took over.
@@ -523,20 +524,20 @@ class Runtime:
             return NOBODY
         return await self._changes.hand_over(seconds, self._disconnected)
 
-    # ── for the services on top of a member ────────────────────────────────────────────────────────
+    # ---- For the services on top of a member
 
     def doubt_state(self, in_doubt: bool) -> None:
-        """Say whether this member's state may be wrong. Then others get no snapshot of it, if possible."""
+        """Report whether the state machine may be corrupt, so that peers prefer other members' snapshots."""
         self.raft.set_unverified(in_doubt)
 
     def leave(self, error: OarlockError) -> None:
-        """Stop this member because of an error, after another one has taken over its leadership."""
+        """Stop this member because of an error, after transferring its leadership."""
 
         async def leave() -> None:
             try:
                 await self.hand_over()
             finally:
-                self._fail(error)
+                self.fail(error)
 
         self._leaving = self._leaving or self._loop.create_task(leave())
 
@@ -552,7 +553,7 @@ class Runtime:
         task.add_done_callback(ended)
         return task
 
-    # ── callbacks ──────────────────────────────────────────────────────────────────────────────────
+    # ---- Callbacks
 
     def _seconds(self, timeout: float | None) -> float:
         return self._limits.request_timeout if timeout is None else timeout
@@ -568,18 +569,14 @@ class Runtime:
         if self._ready_loop is not None:
             self._ready_loop.schedule()
 
-    def _fail(self, error: BaseException) -> None:
-        if self._ready_loop is not None:
-            self._ready_loop.fail(error)
-
     def _on_lost(self, peer: NodeId) -> None:
-        """Handle the end of a peer's process. If it led, the election need not wait for a timeout."""
+        """Handle a peer going down. If it was the leader, the election need not wait for a timeout."""
         self.raft.peer_lost(peer, self._clock())
         self._wake()
 
     def _on_commit(self) -> None:
-        if self._founding is not None:
-            self._founding.committed()
+        if self._admission is not None:
+            self._admission.committed()
 
     def _on_configuration(self) -> None:
         self._addresses.update()
@@ -587,18 +584,18 @@ class Runtime:
         for observer in self.configuration_observers:
             observer(self.raft.configuration)
         if self.raft.removed:
-            self._was_removed("the log says so")
+            self._was_removed("its removal was committed")
         elif (
-            self._taking_seats is not None
-            and self._taking_seats.done()
-            and self._changes.seats_to_take() is not None
+            self._replacing is not None
+            and self._replacing.done()
+            and self._changes.pending_replacement() is not None
         ):
-            self._taking_seats = self._loop.create_task(self._changes.take_seats())
+            self._replacing = self._loop.create_task(self._changes.replace_lost_voters())
 
     def _was_removed(self, how: str) -> None:
         if not self.removed.done():
             _log.warning("this member was removed from the cluster: %s", how)
-            self._turning_points.add("configuration", f"was removed from the cluster: {how}")
+            self._events.add("configuration", f"was removed from the cluster: {how}")
             self.removed.set_result(how)
             self._conditions.check()
 
@@ -609,7 +606,7 @@ class Runtime:
         self._reads.close()
         self._conditions.close()
 
-    # ── status ────────────────────────────────────────────────────────────────────────────────────────────
+    # ---- Status
 
     def status(self) -> Status:
         """Return how this member sees itself and the others. Raises `Stopped` before `start`."""
@@ -644,8 +641,8 @@ class Runtime:
         return str(error) if isinstance(error, OarlockError) else f"{type(error).__name__}, see its log"
 
     def turning_points(self, since: str = "") -> EventHistory:
-        """Return the turning points that this member remembers, or only those since a `EventHistory.mark`."""
-        return self._turning_points.since(since)
+        """Return this member's cluster events, or only those after an `EventHistory.mark`."""
+        return self._events.since(since)
 
     @property
     def raft(self) -> Raft:
@@ -660,7 +657,7 @@ class Runtime:
 
     @property
     def term(self) -> Term:
-        # Every answer asks for it, so a started member skips the property `raft`.
+        # Every response needs the term, so bypass the `raft` property on a started member.
         return (self._ready_loop or self).raft.term
 
     @property
@@ -668,7 +665,7 @@ class Runtime:
         return self.raft.role
 
     def leads(self, term: Term) -> bool:
-        """Whether this member leads in this term, and is not about to lose or hand over its leadership."""
+        """Whether this member is the leader of `term`, has a quorum, and has no transfer in progress."""
         return self.raft.term == term and self.raft.leads(self._clock())
 
     def _disconnected(self) -> list[NodeId]:
@@ -687,7 +684,7 @@ class Runtime:
 
     @property
     def halted(self) -> OarlockError | None:
-        """Why this member applies nothing although it runs, or None."""
+        """The error that halted this member, or None."""
         return None if self._ready_loop is None else self._applier.halted
 
     @property
@@ -695,14 +692,14 @@ class Runtime:
         """Whether a snapshot is being fetched."""
         return self._fetching.offer is not None
 
+    def all_peers_support(self, capability: str) -> bool:
+        """Whether every other member is connected, and has set this flag of its `PeerStatus`."""
+        status = self._transport.peer_status()
+        return all(getattr(status.get(member), capability, False) for member in self.others)
+
     @property
     def all_renew_unlogged(self) -> bool:
-        """Whether all other members are connected, and renew leases without the log."""
-        status, own = self._transport.peer_status(), self._config.id
-        return all(
-            member == own or (member in status and getattr(status[member], "unlogged_renewals", False))
-            for member in self.raft.configuration.ids
-        )
+        return self.all_peers_support("unlogged_renewals")
 
     @property
     def leader_id(self) -> NodeId:
@@ -719,7 +716,7 @@ class Runtime:
 
     @property
     def cluster_time(self) -> int:
-        """The cluster's clock in milliseconds: about the time that the next command will get."""
+        """The cluster time in milliseconds: roughly the timestamp of the next command."""
         return self.raft.clock.read(self._clock())
 
     @property

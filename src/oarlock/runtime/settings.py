@@ -14,30 +14,30 @@ from oarlock.raft.trace import Event
 
 COMMIT_DELAY = 0.002
 """The core's `commit_delay` in every running member. Under load, the next entries nearly always follow
-sooner, which saves each follower a message, and the leader a system call for each."""
+sooner, which saves one message and one system call per follower."""
 SPARE_INTERVAL = 0.005
 """The core's `spare_interval` in every running member. A message with its write and acknowledgement costs as
-much as some fifty entries in it."""
+much as about fifty entries."""
 EARLY_BYTES_MAX = 256 * 1024 * 1024
-"""The core's `early_bytes_max` in every running member: some twenty seconds of puts at full load."""
+"""The core's `early_bytes_max` in every running member: about twenty seconds of puts at full load."""
 
 
 class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """How many requests may wait on one member. Above these limits, callers get the exception `Busy`."""
+    """Limits on the pending requests of one member, above which requests fail with `Busy`."""
 
     proposals_max: int = 20_000
-    """Number of unanswered commands."""
+    """Number of pending commands."""
     proposal_bytes_max: int = 128 * 1024 * 1024
-    """Total size of the unanswered commands."""
+    """Total size of the pending commands."""
     batch_bytes_max: int = 2 * 1024 * 1024
     """Size of one command, and of all commands that are forwarded to the leader in one message."""
     reads_max: int = 50_000
-    """Number of unanswered linearizable reads."""
+    """Number of pending linearizable reads."""
     apply_lag_max: int = 50_000
-    """Number of committed entries that the member has not applied yet. Above it, the member accepts no
-    commands: it has just started, or its disk is slow."""
+    """Number of committed entries that the member has not applied yet. Above this limit, reached
+    after a restart or on a slow disk, the member accepts no commands."""
     request_timeout: float = 5.0
-    """Seconds that a request may take if the caller gives no timeout."""
+    """Default timeout of a request, in seconds."""
 
 
 class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,14 +52,14 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     bytes: int = 64 * 1024 * 1024
     """A snapshot is also due when the entries since the last one have this size."""
     ratio: float = 4.0
-    """Smallest size of these entries for a new snapshot, as a multiple of the last snapshot. So snapshots use
-    a limited share of the disk's bandwidth, however large the state is (5.1.2)."""
+    """Minimum size of the new entries, as a multiple of the last snapshot's size. This bounds the share of
+    disk bandwidth that snapshots use, however large the state is (5.1.2)."""
     bytes_max: int = 512 * 1024 * 1024
-    """From this size of the log on, a snapshot is due whatever `ratio` says."""
+    """Log size at which a snapshot is due regardless of `ratio`."""
     trailing_entries: int = 10_000
     """Number of entries before the snapshot that are kept for followers that lag a little."""
     trailing_bytes: int = 256 * 1024 * 1024
-    """Maximum size of these entries."""
+    """Maximum size of the trailing entries."""
     retry_after: float = 5.0
     """Seconds until the next attempt after a failure. The time doubles with each failure, up to a minute."""
 
@@ -96,9 +96,9 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the event loop's time in seconds, or a fresher reading of the same clock. uvloop reads its
     clock only once per iteration, so lease reads need `time.monotonic`."""
     in_thread: InThread = asyncio.to_thread
-    """Runs a blocking call in a worker thread. Tests on virtual time run it at once."""
+    """Runs a blocking call in a worker thread. Tests on virtual time run it inline."""
     random: Random = msgspec.field(default_factory=Random)
-    """Source of election timeouts and tags. Seed it to repeat a run."""
+    """Source of election timeouts and tags. Seed it to reproduce a run."""
     trace: Callable[[Event], None] | None = None
     """Receives the core's events."""
     wake: Callable[[], None] = lambda: None

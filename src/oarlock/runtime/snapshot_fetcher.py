@@ -2,14 +2,14 @@
 
 ::
 
-    offered ──▶ fetched in chunks, checked, durable ──▶ prepared for the state machine ──▶ the core is told
+    offered ──▶ fetched in chunks, checked, durable ──▶ prepared for the state machine ──▶ core is notified
                  ▲      │ the connection failed:                                             │
                  └──────┘ resume after the last byte                                         ▼
                                                        Ready.install: log and state are replaced
 
 One snapshot is fetched at a time, and a newer offer replaces an older one. Received bytes stay on the disk,
 so that an interrupted transfer resumes where it ended, even from another member that offers the same
-snapshot. Slow work is done in worker threads, so this member continues to vote and to answer heartbeats.
+snapshot. Slow work is done in worker threads, so this member keeps voting and responding to heartbeats.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from oarlock.runtime.settings import Host
 _log = logging.getLogger("oarlock.runtime")
 
 _ATTEMPTS_MAX = 6
-"""Consecutive attempts that may receive nothing. Then the leader is told, and offers its newest snapshot."""
+"""Consecutive attempts without progress before the fetch fails, and the leader offers its newest snapshot."""
 _RETRY_SECONDS = 0.05
 _RETRY_SECONDS_MAX = 2.0
 _NEXT_OFFER_SECONDS = 1.0
@@ -57,7 +57,7 @@ class SnapshotFetcher:
     """Fetches and installs the snapshots that the leader offers to this member.
 
     Args:
-        storage: stores the fetched snapshots. None: this member cannot install any.
+        storage: stores the fetched snapshots. If None, this member cannot install any.
         on_installed: called with each snapshot that has replaced this member's log and state.
     """
 
@@ -82,7 +82,7 @@ class SnapshotFetcher:
         self.offer: InstallSnapshot | None = None
         """The offer that is being fetched."""
         self.received = 0
-        """Number of its bytes that have arrived."""
+        """Bytes of that snapshot received so far."""
         self._task: asyncio.Task[None] | None = None
         self._stored: StoredSnapshot | None = None
         """The latest snapshot that arrived completely."""
@@ -94,7 +94,7 @@ class SnapshotFetcher:
         """Fetch this snapshot instead of the current one.
 
         Args:
-            then: may `install` the snapshot although the log has its entries.
+            then: called if the log already covers the fetched snapshot. It may call `install` anyway.
         """
         if self._closed:
             return
@@ -118,7 +118,7 @@ class SnapshotFetcher:
         self._task = asyncio.get_running_loop().create_task(self._run(self._storage, offer, running))
 
     def install(self, snapshot: Snapshot) -> None:
-        """Replace the state machine's state by the snapshot that was prepared."""
+        """Restore the state machine from the prepared snapshot."""
         prepared, self._prepared = self._prepared, None
         stored = self._stored
         invariant(
@@ -142,7 +142,7 @@ class SnapshotFetcher:
     ) -> None:
         try:
             if previous is not None:
-                await _end_of(previous)  # it may still be writing to the file
+                await _wait_uncancellably(previous)  # it may still be writing to the file
             problem, delay = await self._fetch_and_prepare(storage, offer)
             if self.offer is not offer or self._closed:
                 return  # a transport can lose a cancellation: `asyncio.wait_for` does in Python 3.11
@@ -228,7 +228,7 @@ class SnapshotFetcher:
             raise ConnectionError(f"it ended after {receiver.received} of {offer.size} bytes")
 
     def _add(self, receiver: SnapshotReceiver, chunk: bytes) -> None:
-        with unhurried(self._host.clock):  # this also leaves time to the member that sends the snapshot
+        with unhurried(self._host.clock):  # backpressure throttles the sender too
             receiver.add(chunk)
 
     def _progress(self, received: int) -> None:
@@ -236,18 +236,18 @@ class SnapshotFetcher:
         self._raft.snapshots.fetch_progress(received)
 
     async def _in_thread(self, function: Callable[..., Any], *args: Any) -> Any:
-        """Call a function in a worker thread. If cancelled, wait for its end, because it uses the file."""
+        """Call a function in a worker thread. If cancelled, still wait for it: it uses the file."""
         call = asyncio.ensure_future(self._host.in_thread(function, *args))
         try:
             return await asyncio.shield(call)
         except asyncio.CancelledError:
-            await _end_of(call)
+            await _wait_uncancellably(call)
             if not call.cancelled():
                 call.exception()  # mark it as retrieved
             raise
 
 
-async def _end_of(other: asyncio.Future[Any]) -> None:
+async def _wait_uncancellably(other: asyncio.Future[Any]) -> None:
     """Wait until another task is done, even if cancelled meanwhile: the next task only waits for this one."""
     cancelled = False
     while not other.done():

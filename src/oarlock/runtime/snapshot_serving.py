@@ -19,7 +19,7 @@ class ServedSnapshots:
     A snapshot is also kept for a while after a transfer, because an interrupted follower may resume it.
 
     Args:
-        on_damage: called with the index of a damaged snapshot and the error, on the thread that reads the
+        on_damage: called with the index of a corrupt snapshot and the error, on the thread that reads the
             snapshot.
     """
 
@@ -27,16 +27,16 @@ class ServedSnapshots:
         self, clock: Callable[[], float], on_damage: Callable[[Index, CorruptSnapshot], None]
     ) -> None:
         self._clock = clock
-        self._on_damage = on_damage
+        self.on_damage = on_damage
         self._open: Counter[Index] = Counter()
         self._closed_at: dict[Index, float] = {}
 
     def watch(self, index: Index, reader: SnapshotReader) -> SnapshotReader:
-        """Return a reader that behaves like `reader`, and reports when it is closed or finds damage."""
+        """Wrap `reader`, to track when it is closed or finds corruption."""
         self._open[index] += 1
-        return _WatchedReader(reader, lambda: self._close(index), lambda error: self._on_damage(index, error))
+        return _WatchedReader(self, index, reader)
 
-    def _close(self, index: Index) -> None:
+    def release(self, index: Index) -> None:
         self._open[index] -= 1
         self._closed_at[index] = self._clock()
 
@@ -49,15 +49,10 @@ class ServedSnapshots:
 
 
 class _WatchedReader:
-    def __init__(
-        self,
-        reader: SnapshotReader,
-        on_close: Callable[[], None],
-        on_damage: Callable[[CorruptSnapshot], None],
-    ) -> None:
+    def __init__(self, served: ServedSnapshots, index: Index, reader: SnapshotReader) -> None:
+        self._served = served
+        self._index = index
         self._reader = reader
-        self._on_close = on_close
-        self._on_damage = on_damage
         self._closed = False
         self.size = reader.size
 
@@ -65,11 +60,11 @@ class _WatchedReader:
         try:
             return self._reader.read(offset, size)
         except CorruptSnapshot as error:
-            self._on_damage(error)
+            self._served.on_damage(self._index, error)
             raise
 
     def close(self) -> None:
         if not self._closed:
             self._closed = True
-            self._on_close()
+            self._served.release(self._index)
         self._reader.close()

@@ -1,17 +1,17 @@
 """Writes a member's snapshots, and then deletes the log that they replace (dissertation 5.1).
 
-Writing never blocks the event loop. The state is captured at once, and a worker thread writes it while more
-commands are applied. The leader allows only a minority of the members to write at the same time (5.1.2), so
-that a majority can use its disks for the log alone.
+Writing never blocks the event loop. The state is captured synchronously, and a worker thread writes it while
+more commands are applied. The leader allows only a minority of the members to write at the same time (5.1.2),
+so that a majority can use its disks for the log alone.
 
-Once a snapshot is durable, the member deletes the log entries before it, except for the last ones. Thanks to
-these, a follower that lags a little does not need the snapshot.
+Once a snapshot is durable, the member deletes the log entries before it, except for a trailing window that
+lets slightly lagging followers catch up without the snapshot.
 
 If a snapshot cannot be written, because the disk is full or the user's code raises an exception, the member
-tries again later, and the log grows until then. Any other failure of the disk stops the member.
+retries later, and the log grows until then. Any other failure of the disk stops the member.
 
-If there is little space for the log, snapshots are written more often than usual. If the log has
-nearly reached its maximum size, or the disk is full, the member does not wait for the leader's permission.
+If there is little space for the log, snapshots are written more often than usual. If the log has nearly
+reached its maximum size, or the disk is full, the member does not wait for a permit.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ _log = logging.getLogger("oarlock.runtime")
 _RETRY_SECONDS_MAX = 60.0
 _FULL_DISK_DIVISOR = 4
 """On a full disk, a snapshot is due after this fraction of the usual bytes."""
-_PERMISSION_TIMEOUTS = 2.0
-"""Number of election timeouts after which the leader is asked for permission again."""
+_PERMIT_RETRY_TIMEOUTS = 2.0
+"""Number of election timeouts after which a permit is requested again."""
 
 
 def is_due(policy: SnapshotPolicy, entries: int, log_bytes: int, previous_size: int) -> bool:
@@ -60,7 +60,7 @@ class SnapshotWriter:
     """Decides when one member writes a snapshot, writes it, and then deletes the log that it replaces.
 
     Args:
-        storage: stores the snapshots. None: the member writes none, and keeps the whole log.
+        storage: stores the snapshots. If None, the member writes none, and keeps the whole log.
         stored: the newest durable snapshot when the member starts, or None.
     """
 
@@ -87,19 +87,19 @@ class SnapshotWriter:
         self.newest = stored
         """The newest durable snapshot, written or received."""
         self.taken_at: float | None = None
-        """When it was written or installed; None if that was before the start."""
+        """When `newest` was written or installed; None if that was before startup."""
         self._entries = 0
         """Number of entries applied since `newest`."""
         self._bytes = 0
-        """Size of these entries."""
+        """Size of the entries applied since `newest`."""
         self._delay = 0.0
-        """Seconds to wait after the last of the consecutive failures."""
+        """Current backoff after consecutive failures, in seconds."""
         self._failed = False
         """Whether the last attempt failed, and the next one is not due yet."""
         self._timer: asyncio.TimerHandle | None = None
-        """When to ask for permission again, or to try again after a failure."""
+        """Fires to request a permit again, or to retry after a failure."""
         self._writing: asyncio.Task[None] | None = None
-        self._tidying: asyncio.Task[None] | None = None
+        self._pruning: asyncio.Task[None] | None = None
         self._closed = False
         self._loop = asyncio.get_running_loop()
         self._served = ServedSnapshots(host.clock, self._on_damage)
@@ -113,10 +113,10 @@ class SnapshotWriter:
         """Whether a snapshot is being written."""
         return self._writing is not None
 
-    # ── when one is due ────────────────────────────────────────────────────────────────────────────
+    # ---- Scheduling
 
     def recovered(self, entries: Sequence[Entry], bytes_before: int, applied_index: Index) -> None:
-        """Count what was applied before the start and is not in a snapshot.
+        """Count the entries that were applied before startup and are not in a snapshot.
 
         Args:
             entries: the entries of the log that are in memory.
@@ -135,10 +135,10 @@ class SnapshotWriter:
         self._entries += entries
         self._bytes += size
         if self._timer is None and self._writing is None:
-            self._ask_if_due()
+            self._request_if_due()
 
-    def _ask_if_due(self) -> None:
-        """Ask the leader for permission if a snapshot is due, and again later if it does not answer."""
+    def _request_if_due(self) -> None:
+        """Request a permit if a snapshot is due, and schedule a retry in case none is granted."""
         size = 0 if self.newest is None else self.newest.size
         if self._log_needs_space():
             self.take()
@@ -148,10 +148,10 @@ class SnapshotWriter:
             or self._bytes >= self._log_storage.bytes_max / 8
         ):
             self._raft.snapshots.request_permit(self._clock())
-            self._set_timer(_PERMISSION_TIMEOUTS * self._raft.config.election_timeout)
+            self._set_timer(_PERMIT_RETRY_TIMEOUTS * self._raft.config.election_timeout)
 
     def _log_needs_space(self) -> bool:
-        """Return whether the log must be shortened at once, and there is something to delete."""
+        """Return whether the log must be compacted immediately, and there is something to delete."""
         log = self._log_storage
         if not self._entries:
             return False
@@ -161,13 +161,13 @@ class SnapshotWriter:
         return (log.full or log.lacks_snapshot_space) and self._bytes >= enough
 
     def _check_space(self) -> None:
-        """Check regularly: a member whose log is out of space applies nothing, so `applied` is not called."""
+        """Poll for space: a member whose log is out of space applies nothing, so `applied` is not called."""
         self._space_timer = self._loop.call_later(self._policy.retry_after, self._check_space)
         if self._writing is None and self._log_needs_space():
             self.take()
 
     def _newest_is_damaged(self) -> bool:
-        """Return whether the newest snapshot is damaged, and enough was applied to write another one."""
+        """Return whether the newest snapshot is corrupt, and enough was applied to write another one."""
         newest = self.newest
         return (
             newest is not None
@@ -175,7 +175,7 @@ class SnapshotWriter:
         )
 
     def _on_damage(self, index: Index, error: CorruptSnapshot) -> None:
-        """Handle damage that was found when a snapshot was read for a follower. Called in a worker thread."""
+        """Handle corruption found while serving a snapshot. Called in a worker thread."""
         self._loop.call_soon_threadsafe(self._replace_damaged, index, error)
 
     def _replace_damaged(self, index: Index, error: CorruptSnapshot) -> None:
@@ -184,7 +184,7 @@ class SnapshotWriter:
         _log.error("%s; this member writes a new one as soon as it has applied another command", error)
         self._raft.snapshots.found_damaged(index)
         if self._timer is None and self._writing is None:
-            self._ask_if_due()
+            self._request_if_due()
         self._host.wake()
 
     def _set_timer(self, seconds: float) -> None:
@@ -196,10 +196,10 @@ class SnapshotWriter:
         self._timer = None
         self._failed = False
         if self._writing is None:
-            self._ask_if_due()
+            self._request_if_due()
             self._host.wake()
 
-    # ── writing ────────────────────────────────────────────────────────────────────────────────────
+    # ---- Writing
 
     def take(self) -> None:
         """Write a snapshot of what is applied now: the leader permitted it, or a follower needs one."""
@@ -244,7 +244,7 @@ class SnapshotWriter:
             if not self._closed:
                 self._observations.snapshots.add(self._clock() - began)
                 self._written(stored, entries, size)
-                await self._tidy(storage)
+                await self._prune(storage)
         except Exception as error:
             if not self._closed:
                 self._not_written(error)
@@ -297,7 +297,7 @@ class SnapshotWriter:
             return
         delay = self._policy.retry_after  # also for a full disk, because checking for space costs nothing
         if isinstance(error, CaptureFailed) and error.__cause__ is None:
-            delay /= 5  # nothing is broken: the store has given up this copy for a write
+            delay /= 5  # nothing is broken: the store aborted the capture in favor of a write
         elif not isinstance(error, DiskFull):
             self._delay = delay = max(delay, min(2 * self._delay, _RETRY_SECONDS_MAX))
         _log.warning(
@@ -311,7 +311,7 @@ class SnapshotWriter:
         self._set_timer(delay)
         self._host.wake()
 
-    async def _tidy(self, storage: SnapshotStorage) -> None:
+    async def _prune(self, storage: SnapshotStorage) -> None:
         """Delete the snapshots that neither this member nor a follower needs."""
         offers = [progress.snapshot_transfer.offered for progress in self._raft.progress.values()]
         wanted = [offered.snapshot.index for offered in offers if offered is not None]
@@ -325,18 +325,18 @@ class SnapshotWriter:
         except StorageError as error:
             _log.warning("cannot delete old snapshots: %s", error)
 
-    # ── received snapshots, and serving ────────────────────────────────────────────────────────────
+    # ---- Received snapshots, and serving
 
     def installed(self, stored: StoredSnapshot) -> None:
         """Handle a received snapshot that has replaced log and state."""
         self._entries = self._bytes = 0
         self._set_newest(stored)
-        if self._storage is not None and self._tidying is None:
-            self._tidying = self._loop.create_task(self._tidy(self._storage))
-            self._tidying.add_done_callback(self._tidied)
+        if self._storage is not None and self._pruning is None:
+            self._pruning = self._loop.create_task(self._prune(self._storage))
+            self._pruning.add_done_callback(self._pruned)
 
-    def _tidied(self, task: asyncio.Task[None]) -> None:
-        self._tidying = None
+    def _pruned(self, task: asyncio.Task[None]) -> None:
+        self._pruning = None
         if not task.cancelled() and (error := task.exception()) is not None:
             self._host.fail(error)
 
@@ -355,5 +355,5 @@ class SnapshotWriter:
         for timer in (self._timer, self._space_timer):
             if timer is not None:
                 timer.cancel()
-        if tasks := [task for task in (self._writing, self._tidying) if task is not None]:
+        if tasks := [task for task in (self._writing, self._pruning) if task is not None]:
             await asyncio.wait(tasks)

@@ -1,7 +1,7 @@
-"""The status of one member: how it sees itself and the others, for people, dashboards and `oarlock doctor`.
+"""A member's view of itself and its peers, for operators, dashboards and `oarlock doctor`.
 
-All values are plain, so that the status can be printed as JSON. IDs are in hexadecimal, because many tools
-cannot read 64-bit numbers in JSON. Times and ages are in seconds.
+The status is serializable as JSON. IDs are in hexadecimal, because many tools cannot read 64-bit numbers in
+JSON. Times and ages are in seconds.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class ConfigurationStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     index: int
     committed: bool
-    """Whether a majority has stored it. Until then, nothing else can be changed."""
+    """Whether the configuration is committed. Until then, no other change can start."""
     joint: bool
     """Whether a change is in progress that needs majorities of both the old and the new voters."""
     voters: tuple[str, ...]
@@ -57,15 +57,15 @@ class ConfigurationStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class VoteStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Another member's latest answer to this member's request for a vote."""
+    """A peer's latest reply to this member's vote request."""
 
     member: str
     term: int
     granted: bool
     pre: bool
-    """Whether this was only a pre-vote: would you vote for me?"""
+    """Whether this was a pre-vote."""
     reason: str
-    """Why the vote was refused."""
+    """Why the vote was rejected."""
     age: float
 
 
@@ -76,7 +76,7 @@ class SnapshotStatus(msgspec.Struct, frozen=True, kw_only=True):
     """0 if there is no snapshot."""
     size: int = 0
     age: float | None = None
-    """None if the snapshot was written before the start."""
+    """None if the snapshot was written before startup."""
     writing: bool = False
     """Whether a snapshot is being written."""
     fetching_from: str = ""
@@ -89,7 +89,7 @@ class SnapshotStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a member's connection to another one, with its traffic and its errors."""
+    """The state of a member's connection to a peer, with traffic and error counters."""
 
     connected: bool
     address: str = ""
@@ -98,14 +98,14 @@ class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Number of messages that were dropped."""
     queued_bytes: int = 0
     sent_bytes: int = 0
-    """Bytes of messages since the start."""
+    """Bytes of Raft messages since startup."""
     received_bytes: int = 0
     receive_failures: int = 0
     """Number of connections from the peer that were closed because it sent invalid data."""
 
 
 class PeerProgress(msgspec.Struct, frozen=True, kw_only=True):
-    """How far a follower's log has come, as the leader knows it."""
+    """A follower's replication progress, as seen by the leader."""
 
     state: str
     """One of: probe, replicate, snapshot."""
@@ -119,7 +119,7 @@ class PeerProgress(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PeerReport(msgspec.Struct, frozen=True, kw_only=True):
-    """One member's view of another: their connection, and on a leader also the other's progress."""
+    """One member's view of a peer: the connection and, on a leader, the replication progress."""
 
     id: str
     name: str = ""
@@ -129,12 +129,12 @@ class PeerReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DiskStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a member's disk: whether it has space, and how many seconds writes to the log take."""
+    """The state of a member's disk: free space, and the latency of log writes in seconds."""
 
     full: bool = False
     """Whether the disk is nearly full. The remaining space is reserved for deletions and compactions."""
     blocked: bool = False
-    """Whether the disk is out of space. This member takes no part until there is some."""
+    """Whether the disk is out of space. The member pauses until space is freed."""
 
     last_write: float | None = None
     median: float | None = None
@@ -142,12 +142,12 @@ class DiskStatus(msgspec.Struct, frozen=True, kw_only=True):
     oldest_write_age: float | None = None
     """Age of the oldest write that is not durable yet."""
     stalled: bool = False
-    """Whether that write takes longer than `Config.disk_stall_timeout`. This member then does not lead or
-    stand for election."""
+    """Whether the oldest write has exceeded `Config.disk_stall_timeout`. The member then transfers
+    leadership and does not campaign."""
 
 
 class Measurements(msgspec.Struct, frozen=True, kw_only=True):
-    """The part of a member's status for metrics: what it has measured since its start."""
+    """A member's counters and histograms since startup, for metrics."""
 
     leader_changes: int = 0
     """How often the member learned of a new leader."""
@@ -171,7 +171,7 @@ class AlarmStatus(msgspec.Struct, frozen=True):
 
 
 class Difference(msgspec.Struct, frozen=True, kw_only=True):
-    """A difference between the replicas of a state machine, which a command has caused."""
+    """A divergence between the replicas of a state machine, caused by a command."""
 
     command: str
     """The first command with different results. If only the states differ, these are the commands that ran
@@ -199,21 +199,21 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The versions of a program's own state machine, and whether this member can apply its commands."""
 
     version: int
-    """The cluster's version, as far as this member has applied the log."""
+    """The cluster's version, as of this member's applied index."""
     code_version: int
     """The version that this member's class declares."""
     members: dict[str, int]
-    """The version of each member's class, by name; 0 if the member is down or runs an older Oarlock."""
+    """The version of each member's class, by name; 0 if the member is down or runs Oarlock 0.1."""
     held_back_by: tuple[str, ...] = ()
     """The members that lack a version to which the others could switch."""
     manual: bool = False
     """Whether a member leaves the switch to the operator."""
     halted: str = ""
-    """Why this member applies nothing and answers no requests; "" if it does."""
+    """Why this member has stopped applying entries and serving requests; "" if it has not."""
     snapshot_problem: str = ""
     """Why the state could not be captured for the latest snapshot; "" if it could."""
     quarantined: tuple[str, ...] = ()
-    """Backups of this member's earlier states that the majority has contradicted."""
+    """Backups of this member's earlier states that diverged from the majority."""
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -225,7 +225,7 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
     origin: str
     """One of: bootstrap, restore, recovery, upgrade."""
     began: int
-    """Seconds since 1970; 0 if it is not known."""
+    """Unix time; 0 if unknown."""
     term: int
     index: int
     """The term and the index of the last entry that the member knows to be committed."""
@@ -241,7 +241,7 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Conflict(msgspec.Struct, frozen=True, kw_only=True):
-    """A peer that this member refuses, because their logs do not belong together."""
+    """A peer that this member rejects, because their logs are incompatible."""
 
     member: str
     forked: bool
@@ -274,11 +274,11 @@ class Quarantined(msgspec.Struct, frozen=True, kw_only=True):
     reason: str
     bytes: int
     since: int
-    """Seconds since 1970."""
+    """Unix time."""
 
 
 def moment(seconds: int) -> str:
-    """Return seconds since 1970 as a date and a time."""
+    """Format a Unix time as a UTC date and time."""
     return f"{datetime.fromtimestamp(min(max(seconds, 0), 1 << 35), UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
@@ -308,13 +308,13 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     peers: tuple[PeerReport, ...]
     disk: DiskStatus
     proposals: int
-    """Number of unanswered commands on this member."""
+    """Number of pending commands on this member."""
     proposals_failed: int = 0
     """Number of commands since the start that failed or whose outcome is unknown."""
     reads: int
-    """Number of unanswered linearizable reads on this member."""
+    """Number of pending linearizable reads on this member."""
     reads_late: int = 0
-    """How often since the start a leader did not answer in time, and was asked again."""
+    """Number of read index requests since startup that timed out and were retried."""
     reads_failed: int = 0
     """Number of reads since the start that timed out."""
     transferring_to: str
@@ -345,7 +345,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def hexadecimal(node_id: int) -> str:
-    """Return an ID as users see it; "" for none."""
+    """Format an ID for display; "" for none."""
     return "" if node_id == NOBODY else f"{node_id:x}"
 
 
@@ -408,7 +408,7 @@ def member_status(
         ),
         disk=DiskStatus(
             full=storage.full or storage.lacks_snapshot_space,
-            blocked=storage.blocked or raft.durable.out_of_space,
+            blocked=storage.blocked or raft.durable.disk_full,
             last_write=observations.last_write,
             median=observations.write_quantile(0.5),
             p99=observations.write_quantile(0.99),
@@ -473,7 +473,7 @@ def status_without_core(member_id: int, cluster_id: int, name: str, election_tim
 
 
 def ended(status: Status, why: str) -> Status:
-    """Return the last status of a member as that of one that has stopped: it neither leads nor follows."""
+    """Mark a status as that of a stopped member, which neither leads nor has a leader."""
     return msgspec.structs.replace(status, failed=why, role=Role.FOLLOWER.value, leader="")
 
 

@@ -14,7 +14,7 @@ they are missing. Any other change increases `PROTOCOL_VERSION`. A member speaks
 protocol and the one before, and the handshake picks the highest that both know. So a rolling upgrade must not
 skip a version of the protocol.
 
-**Limits.** No length is trusted: a frame above the reader's limit is refused as soon as its header arrives,
+**Limits.** No length is trusted: a frame above the reader's limit is rejected as soon as its header arrives,
 and MessagePack's inner lengths are bounded by the frame around them. The only exception that invalid bytes
 cause is `WireError`.
 """

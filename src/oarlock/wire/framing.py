@@ -1,4 +1,4 @@
-"""Split a byte stream into frames, and detect damage.
+"""Split a byte stream into frames, and detect corruption.
 
 ::
 
@@ -6,8 +6,8 @@
             | length | crc32c | ver | kind | (zero) |  group id  | payload ...
               u32      u32      u8    u8     u16       u64         `length` bytes, little-endian throughout
 
-The checksum covers everything after itself. TCP's own checksum has only 16 bits, and misses some damage. A
-damaged Raft message could break safety, so damage closes the connection.
+The checksum covers everything after itself. TCP's own checksum has only 16 bits, and misses some corruption.
+A corrupt Raft message could violate safety, so a checksum mismatch closes the connection.
 
 The group ID is in every frame so that many groups can share one connection. It is 0 in the handshake.
 """
@@ -51,7 +51,7 @@ class FrameKind(enum.IntEnum):
     SNAPSHOT_END = 4
     """The end of a snapshot. The payload is the snapshot's size, so that a missing chunk is detected."""
     ECHO = 5
-    """An empty frame that the receiver sends back at once: see `oarlock.transport.rtt_probe`."""
+    """An empty frame that the receiver echoes immediately: see `oarlock.transport.rtt_probe`."""
 
 
 class Frame(msgspec.Struct, frozen=True, gc=False):
@@ -85,7 +85,7 @@ class FrameReader:
         """May be changed between two calls, so that it is small before the handshake and large after it."""
         self._buffer = bytearray()
         self._needed = FRAME_HEADER_BYTES
-        """Bytes that the next frame needs to be complete: the buffer is not scanned before they are there."""
+        """Size of the next frame. The buffer is not scanned until it has this many bytes."""
 
     @property
     def buffered_bytes(self) -> int:

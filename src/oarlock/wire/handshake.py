@@ -1,21 +1,21 @@
-"""Define the first frames of a connection: who is calling, which member the caller wants, and the answer.
+"""The handshake that opens a connection: who is dialing, which member it wants, and the response.
 
 ::
 
     dialer                                     listener
       Hello(versions, cluster, sender, to, urls)
                                             →
-                                            ←  Welcome(version)      messages may follow
+                                            ←  HelloAccepted(version)       messages may follow
       Fetch(hello, group, index, offset)    →
-                                            ←  Welcome(version)      chunks of a snapshot follow
+                                            ←  HelloAccepted(version)       snapshot chunks follow
       Join(versions, peer_urls, name)       →
-                                            ←  Invitation(…)         and the connection is closed
+                                            ←  JoinResponse(…)              the connection is closed
       any of them                           →
-                                            ←  Refusal(reason, code) and the connection is closed
+                                            ←  HelloRejected(reason, code)  the connection is closed
 
-A founding member whose log is empty puts its *incarnation*, a random number from its data directory, into
-each `Hello`. A listener remembers the first incarnation of each founder. If a founder returns with another
-incarnation, it has lost its data, and is refused. `oarlock.node.bootstrap` explains the rule.
+An initial member with an empty log puts its *incarnation*, a random number from its data directory, into each
+`Hello`. A listener records the first incarnation of each initial member. One that returns with a different
+incarnation has lost its data, and is rejected. `oarlock.node.bootstrap` explains the rule.
 
 Both sides also describe their `History`, because clusters with unrelated logs may have equal IDs. Members of
 release 0.1 send none.
@@ -41,46 +41,46 @@ HANDSHAKE_BYTES_MAX = 4096
 HELLO_URL_BYTES_MAX = 2048
 """URLs that take more bytes than this are omitted from a Hello."""
 INVITATION_BYTES_MAX = 1 << 20
-"""Largest answer that a joining server accepts: enough for thousands of members."""
+"""Largest response that a joining server accepts: enough for thousands of members."""
 
 REASON_CHARACTERS_MAX = 500
 
 
 class RejectionCode(enum.IntEnum):
-    """The reason why a member refused a connection, as a number for programs. The values never change."""
+    """The machine-readable reason for rejecting a connection. The values never change."""
 
     OTHER = 0
     REMOVED = 1
-    """The caller was removed from the cluster for good."""
+    """The dialer was permanently removed from the cluster."""
     UNAVAILABLE = 2
-    """The listener does not have the snapshot, or no longer."""
+    """The listener does not have the requested snapshot."""
     BUSY = 3
     """The listener has reached a limit: the same request may succeed later."""
     FORGOTTEN = 4
-    """The caller says that it founds the cluster without data, but it took part before."""
+    """The dialer is bootstrapping without data, but has participated before."""
     LATER = 5
-    """The listener is replacing the caller, which has lost its data, or will try to: ask again later."""
+    """The dialer has lost its data, and its replacement is pending: retry later."""
     SUPERSEDED = 6
-    """The listener's cluster has replaced the caller's, and does not have the caller as a member."""
+    """The listener's cluster supersedes the dialer's, and the dialer is not a member of it."""
     RUNNING = 7
-    """The member with the caller's peer URL is running, so the caller is another server."""
+    """The member with the dialer's peer URL is running, so the dialer must be a different server."""
     HISTORY = 8
-    """Caller and listener have different histories, or their logs have forked."""
+    """Dialer and listener have different histories, or their logs have forked."""
 
 
 class Origin(enum.IntEnum):
     """How a history began. The values never change."""
 
     UPGRADE = 0
-    """The cluster is older than history IDs."""
+    """The cluster was created by 0.1, which has no history IDs."""
     BOOTSTRAP = 1
     RESTORE = 2
     RECOVERY = 3
-    """One member was forced to begin a new cluster."""
+    """A new cluster was forced from one member's data."""
 
 
 class Landmark(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """Identifies a committed entry, also after it was compacted."""
+    """Identifies a committed entry, even after it was compacted."""
 
     index: int
     term: int
@@ -97,7 +97,7 @@ class History(msgspec.Struct, frozen=True, array_like=True):
     origin: int = Origin.UPGRADE
     """An `Origin`, or a value that a later version defines."""
     began: int = 0
-    """Seconds since 1970, only for people; 0 if it is not known."""
+    """Unix time, for display only; 0 if unknown."""
     incarnations: tuple[tuple[int, int], ...] = ()
     """Initial members with their incarnations, sorted. They identify the history while it has no ID."""
     parent: tuple[int, int] = (0, 0)
@@ -107,7 +107,7 @@ class History(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=1):
-    """Begins a connection for Raft messages: says which member is calling, and which one it wants."""
+    """Opens a connection for Raft messages, and identifies both ends."""
 
     version_oldest: int
     version_newest: int
@@ -116,26 +116,26 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=
     to: int
     """The member that the dialer wants to reach."""
     urls: tuple[str, ...] = ()
-    """Where the dialer can be reached: the log of a listener that was away for long may be outdated."""
+    """The dialer's peer URLs. Those in the listener's log may be outdated after a long downtime."""
     incarnation: int = 0
-    """The incarnation of a founding member that has not taken part yet; otherwise 0."""
+    """The incarnation of an initial member that has not participated yet; otherwise 0."""
     history: History | None = None
     has_leader: bool = False
     """Whether the dialer knows a leader, so that its cluster has a majority."""
 
 
 class HelloAccepted(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=2):
-    """Accepts a connection from another member, and says which version of the protocol to use."""
+    """Accepts a connection from another member, and selects the protocol version."""
 
     version: int
     """The version that the dialer has to speak from here on."""
     bound: bool = False
-    """Whether the listener is permanently bound to the dialer's incarnation."""
+    """Whether the listener has durably recorded the dialer's incarnation."""
     takes_part: bool = False
-    """Whether the listener takes part. False for a founding member that is still waiting itself."""
+    """Whether the listener participates. False for an initial member that is still bootstrapping."""
     seen_term: int = 0
-    """The highest term in which the listener has heard from the dialer. If the dialer's data are older, they
-    are stale: see `oarlock.node.high_water_marks`."""
+    """The highest term in which the listener has seen the dialer. A dialer with an earlier term has a stale
+    data directory: see `oarlock.node.high_water_marks`."""
     seen_index: int = 0
     """The last index that the dialer acknowledged to the listener in that term."""
     unlogged_renewals: bool = False
@@ -148,15 +148,15 @@ class HelloAccepted(msgspec.Struct, frozen=True, array_like=True, tag_field="kin
 
 
 class HelloRejected(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=3):
-    """Refuses a connection from another member or a joining server, and gives the reason."""
+    """Rejects a connection from another member or a joining server, and gives the reason."""
 
     reason: str
-    """One line for the dialer's log."""
+    """One line for the dialer's log output."""
     code: int = RejectionCode.OTHER
     """A `RejectionCode`, or a value that a later version defines."""
     seen_term: int = 0
     seen_index: int = 0
-    """How far the listener knows the dialer's data to reach: see `HelloAccepted`."""
+    """The listener's high-water mark for the dialer: see `HelloAccepted`."""
     replaced: bool = False
     """Whether the dialer was removed, and another member has its address. So it has returned with a new ID,
     and its data is stale."""
@@ -166,7 +166,7 @@ class HelloRejected(msgspec.Struct, frozen=True, array_like=True, tag_field="kin
 
 
 class Fetch(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=4):
-    """Asks another member for one snapshot, which that member then sends on the same connection."""
+    """Requests a snapshot, which the listener then streams on the same connection."""
 
     hello: Hello
     group: int
@@ -186,7 +186,7 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
     name: str
     successor: int = 0
     """The ID under which the server returns if the member at these URLs has lost its data: see
-    `oarlock.runtime.replacement`. 0 in older releases, which cannot do that."""
+    `oarlock.runtime.replacement`. 0 in early builds of 0.1."""
     lost: bool = False
     """Whether the server knows that it has lost its data. The other members need not know."""
     history: History | None = None
@@ -194,7 +194,7 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
 
 
 class JoinResponse(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=6):
-    """Tells a new server its ID, its cluster's ID and the members."""
+    """Gives a joining server its member ID, the cluster ID and the member list."""
 
     cluster_id: int
     member_id: int

@@ -36,7 +36,7 @@ SNAPSHOT_BYTES_MAX = 2**60
 ITEMS_MAX = 1000
 """Longest list in a configuration or a change: many times `oarlock.raft.membership.MEMBERS_MAX`."""
 TEXT_CHARACTERS_MAX = 1000
-"""Longest text for people in a message. The text is stored to be shown, so the rest is cut off."""
+"""Human-readable text in a message is kept for display, so it is truncated to this length."""
 
 PROBLEM_CHARACTERS_MAX = 300
 """Longest description of a problem that is logged, because it may contain long text from the peer."""
@@ -121,7 +121,7 @@ def entries_problem(entries: Sequence[Entry], first_index: int) -> str | None:
 
 
 def snapshot_problem(snapshot: Snapshot) -> str | None:
-    """Return what is wrong with the description of a snapshot that came from outside, or None."""
+    """Return what is wrong with untrusted snapshot metadata, or None."""
     if problem := number_problem(snapshot, "snapshot"):
         return problem
     if not snapshot.index or not snapshot.term:
