@@ -128,9 +128,9 @@ def trace_line(event: trace.Event) -> str | None:
         case trace.ConfigurationChanged():
             return f"{event.node} has configuration {event.index}: {short_configuration(event.configuration)}"
         case trace.TransferBegan():
-            return f"{event.node} hands over to {event.target}"
+            return f"{event.node} transfers leadership to {event.target}"
         case trace.TransferGivenUp():
-            return f"{event.node} cancels the transfer to {event.target}: {event.reason}"
+            return f"{event.node} aborts the transfer to {event.target}: {event.reason}"
         case trace.SnapshotTaken():
             return f"{event.node} wrote a snapshot of index {event.index}"
         case trace.SnapshotInstalled():

@@ -137,7 +137,7 @@ class TestMembership:
             await asyncio.sleep(10 * ELECTION_TIMEOUT)
             await follower.start()
             await until(lambda: follower.runtime.removed.done())
-            assert "refuses it" in follower.runtime.removed.result()
+            assert "rejected its connection" in follower.runtime.removed.result()
 
     async def test_a_change_that_breaks_a_rule_is_refused_with_the_reason(self) -> None:
         async with Cluster() as cluster:
@@ -393,7 +393,7 @@ class TestLeadership:
     async def test_a_leader_that_has_failed_does_not_try_to_hand_over(self) -> None:
         async with Cluster() as cluster:
             leader = await cluster.leader()
-            leader.runtime._fail(DiskFailure("it is broken"))
+            leader.runtime.fail(DiskFailure("it is broken"))
             assert await leader.runtime.hand_over() == 0
 
     async def test_when_the_leaders_process_ends_the_election_begins_at_once(self) -> None:

@@ -60,7 +60,7 @@ async def test_the_log_says_that_a_leader_handed_over(caplog: pytest.LogCaptureF
         lines = changes(caplog)
         assert len(lines) == 3
         for line in lines:
-            assert re.search(rf"\(the previous leader was m{old.id}: the leader hands over.*\)$", line)
+            assert re.search(rf"\(the previous leader was m{old.id}: leadership.*\)$", line)
 
 
 async def test_the_log_says_that_the_process_of_a_leader_has_ended(caplog: pytest.LogCaptureFixture) -> None:
@@ -71,6 +71,6 @@ async def test_the_log_says_that_the_process_of_a_leader_has_ended(caplog: pytes
         await old.stop()
         cluster.cut_off.add(old.id)
         new, runtime = await successor(cluster)
-        reason = rf"\(the previous leader was m{old.id}: its process has ended\)"
+        reason = rf"\(the previous leader was m{old.id}: it is down\)"
         elected = rf"m{new.id} was elected leader in term {runtime.term}.* {reason}"
         assert len([line for line in changes(caplog) if re.fullmatch(elected, line)]) == 2

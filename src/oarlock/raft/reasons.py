@@ -13,20 +13,20 @@ class Reason(enum.StrEnum):
     """
 
     # ---- Role changes
-    NO_LEADER_AT_START = "no leader was heard since the start"
-    ELECTION_TIMEOUT = "no leader was heard for an election timeout"
-    LEADER_DOWN = "the leader's process has ended"
+    NO_LEADER_AT_START = "no contact with a leader since startup"
+    ELECTION_TIMEOUT = "no contact with a leader for an election timeout"
+    LEADER_DOWN = "the leader is down"
     PRE_VOTE_WON = "a quorum would vote for this member"
-    TRANSFER_TARGET = "the leader hands over to this member"
+    TRANSFER_TARGET = "leadership is being transferred to this member"
     ELECTED = "elected"
     ELECTION_LOST = "the election was lost"
-    LEADER_FOUND = "heard the leader"
+    LEADER_FOUND = "the leader made contact"
     LATER_TERM = "{} of a later term"
-    OTHER_CANDIDATE = "another member stands for election"
-    LEADERSHIP_TRANSFER = "the leader hands over"
+    OTHER_CANDIDATE = "another member is campaigning"
+    LEADERSHIP_TRANSFER = "leadership transfer"
     QUORUM_LOST = "no quorum answered for an election timeout"
-    NOT_A_VOTER = "not a voter any more"
-    DISK_STALLED = "the disk hangs, and nobody took over"
+    NOT_A_VOTER = "no longer a voter"
+    DISK_STALLED = "the disk has stalled, and the leadership transfer failed"
     LOG_FORKED = "the leader lacks committed entries"
 
     # ---- Rejected votes
@@ -39,7 +39,7 @@ class Reason(enum.StrEnum):
     # ---- Aborted transfers
     TARGET_REMOVED = "the target was removed"
     TARGET_TIMED_OUT = "the target did not take over in time"
-    TARGET_DOWN = "the target's process has ended"
+    TARGET_DOWN = "the target is down"
 
     @classmethod
     def of_rejection(cls, text: str) -> Reason | None:

@@ -65,7 +65,7 @@ class LeaderChangeLog:
         """Describe why the previous leader was lost."""
         raft = self._raft
         if isinf(raft.leader_silence):
-            return ": its process has ended"
+            return ": it is down"
         if raft.leader_silence >= raft.config.election_timeout:
             return f": it was silent for {raft.leader_silence:.1f} s"
         return f": {raft.leaderless_because}" if raft.leaderless_because else ""
