@@ -95,12 +95,12 @@ STATES: dict[str, tuple[int, Callable[[Raft], object], str]] = {
     "a leader that hands over to itself": (
         1,
         lambda raft: setattr(raft.leading, "transfer", Transfer(1, 0.0, False)),
-        "hands over to another member",
+        "transfers leadership to another member",
     ),
     "a snapshot for a follower that needs none": (
         1,
         lambda raft: setattr(raft.progress[2], "state", ProgressState.SNAPSHOT),
-        "lacks removed entries",
+        "lacks compacted entries",
     ),
     "next beyond the log": (
         1,

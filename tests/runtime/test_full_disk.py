@@ -59,7 +59,7 @@ async def test_a_member_takes_no_part_until_there_is_space_while_the_others_cont
         assert not short.runtime.failed.done()
         assert short.runtime.status().disk.blocked
         assert b"99" not in short.machine.commands
-        assert "disk full: pausing" in caplog.text
+        assert "pausing until space is freed" in caplog.text
         full.clear()
         await until(lambda: b"99" in short.machine.commands)
         await asyncio.sleep(5 * ELECTION_TIMEOUT)

@@ -6,7 +6,8 @@ up.
 ::
 
     begin ──▶ no new commands; the target gets all entries ──▶ TimeoutNow ──▶ the target is elected
-                          │ └─ not finished within an election timeout: aborted, the old leader continues
+                          │
+                          └─ not finished within an election timeout: aborted, the old leader continues
 
 TimeoutNow makes the target campaign immediately, without PreVote. Its RequestVote is marked as a transfer, so
 voters may grant it even though they have a live leader (4.2.3).

@@ -3,8 +3,8 @@
 The states of a proposal::
 
     QUEUED ──▶ SENT in term t ──▶ applied here: the caller gets the result
-      ▲            │ └────────────┘  rejected by the receiver, or an entry of a term after t is applied here
-      first
+      ▲            │
+      └────────────┘  rejected by the receiver, or an entry of a term after t is applied here first
                       (the proposal is then sent again, in a later term)
 
 Each proposal has a tag: a random number that identifies the process, and a sequence number. By this tag, the

@@ -4,9 +4,9 @@ A member without its data has forgotten its votes and the entries that it acknow
 give it the log again, but not its votes (dissertation 3.8). So it never participates under its old ID again.
 It chooses a new one, and two ordinary membership changes replace the old member::
 
-    voters a, b, c               c has lost its data voters a, b, c; learner d    d gets the name and the
-    addresses of c, which remains a voter voters a, b, d               d has caught up, and replaces c in one
-    joint change (4.3)
+    voters a, b, c               c has lost its data
+    voters a, b, c; learner d    d gets the name and the addresses of c, which remains a voter
+    voters a, b, d               d has caught up, and replaces c in one joint change (4.3)
 
 The *lost voter* never responds again, but counts towards the quorum size until the last step. So the quorum
 never shrinks, and the replacement needs a majority of intact members.
