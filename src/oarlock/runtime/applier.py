@@ -255,7 +255,7 @@ class Applier:
                 continue
             if durable.disk_full:
                 self._raft.set_disk_full(False)
-                _log.warning("disk space was freed: resuming")
+                _log.warning("disk space is available again: resuming")
                 self._events.add("disk", "resumed after disk space was freed")
             return results
         return []
