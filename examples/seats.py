@@ -9,9 +9,12 @@ Start three members, each in its own terminal, from the same directory::
 
 Then connect to any of them, for example with `nc 127.0.0.1 8002`. Each line is a request::
 
-    book A1 ann     ->  ok A1 ann             idempotent, so the request can be retried book A1 bob     ->
-    taken A1 ann free A1 bob     ->  refused A1 is not bob's who A1          ->  ok A1 ann list            ->
-    ok A1=ann B3=bob status          ->  ok a leader=b
+    book A1 ann     ->  ok A1 ann             idempotent, so the request can be retried
+    book A1 bob     ->  taken A1 ann
+    free A1 bob     ->  refused A1 is not bob's
+    who A1          ->  ok A1 ann
+    list            ->  ok A1=ann B3=bob
+    status          ->  ok a leader=b
 
 Kill a member with `kill -9` and continue with another one. The killed member catches up when you restart it.
 While two of the three are down, every response is ``unavailable …``.

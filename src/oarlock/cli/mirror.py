@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from oarlock.client.txn import Operation
 
 PAGE_KEYS = 128
-"""Keys per read. The client accepts responses of 257 MiB, and each value may be 1.5 MiB."""
+"""Keys per read. Each value may be 1.5 MiB, so a response stays below 200 MiB."""
 BATCH_BYTES = 512 << 10
 """Maximum size of one batch of copied keys. Servers accept requests of up to 1.5 MiB."""
 REPORT_SECONDS = 30.0

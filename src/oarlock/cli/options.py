@@ -110,7 +110,7 @@ def _ignored_options() -> Iterator[Decorator]:
         "--keepalive-time": "idle connections are probed every 10s.",
         "--keepalive-timeout": "a probe times out after 5s.",
         "--max-request-bytes": "the server sets the limit.",
-        "--max-recv-bytes": "responses may be up to 257 MiB.",
+        "--max-recv-bytes": "responses may be up to 2 GiB.",
     }.items():
         yield _option(name, expose_value=False, metavar="…", help=f"Ignored: {why}")
 

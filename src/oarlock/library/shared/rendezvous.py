@@ -2,8 +2,8 @@
 
 The data directory has two files for this::
 
-    SHARED    locked with flock by the member's process as long as it exists SOCKET    its listening socket,
-    or a symlink to it if this path is too long for a socket
+    SHARED    locked with flock by the member's process as long as it exists
+    SOCKET    its listening socket, or a symlink to it if this path is too long for a socket
 
 A worker that can lock SHARED knows that no member's process exists. It creates the socket and starts the
 process, which inherits both the socket and the lock, so no other worker can take the lock in between. If the
