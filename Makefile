@@ -12,10 +12,10 @@ TESTS ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo lint quick test coverage timings check package bench sim proto clean
+.PHONY: help setup demo lint quick test coverage timings check package bench sim site site-check proto clean
 
 help: ## Show the targets.
-	@awk -F ':.*## ' '/^[a-z]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: $(READY) ## Create .venv with the pinned development environment.
 
@@ -61,8 +61,18 @@ bench: $(READY) ## Compare with real etcd, same load generator, same machine.
 sim: $(READY) ## Simulate for two minutes: new seeds, every fault; failures are stored in sim-failures.
 	$(BIN)/oarlock sim run --seconds 120 --keep-going
 
+$(READY)-site: $(READY) requirements/site.txt
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check -r requirements/dev.txt -r requirements/site.txt
+	@touch $@
+
+site: $(READY)-site ## Build the manual, the API reference and the lab in site/. Needs npm.
+	$(BIN)/python scripts/build_site.py
+
+site-check: site ## Check the site's links, and open every page in Chromium.
+	$(BIN)/python scripts/check_site.py
+
 proto: $(READY) ## Regenerate the protobuf modules from the .proto files.
 	$(BIN)/python scripts/generate_protobuf.py
 
 clean: ## Remove the virtual environment and caches.
-	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .hypothesis .coverage htmlcov build dist src/*.egg-info
+	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .hypothesis .coverage htmlcov build dist site src/*.egg-info

@@ -1,0 +1,25 @@
+// Accessibility fixes for elements that the theme creates in the browser.
+
+for (const diagram of document.querySelectorAll("pre.mermaid")) {
+  const frame = Object.assign(document.createElement("div"), { className: "diagram", tabIndex: 0 });
+  diagram.replaceWith(frame);
+  frame.append(diagram);
+}
+
+const observer = new MutationObserver(fix);
+
+function fix() {
+  // Keyboard users can only scroll what they can focus.
+  for (const table of document.querySelectorAll(".md-typeset__scrollwrap:not([tabindex])")) table.tabIndex = 0;
+  // A copy button is not a navigation landmark.
+  for (const bar of document.querySelectorAll(".md-code__nav:not([role])")) bar.setAttribute("role", "none");
+  // The search dialog has a shadow root, in which its results scroll.
+  for (const { shadowRoot } of document.body.children) {
+    if (!shadowRoot) continue;
+    observer.observe(shadowRoot, { childList: true, subtree: true });
+    shadowRoot.querySelector("[role=listbox]")?.closest("[tabindex='-1']")?.setAttribute("tabindex", "0");
+  }
+}
+
+observer.observe(document.body, { childList: true, subtree: true });
+fix();
