@@ -163,7 +163,7 @@ def test_one_transfer_at_a_time_but_the_same_request_may_be_repeated() -> None:
 def test_no_membership_change_begins_during_a_transfer() -> None:
     raft = established()
     raft.transfer_leadership(2, raft.now)
-    with pytest.raises(ChangeRefused, match="transferring leadership to 2"):
+    with pytest.raises(ChangeRefused, match="handing over to 2"):
         raft.change_membership(Change(remove=(3,)), raft.now)
 
 

@@ -35,7 +35,7 @@ def change(raft: Raft, requested: Change) -> Index:
     leading = leading_of(raft)
     if leading.transfer is not None:  # the target would have to wait for another entry (3.10)
         raise ChangeRefused(
-            ChangeReason.IN_PROGRESS, f"the leader is transferring leadership to {leading.transfer.target:x}"
+            ChangeReason.IN_PROGRESS, f"the leader is handing over to {leading.transfer.target:x}"
         )
     if raft.commit_index < leading.first_index:
         raise ChangeRefused(ChangeReason.IN_PROGRESS, "the leader has not committed an entry of its term yet")
