@@ -11,7 +11,7 @@ import pytest
 from oarlock.errors import UsageError
 from oarlock.raft import Configuration, Member, Raft
 from oarlock.runtime.addresses import Addresses
-from oarlock.runtime.out_of_band import notes_group
+from oarlock.runtime.out_of_band import out_of_band_group
 from oarlock.runtime.ports import Transport
 
 TIMEOUT = 0.5
@@ -47,7 +47,7 @@ class World:
             if "bad" in member.peer_urls[0]:
                 raise UsageError(f"peer URL {member.peer_urls[0]!r}")
         if group != GROUP:
-            assert group == notes_group(GROUP)
+            assert group == out_of_band_group(GROUP)
             assert self.told == {member.id: member.peer_urls for member in members if member.id != self.id}
             return
         self.calls += 1

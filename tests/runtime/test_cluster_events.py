@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import msgspec
 
 from oarlock.raft import Configuration, trace
-from oarlock.runtime.cluster_events import REMEMBERED, TEXT_CHARACTERS_MAX, ClusterEvents
+from oarlock.runtime.cluster_events import EVENTS_MAX, TEXT_CHARACTERS_MAX, ClusterEvents
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster, Node
 
 SECRET = b"swordfish"
@@ -56,10 +56,10 @@ async def test_a_night_without_a_majority_does_not_push_out_how_it_began() -> No
 
 def test_memory_is_bounded() -> None:
     remembering = points()
-    for number in range(REMEMBERED + 5):
+    for number in range(EVENTS_MAX + 5):
         remembering.add("disk", f"{number} {'x' * 1000}")
     kept = remembering.since().points
-    assert len(kept) == REMEMBERED
+    assert len(kept) == EVENTS_MAX
     assert kept[0].text.startswith("m1 5 x")
     assert {len(point.text) for point in kept} == {TEXT_CHARACTERS_MAX}
 

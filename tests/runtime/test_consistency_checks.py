@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 from oarlock.raft import Configuration, Member
 from oarlock.runtime.consistency_checks import ConsistencyChecks
-from oarlock.runtime.out_of_band import OutOfBand, notes_group
+from oarlock.runtime.out_of_band import OutOfBand, out_of_band_group
 from oarlock.transport import ChannelNetwork
 from tests.polling import eventually
 
@@ -24,7 +24,7 @@ class One:
         self.configuration = Configuration((1, 2, 3), members=tuple(Member(each, "") for each in (1, 2, 3)))
         self.value = value
         self.found: list[Mapping[int, bytes]] = []
-        self.notes: OutOfBand
+        self.out_of_band: OutOfBand
         self.timeout = timeout
         self.checks: ConsistencyChecks
 
@@ -34,10 +34,10 @@ class One:
 
     async def start(self, network: ChannelNetwork) -> None:
         transport = network.transport(1, self.node_id)
-        transport.set_members(notes_group(GROUP), self.configuration.members)
+        transport.set_members(out_of_band_group(GROUP), self.configuration.members)
         await transport.start()
-        self.notes = OutOfBand(transport, GROUP, self.node_id)
-        self.notes.open()
+        self.out_of_band = OutOfBand(transport, GROUP, self.node_id)
+        self.out_of_band.open()
         self.checks = ConsistencyChecks(
             self, self.read, lambda part, values: self.found.append(dict(values)), self.timeout
         )
@@ -84,8 +84,8 @@ async def test_members_that_say_nothing_are_not_waited_for_forever() -> None:
 async def test_unknown_notes_and_senders_are_ignored() -> None:
     async with members(b"a", b"a", b"a") as (first, second, third):
         for note in (b"", b"\x91\x01", bytes(2 << 20)):
-            second.notes.send(note, [1])
-        second.notes.on_note(9, b"\x92\xc4\x01a\xc4\x01b")
+            second.out_of_band.send(note, [1])
+        second.out_of_band.on_payload(9, b"\x92\xc4\x01a\xc4\x01b")
         first.checks.ask(PART)
         await holds(lambda: all(one.found for one in (first, second, third)))
         assert [len(one.checks) for one in (first, second, third)] == [0, 0, 0]

@@ -18,7 +18,7 @@ from oarlock.errors import CorruptSnapshot, DiskFailure, OarlockError, OutcomeUn
 from oarlock.machine import CaptureFailed
 from oarlock.raft.messages import SnapshotPermit
 from oarlock.runtime import SnapshotPolicy
-from oarlock.runtime.pacing import unhurried
+from oarlock.runtime.pacing import throttled
 from oarlock.runtime.snapshot_writer import is_due
 from tests.runtime.cluster import (
     DIRECTORY,
@@ -361,7 +361,7 @@ async def test_a_replaced_transfer_that_misses_its_cancellation_fetches_nothing_
 def test_bulk_work_pauses_for_as_long_as_it_kept_the_processor_busy() -> None:
     began = time.monotonic()
     busy = time.thread_time()
-    with unhurried(time.monotonic):
+    with throttled(time.monotonic):
         while time.thread_time() - busy < 0.02:
             pass
     assert time.monotonic() - began >= 0.04
@@ -371,7 +371,7 @@ def test_bulk_work_pauses_for_as_long_as_it_waited_for_the_disk(monkeypatch: pyt
     pauses: list[float] = []
     monkeypatch.setattr(time, "sleep", pauses.append)
     moments = iter((1.0, 1.08))
-    with unhurried(lambda: next(moments)):
+    with throttled(lambda: next(moments)):
         pass
     assert pauses == [pytest.approx(0.08)]
 
@@ -379,7 +379,7 @@ def test_bulk_work_pauses_for_as_long_as_it_waited_for_the_disk(monkeypatch: pyt
 def test_bulk_work_does_not_pause_on_virtual_time(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses: list[float] = []
     monkeypatch.setattr(time, "sleep", pauses.append)
-    with unhurried(lambda: 1.0):
+    with throttled(lambda: 1.0):
         sum(range(100_000))
     assert pauses == [0.0]
 

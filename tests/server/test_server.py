@@ -72,13 +72,13 @@ async def test_only_data_from_before_the_start_are_in_doubt(
     settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     doubts: list[bool] = []
-    doubt = Runtime.doubt_state
+    doubt = Runtime.set_unverified
 
     def noted(replica: Runtime, in_doubt: bool) -> None:
         doubts.append(in_doubt)
         doubt(replica, in_doubt)
 
-    monkeypatch.setattr(Runtime, "doubt_state", noted)
+    monkeypatch.setattr(Runtime, "set_unverified", noted)
     for expected in (False, True):
         doubts.clear()
         server = Server(settings)

@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 from oarlock.client.endpoints import Address
 from oarlock.client.pages import fetch_page
 from oarlock.errors import UsageError
-from oarlock.runtime.cluster_events import REMEMBERED, TEXT_CHARACTERS_MAX, ClusterEvent, EventHistory
+from oarlock.runtime.cluster_events import EVENTS_MAX, TEXT_CHARACTERS_MAX, ClusterEvent, EventHistory
 from oarlock.runtime.status import MemberStatus, Status
 
 PERIOD: Final = 0.5
@@ -70,13 +70,13 @@ class Source:
         """Merge new cluster events with those already collected, even from earlier processes."""
         ahead = history.now - time.time()
         process = history.mark.partition(".")[0]
-        for point in history.points[-REMEMBERED:]:
+        for point in history.points[-EVENTS_MAX:]:
             point.time = min(max(point.time - ahead, 0.0), _LATEST)
             point.last = min(max(point.last - ahead, 0.0), _LATEST)
             point.text = point.text[:TEXT_CHARACTERS_MAX]
             self.past.pop((process, point.number), None)  # reinsert at the end
             self.past[process, point.number] = point
-        for key in list(self.past)[:-REMEMBERED]:
+        for key in list(self.past)[:-EVENTS_MAX]:
             del self.past[key]
         self._mark = history.mark[:50]
 

@@ -14,7 +14,7 @@ from oarlock.host.clock import monotonic
 from oarlock.machine import CaptureFailed, MachineAdapter
 from oarlock.raft.types import Snapshot
 from oarlock.runtime import Runtime
-from oarlock.runtime.pacing import unhurried
+from oarlock.runtime.pacing import throttled
 from oarlock.storage.files import RealFile, RealFiles
 from oarlock.storage.snapshot_file import BLOCK_BYTES, BlockReader, BlockWriter, read_footer
 
@@ -39,7 +39,7 @@ def check_target(path: Path) -> None:
 
 def _paced(chunks: Iterator[bytes]) -> Iterator[bytes]:
     while True:
-        with unhurried(monotonic):
+        with throttled(monotonic):
             if (chunk := next(chunks, None)) is None:
                 return
             yield chunk

@@ -25,9 +25,9 @@ def subscribe(runtime: Runtime, kinds: Any, receive: Callable[[NodeId, Any], Non
         if sender in runtime.configuration.ids:
             receive(sender, message)
 
-    runtime.notes.listeners.append(listener)
+    runtime.out_of_band.listeners.append(listener)
 
 
 def send(runtime: Runtime, message: msgspec.Struct, to: Iterable[NodeId]) -> None:
     """Send a message to other members. Delivery is not guaranteed."""
-    runtime.notes.send(msgspec.msgpack.encode(message), to)
+    runtime.out_of_band.send(msgspec.msgpack.encode(message), to)

@@ -37,7 +37,7 @@ from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 from oarlock.runtime.elections import member_name
 from oarlock.runtime.hash_vote import Verdict, agreed_value, judge
-from oarlock.runtime.pacing import unhurried
+from oarlock.runtime.pacing import throttled
 from oarlock.runtime.status import Difference
 
 _log = logging.getLogger("oarlock.library")
@@ -277,7 +277,7 @@ class ReplicaCheck:
         began, steps = time.thread_time(), capture.add_checksums(sums)
         try:
             while self._summing:  # until the member stops
-                with unhurried(monotonic):
+                with throttled(monotonic):
                     if next(steps, StopIteration) is StopIteration:
                         break
         finally:

@@ -16,7 +16,7 @@ import msgspec
 
 from oarlock.raft.reasons import Reason
 from oarlock.runtime.status import (
-    CHOOSE_A_HISTORY,
+    HISTORY_CONFLICT_ADVICE,
     AlarmStatus,
     ConfigurationStatus,
     MemberStatus,
@@ -209,7 +209,7 @@ _WAITING = {
     "suspect": "if a volume is missing, mount it. A replacement needs a majority of the other members; "
     "without one, see `oarlock member recover --help`",
     "halted": "start the member with a release that can apply the entry: its data is intact",
-    "serving": CHOOSE_A_HISTORY,
+    "serving": HISTORY_CONFLICT_ADVICE,
 }
 """State → the advice for a member that waits in it."""
 
@@ -230,7 +230,7 @@ def _conflicts(view: _ClusterView) -> Iterator[Finding]:
     for status in view.by_id.values():
         for conflict in status.conflicts:
             yield critical(
-                f"{view.name(status.id)} reports that {conflict.text}", CHOOSE_A_HISTORY, status.id
+                f"{view.name(status.id)} reports that {conflict.text}", HISTORY_CONFLICT_ADVICE, status.id
             )
 
 

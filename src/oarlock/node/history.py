@@ -34,7 +34,7 @@ from oarlock.node.rules import Cause, Relation, Side
 from oarlock.node.suspicion import Suspected, Suspicion
 from oarlock.raft import NOBODY, Index, NodeId, Raft
 from oarlock.raft.log import RaftLog
-from oarlock.runtime.status import CHOOSE_A_HISTORY, Conflict, HistoryStatus, hexadecimal
+from oarlock.runtime.status import HISTORY_CONFLICT_ADVICE, Conflict, HistoryStatus, hexadecimal
 from oarlock.storage.datadir import read_file, write_file
 from oarlock.storage.files import Files
 from oarlock.wire.handshake import History, Landmark, Origin
@@ -266,7 +266,7 @@ class HistoryTracker:
             is_news = peer not in self._conflicts or self._conflicts[peer][2] < now
             _remember(self._conflicts, peer, (theirs, relation, now + CONFLICT_SECONDS))
             if is_news:
-                _log.error("%s: %s", self._conflict(peer).text, CHOOSE_A_HISTORY)
+                _log.error("%s: %s", self._conflict(peer).text, HISTORY_CONFLICT_ADVICE)
         self._peers.pop(peer, None)
         self.on_conflict(peer)
 

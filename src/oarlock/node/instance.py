@@ -162,11 +162,11 @@ class MemberInstance:
         joins = JoinHandler(cluster_id, runtime, application.has_started, self.history.current)
         parts.push_async_callback(joins.close)
         transport.answer_joins(joins.answer)
-        parts.callback(runtime.run_beside(self._commit_history_id()).cancel)
+        parts.callback(runtime.spawn(self._commit_history_id()).cancel)
         if directory is not None:
-            parts.callback(runtime.run_beside(self._sweep(directory.path)).cancel)
+            parts.callback(runtime.spawn(self._sweep(directory.path)).cancel)
             if isinstance(self._files, RealFiles):
-                parts.callback(runtime.run_beside(self._watch_mount(self._files, directory.path)).cancel)
+                parts.callback(runtime.spawn(self._watch_mount(self._files, directory.path)).cancel)
             self._store_peers(directory.path)
 
     def _open_directory(self) -> DataDir | None:

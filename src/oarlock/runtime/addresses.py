@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import UsageError
 from oarlock.raft import Member, NodeId, Raft
-from oarlock.runtime.out_of_band import notes_group
+from oarlock.runtime.out_of_band import out_of_band_group
 from oarlock.runtime.ports import Transport
 from oarlock.runtime.replacement import is_lost_voter
 
@@ -90,7 +90,7 @@ class Addresses:
     def _set_members(self, members: Iterable[Member]) -> None:
         """Pass the list to the transport, for the Raft group and its out-of-band group."""
         usable = self._set_usable(members)
-        self._transport.set_members(notes_group(self._group), usable)
+        self._transport.set_members(out_of_band_group(self._group), usable)
 
     def _set_usable(self, members: Iterable[Member]) -> list[Member]:
         """Pass the members with usable addresses to the transport, and return them."""

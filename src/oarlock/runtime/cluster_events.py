@@ -20,7 +20,7 @@ import msgspec
 from oarlock.raft import Configuration, NodeId, trace
 from oarlock.raft.types import NOBODY
 
-REMEMBERED: Final = 2_000
+EVENTS_MAX: Final = 2_000
 """Maximum number of events in the history."""
 TEXT_CHARACTERS_MAX: Final = 500
 """Longer texts are truncated, because names and error messages are untrusted input."""
@@ -77,7 +77,7 @@ class ClusterEvents:
         self._clock = clock
         self._process = f"{int(clock() * 1000):x}"
         """Distinguishes this process's cursors from those issued before a restart."""
-        self._points: deque[ClusterEvent] = deque(maxlen=REMEMBERED)
+        self._points: deque[ClusterEvent] = deque(maxlen=EVENTS_MAX)
         self._changed = 0
         self._leader = NOBODY
 

@@ -32,7 +32,7 @@ _CHECKS_MAX = 256
 class Member(Protocol):
     """The subset of `Runtime` that consistency checks use."""
 
-    notes: OutOfBand
+    out_of_band: OutOfBand
 
     @property
     def node_id(self) -> NodeId: ...
@@ -73,7 +73,7 @@ class ConsistencyChecks:
         self._finished: deque[bytes] = deque(maxlen=_CHECKS_MAX)
         """Recently finished parts, so that late values do not restart their checks."""
         self._unread: asyncio.Queue[bytes] = asyncio.Queue()
-        member.notes.on_note = self._on_note
+        member.out_of_band.on_payload = self._on_note
 
     def __len__(self) -> int:
         """Return the number of checks in progress."""
@@ -111,14 +111,14 @@ class ConsistencyChecks:
                     continue
                 self._broadcast(part, value)
         finally:
-            self._member.notes.on_note = lambda sender, payload: None
+            self._member.out_of_band.on_payload = lambda sender, payload: None
             self._open.clear()  # turns the pending timers into no-ops
 
     def _broadcast(self, part: bytes, value: bytes) -> None:
         """Broadcast this member's value."""
         own, members = self._member.node_id, self._member.configuration.ids
         payload = msgspec.msgpack.encode(_Report(part, value))
-        self._member.notes.send(payload, [member for member in members if member != own])
+        self._member.out_of_band.send(payload, [member for member in members if member != own])
         self._state(part, own, value)
 
     def _on_note(self, sender: NodeId, payload: bytes) -> None:

@@ -16,7 +16,7 @@ _OUT_OF_BAND_BIT = 1 << 63
 """The bit that turns the ID of a Raft group into that of its out-of-band group."""
 
 
-def notes_group(group: int) -> int:
+def out_of_band_group(group: int) -> int:
     """Return the ID of the group that carries a Raft group's out-of-band messages."""
     return group | _OUT_OF_BAND_BIT
 
@@ -25,15 +25,15 @@ class OutOfBand:
     """Exchanges out-of-band messages with the other members of one Raft group.
 
     Attributes:
-        on_note: called with the sender and the payload of each message.
+        on_payload: called with the sender and the payload of each message.
         listeners: further callbacks of that kind. Each ignores the payloads that it cannot decode.
     """
 
     def __init__(self, transport: Transport, group: int, node_id: NodeId) -> None:
-        self.on_note: Callable[[NodeId, bytes], None] = lambda sender, payload: None
+        self.on_payload: Callable[[NodeId, bytes], None] = lambda sender, payload: None
         self.listeners: list[Callable[[NodeId, bytes], None]] = []
         self._transport = transport
-        self._group = notes_group(group)
+        self._group = out_of_band_group(group)
         self._node_id = node_id
 
     def open(self) -> None:
@@ -54,5 +54,5 @@ class OutOfBand:
         for message in messages:
             if isinstance(message, Propose):
                 for payload in message.commands:
-                    for listener in (self.on_note, *self.listeners):
+                    for listener in (self.on_payload, *self.listeners):
                         listener(message.sender, payload)

@@ -11,7 +11,7 @@ _DISK_SECONDS = 0.03
 
 
 @contextmanager
-def unhurried(clock: Callable[[], float]) -> Iterator[None]:
+def throttled(clock: Callable[[], float]) -> Iterator[None]:
     """Sleep after a unit of work in a worker thread, for as long as that work kept the CPU or disk busy.
 
     This leaves at least half of both to the member's other threads. Short waits for the GIL do not count,

@@ -159,7 +159,7 @@ class SnapshotStorage(Protocol):
     def close(self) -> None: ...
 
 
-class Founding(Protocol):
+class AdmissionCheck(Protocol):
     """Decides whether a member may participate in its cluster.
 
     A member that may have lost its data must not participate. `oarlock.node.admission` implements this.

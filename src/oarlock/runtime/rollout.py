@@ -67,7 +67,7 @@ class Rollout:
         self._announcements: dict[NodeId, tuple[Announcement, float]] = {}
         self._logged: tuple[Term, int] = (0, 0)
         """The term and version of the last switch that this member proposed."""
-        runtime.notes.listeners.append(self._on_announcement)
+        runtime.out_of_band.listeners.append(self._on_announcement)
 
     async def run(self) -> None:
         """Announce and switch. Runs until cancelled."""
@@ -77,7 +77,7 @@ class Rollout:
             news = self._own(), runtime.leader_id
             if news != said or self._clock() >= due:
                 said, due = news, self._clock() + _ANNOUNCE_SECONDS
-                runtime.notes.send(msgspec.msgpack.encode(news[0]), runtime.others)
+                runtime.out_of_band.send(msgspec.msgpack.encode(news[0]), runtime.others)
             self._announcements = {
                 member: heard
                 for member, heard in self._announcements.items()

@@ -23,7 +23,7 @@ from oarlock.runtime.conditions import Conditions
 from oarlock.runtime.elections import member_name
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.out_of_band import OutOfBand
-from oarlock.runtime.ports import Founding, LogStorage, SnapshotStorage, Transport
+from oarlock.runtime.ports import AdmissionCheck, LogStorage, SnapshotStorage, Transport
 from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
 from oarlock.runtime.ready_loop import ReadyLoop
@@ -84,7 +84,7 @@ class Runtime:
         group: int = 1,
         host: Host | None = None,
         limits: RuntimeLimits | None = None,
-        founding: Founding | None = None,
+        founding: AdmissionCheck | None = None,
         refuse_when_full: bool = False,
     ) -> None:
         self.cluster_id = 0
@@ -116,7 +116,7 @@ class Runtime:
         self._publishing: asyncio.Task[None] | None = None
         self._replacing: asyncio.Task[None] | None = None
         self._closed = False
-        self.notes = OutOfBand(transport, group, config.id)
+        self.out_of_band = OutOfBand(transport, group, config.id)
         self._conditions = Conditions()
         self.observations = RuntimeMetrics()
         """Measurements since the start, for metrics."""
@@ -195,7 +195,7 @@ class Runtime:
     def _participate(self) -> None:
         self.raft.begin(self._clock())
         self._register(self._running().receive, self._on_lost)
-        self.notes.open()
+        self.out_of_band.open()
         self._wake()
 
     def _register(
@@ -309,7 +309,7 @@ class Runtime:
         self._conditions.close()
         if self._ready_loop is not None:
             self._transport.unregister(self._group)
-            self.notes.close()
+            self.out_of_band.close()
             self._transport.connection_observers.remove(self._events.connection)
             if self._admission is not None:
                 await self._admission.close()
@@ -526,7 +526,7 @@ class Runtime:
 
     # ---- For the services on top of a member
 
-    def doubt_state(self, in_doubt: bool) -> None:
+    def set_unverified(self, in_doubt: bool) -> None:
         """Report whether the state machine may be corrupt, so that peers prefer other members' snapshots."""
         self.raft.set_unverified(in_doubt)
 
@@ -541,7 +541,7 @@ class Runtime:
 
         self._leaving = self._leaving or self._loop.create_task(leave())
 
-    def run_beside(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a background task. If it fails, the member stops."""
 
         def ended(task: asyncio.Task[None]) -> None:
@@ -696,10 +696,6 @@ class Runtime:
         """Whether every other member is connected, and has set this flag of its `PeerStatus`."""
         status = self._transport.peer_status()
         return all(getattr(status.get(member), capability, False) for member in self.others)
-
-    @property
-    def all_renew_unlogged(self) -> bool:
-        return self.all_peers_support("unlogged_renewals")
 
     @property
     def leader_id(self) -> NodeId:

@@ -36,7 +36,7 @@ from oarlock.raft import Raft
 from oarlock.raft.messages import InstallSnapshot
 from oarlock.raft.types import Snapshot, StoredSnapshot
 from oarlock.runtime.elections import member_name
-from oarlock.runtime.pacing import unhurried
+from oarlock.runtime.pacing import throttled
 from oarlock.runtime.ports import SnapshotReceiver, SnapshotStorage, Transport
 from oarlock.runtime.recovery import prepare
 from oarlock.runtime.settings import Host
@@ -228,7 +228,7 @@ class SnapshotFetcher:
             raise ConnectionError(f"it ended after {receiver.received} of {offer.size} bytes")
 
     def _add(self, receiver: SnapshotReceiver, chunk: bytes) -> None:
-        with unhurried(self._host.clock):  # backpressure throttles the sender too
+        with throttled(self._host.clock):  # backpressure throttles the sender too
             receiver.add(chunk)
 
     def _progress(self, received: int) -> None:

@@ -34,7 +34,7 @@ from oarlock.machine.ports import Capture, CaptureFailed
 from oarlock.raft import Entry, Index, Raft
 from oarlock.raft.types import Snapshot, StoredSnapshot
 from oarlock.runtime.metrics import RuntimeMetrics
-from oarlock.runtime.pacing import unhurried
+from oarlock.runtime.pacing import throttled
 from oarlock.runtime.ports import LogStorage, SnapshotReader, SnapshotStorage
 from oarlock.runtime.settings import Host, SnapshotPolicy
 from oarlock.runtime.snapshot_serving import ServedSnapshots
@@ -256,7 +256,7 @@ class SnapshotWriter:
         for chunk in capture.chunks():
             if self._closed:
                 raise OarlockError("the member stops")
-            with nullcontext() if urgent else unhurried(self._clock):
+            with nullcontext() if urgent else throttled(self._clock):
                 yield chunk
 
     def _written(self, stored: StoredSnapshot, entries: int, size: int) -> None:

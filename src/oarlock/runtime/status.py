@@ -259,7 +259,7 @@ class Conflict(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-CHOOSE_A_HISTORY = (
+HISTORY_CONFLICT_ADVICE = (
     "nothing was changed on either side. If volumes are missing, mount them and restart their members. "
     "Otherwise, choose a side: stop each member of the other one, run `oarlock member replace --data-dir "
     "DIR`, and start it again. Its data is then kept in quarantine"

@@ -281,7 +281,7 @@ class Server(Application):
             server, store, replica, limits, auth, disk, hub, corruption_check, check
         )
         server.time_calls(self._latencies.add_call)
-        parts.callback(replica.run_beside(background()).cancel)
+        parts.callback(replica.spawn(background()).cancel)
         if settings.initial_corrupt_check:
             await corruption_check.check_initially()
         await self._startup_listener.close()

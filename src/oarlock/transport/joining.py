@@ -21,7 +21,7 @@ from oarlock.transport.dialing import explained
 from oarlock.wire.framing import FRAME_HEADER_BYTES, PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST, FrameReader
 from oarlock.wire.handshake import (
     HANDSHAKE_BYTES_MAX,
-    INVITATION_BYTES_MAX,
+    JOIN_RESPONSE_BYTES_MAX,
     REASON_CHARACTERS_MAX,
     HelloRejected,
     History,
@@ -171,7 +171,7 @@ async def ask_member(
     )
     try:
         writer.write(encode_handshake(join))
-        reader = FrameReader(INVITATION_BYTES_MAX)
+        reader = FrameReader(JOIN_RESPONSE_BYTES_MAX)
         while data := await stream.read(_PIECE_BYTES):
             for frame in reader.feed(data):
                 answer = decode_handshake(frame.payload)

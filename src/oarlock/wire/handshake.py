@@ -40,7 +40,7 @@ HANDSHAKE_BYTES_MAX = 4096
 """Largest handshake payload that a listener accepts: a Hello or a Join has only a few URLs."""
 HELLO_URL_BYTES_MAX = 2048
 """URLs that take more bytes than this are omitted from a Hello."""
-INVITATION_BYTES_MAX = 1 << 20
+JOIN_RESPONSE_BYTES_MAX = 1 << 20
 """Largest response that a joining server accepts: enough for thousands of members."""
 
 REASON_CHARACTERS_MAX = 500

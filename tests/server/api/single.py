@@ -56,6 +56,9 @@ class LocalReplica:
         self.proposed: list[tuple[bytes, Any, float | None]] = []
         self._store = store
 
+    def all_peers_support(self, capability: str) -> bool:
+        return capability == "unlogged_renewals" and self.all_renew_unlogged
+
     @property
     def committed_configuration(self) -> Configuration:
         return self.configuration

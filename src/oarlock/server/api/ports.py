@@ -68,7 +68,7 @@ class ReplicaPort(Protocol):
     async def barrier(self, timeout: float | None = None) -> None:
         """`read_barrier` as an awaitable."""
 
-    def doubt_state(self, in_doubt: bool) -> None:
+    def set_unverified(self, in_doubt: bool) -> None:
         """Mark this member's state as unverified, so that it avoids sending snapshots, or as verified."""
 
     async def change_membership(self, change: Change, timeout: float | None = None) -> Configuration:
@@ -105,9 +105,8 @@ class ReplicaPort(Protocol):
     def cluster_time(self) -> int:
         """The current cluster time in milliseconds: roughly the `Command.time` of the next command."""
 
-    @property
-    def all_renew_unlogged(self) -> bool:
-        """Whether all other members are connected, and renew leases without the log."""
+    def all_peers_support(self, capability: str) -> bool:
+        """Whether every other member is connected, and has announced a capability."""
 
     @property
     def configuration(self) -> Configuration:

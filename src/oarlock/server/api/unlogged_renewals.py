@@ -99,7 +99,7 @@ class UnloggedRenewals:
 
     def _term_here(self) -> int:
         """The current term if this member may renew leases in memory, or 0."""
-        return self._term if self._leads and self._replica.all_renew_unlogged else 0
+        return self._term if self._leads and self._replica.all_peers_support("unlogged_renewals") else 0
 
     def _confirmed(
         self, term: int, lease_ids: Sequence[int], on_done: OnRenewed, error: BaseException | None
@@ -144,7 +144,7 @@ class UnloggedRenewals:
     async def _poll(self, term: int) -> None:
         if term != self._term:
             self._begin(term, await self._now(term))
-        if not self._all_logged and not self._replica.all_renew_unlogged:
+        if not self._all_logged and not self._replica.all_peers_support("unlogged_renewals"):
             await self._log_deadlines(term)
         while self._may_have_expired(self._replica.cluster_time):
             now = await self._now(term)

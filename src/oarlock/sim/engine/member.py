@@ -282,7 +282,7 @@ class SimMember(Application):
 
     # ---- Process
 
-    def run_beside(self, task: Coroutine[Any, Any, None]) -> None:
+    def spawn(self, task: Coroutine[Any, Any, None]) -> None:
         """Run a background task until the process exits. Call this from the process once it is ready."""
         self._parts.callback(asyncio.get_running_loop().create_task(task).cancel)
 
@@ -464,7 +464,7 @@ class SimMember(Application):
     async def serve(self, runtime: Runtime, parts: AsyncExitStack) -> None:
         if self._store_manager is not None and self._store is not None:
             check = self._store_manager.watch(self._store, runtime, self.parameters.request_timeout)
-            parts.callback(runtime.run_beside(check.run()).cancel)
+            parts.callback(runtime.spawn(check.run()).cancel)
 
     def has_started(self, learner: Member) -> bool:
         return self._setting.has_store and bool(learner.name)  # as a server; otherwise, as a `Replica`

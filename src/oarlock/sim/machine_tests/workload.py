@@ -141,7 +141,7 @@ class MachineWorkload:
         """Start the version rollout and enable the snapshot on shutdown, as a `Replica` does."""
         replica = self._replicas[member.name]
         if member.runtime is not None and (self.upgrade is not None or replica.adapter.code_version > 1):
-            member.run_beside(Rollout(member.runtime, replica.adapter).run())
+            member.spawn(Rollout(member.runtime, replica.adapter).run())
         if member.runtime is not None and self.upgrade is not None:
             member.runtime.snapshot_at_close = replica.can_snapshot
         if self.upgrade is not None and not replica.is_old:

@@ -37,7 +37,7 @@ class Replica:
         self.configuration = group.configuration
         self.in_doubt = False
 
-    def doubt_state(self, in_doubt: bool) -> None:
+    def set_unverified(self, in_doubt: bool) -> None:
         self.in_doubt = in_doubt
 
     async def submit(self, data: bytes, request: Any = None, timeout: float | None = None) -> Any:

@@ -11,7 +11,7 @@ import pytest
 
 from oarlock.errors import StorageError
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.runtime.out_of_band import OutOfBand, notes_group
+from oarlock.runtime.out_of_band import OutOfBand, out_of_band_group
 from oarlock.server.api import CorruptionHandler, StoreCheck
 from oarlock.server.api.background import store_check
 from oarlock.server.api.background.corruption_handler import set_alarm
@@ -42,10 +42,10 @@ class Members(Group):
     async def start(self, member: int, after: StorageError | None = None) -> StoreCheck:
         replica = Replica(self, member)
         transport = self.network.transport(1, member)
-        transport.set_members(notes_group(GROUP), self.configuration.members)
+        transport.set_members(out_of_band_group(GROUP), self.configuration.members)
         await transport.start()
-        replica.notes = OutOfBand(transport, GROUP, member)  # type: ignore[attr-defined]
-        replica.notes.open()  # type: ignore[attr-defined]
+        replica.out_of_band = OutOfBand(transport, GROUP, member)  # type: ignore[attr-defined]
+        replica.out_of_band.open()  # type: ignore[attr-defined]
 
         def leave(error: StorageError) -> None:
             self.left[member] = error
@@ -200,7 +200,7 @@ async def test_a_store_that_stays_damaged_is_not_rebuilt_again_and_again(
 async def test_a_members_state_is_in_doubt_until_its_store_has_been_compared(members: Members) -> None:
     checks = [await members.start(member) for member in (1, 2, 3)]
     for check in checks:
-        check._replica.doubt_state(True)
+        check._replica.set_unverified(True)
     chores = [asyncio.create_task(check.run()) for check in checks]
     await holds(lambda: not any(check._replica.in_doubt for check in checks))
     for chore in chores:

@@ -105,7 +105,7 @@ class StoreCheck:
             if self.handler.after is None:
                 break
             await asyncio.sleep(ROUND_SECONDS)
-        self._replica.doubt_state(False)
+        self._replica.set_unverified(False)
         clock = asyncio.get_running_loop().time
         while True:
             again_at = clock() + ROUND_SECONDS

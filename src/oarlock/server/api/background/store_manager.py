@@ -59,7 +59,7 @@ class StoreManager:
     def watch(self, store: Store, runtime: Runtime, timeout: float) -> StoreCheck:
         """Return the consistency check for the open store, for the caller to run."""
         # Data on disk may have been corrupted since it was written.
-        runtime.doubt_state(self._had_data or self._after is not None)
+        runtime.set_unverified(self._had_data or self._after is not None)
         self._handler = handler = CorruptionHandler(
             store, runtime, runtime.leave, after=self._after, timeout=timeout
         )

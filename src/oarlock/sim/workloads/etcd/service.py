@@ -130,12 +130,12 @@ class Service:
         self._quota = Quota(store, runtime, QUOTA_BYTES, TIMEOUT_SECONDS, member.storage or store)
         comparison = CorruptionCheck(store, runtime, COMPARE_SECONDS, TIMEOUT_SECONDS)
         for task in (self._quota.watch(), self._sweep(), comparison.run(), comparison.report_periodically()):
-            member.run_beside(task)
+            member.spawn(task)
         self._unlogged: UnloggedRenewals | None = None
         if member.parameters.unlogged_renewals:
             # A timeout long enough for a leader's commands to outlive its term.
             self._unlogged = UnloggedRenewals(store, runtime, 3 * TIMEOUT_SECONDS)
-            member.run_beside(self._unlogged.run())
+            member.spawn(self._unlogged.run())
 
     def serve(self, asked: SignedRequest, answer: Callable[[Answer], None]) -> None:
         request, store = asked.request, self._store
