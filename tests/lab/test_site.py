@@ -104,8 +104,8 @@ async def test_a_form_of_another_site_cannot_ask_for_a_run(site: Site) -> None:
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
-        ("{", "this does not ask for a run"),
-        ('{"commands": [[0, "\xff"]]}', "this does not ask for a run"),  # sent as Latin-1
+        ("{", "invalid request for a run"),
+        ('{"commands": [[0, "\xff"]]}', "invalid request for a run"),  # sent as Latin-1
         ('{"until": 1, "commands": [[0, "format c:"]]}', "there is no command 'format'"),
         ('{"until": 1e9, "commands": [[0, "cluster 3"]]}', "a run lasts from 0 to"),
         (" " * 300_000, "the request body is too large"),

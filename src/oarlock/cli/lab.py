@@ -34,7 +34,7 @@ PORT = 2390
     help="Port; 0 selects a free one.",
 )
 @click.option("--no-browser", is_flag=True, help="Only print the address.")
-@click.option("--lesson", type=click.IntRange(1), metavar="N", help="Start with this lesson.")
+@click.option("--lesson", metavar="NAME", help="Start with this lesson, for example partition.")
 @click.option(
     "--endpoints",
     multiple=True,
@@ -43,7 +43,7 @@ PORT = 2390
 )
 @tls_options
 def lab_command(
-    port: int, no_browser: bool, lesson: int | None, endpoints: tuple[str, ...], **options: Any
+    port: int, no_browser: bool, lesson: str | None, endpoints: tuple[str, ...], **options: Any
 ) -> int:
     """Watch Raft run, break it, and understand why: in the browser, until Ctrl-C.
 
@@ -57,7 +57,17 @@ def lab_command(
 
         named = [part.strip() for part in ",".join(endpoints).split(",") if part.strip()]
         return run_async(_watch(port, not no_browser, named, tls_context(options, HTTP1)))
-    return run_async(_play(port, not no_browser, f"#lesson={lesson}" if lesson else ""))
+    return run_async(_play(port, not no_browser, _lesson_fragment(lesson) if lesson else ""))
+
+
+def _lesson_fragment(lesson: str) -> str:
+    from oarlock.lab.lessons import LESSONS, NUMBERED
+
+    names = [each.name for each in LESSONS]
+    numbers = [str(number + 1) for number in range(len(NUMBERED))]  # compat: 0.1
+    if lesson not in names + numbers:
+        raise UsageError(f"there is no lesson {lesson!r}; there are: {', '.join(names)}")
+    return f"#lesson={lesson}"
 
 
 async def _play(port: int, browser: bool, fragment: str) -> int:

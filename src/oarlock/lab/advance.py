@@ -10,8 +10,8 @@ from collections.abc import Sequence
 import msgspec
 
 from oarlock.errors import UsageError
+from oarlock.lab.code import play_traced
 from oarlock.lab.commands import parse_all, rules_of
-from oarlock.lab.play import play
 from oarlock.lab.run import Run
 
 SECONDS_MAX = 30.0
@@ -19,7 +19,11 @@ SECONDS_MAX = 30.0
 
 
 def advance(
-    commands: Sequence[Sequence[object]], until: float, seed: int = 1, since: float | None = None
+    commands: Sequence[Sequence[object]],
+    until: float,
+    seed: int = 1,
+    since: float | None = None,
+    code_since: float | None = None,
 ) -> Run:
     """Simulate a new cluster with the given commands, and return the run.
 
@@ -32,18 +36,25 @@ def advance(
         until: the end of the run, in seconds.
         seed: determines message delays and election timeouts.
         since: omit the events up to this time, which the caller already has. `digest` still covers them.
+        code_since: include the code behind the events from this time on: see `oarlock.lab.code`.
 
     Raises:
         UsageError: an argument is invalid. The message can be shown to the user.
     """
-    rules = rules_of(parse_all(commands))
-    run = _play_without(commands, until, seed) if rules else play(commands, until, seed)
+    if not rules_of(parse_all(commands)):
+        run = play_traced(commands, until, seed, code_since)
+    elif sys.platform == "emscripten":  # a browser has no processes
+        from oarlock.lab.worker import play_without
+
+        run = play_without(commands, until, seed, code_since)
+    else:
+        run = _play_in_subprocess(commands, until, seed, code_since)
     if since is not None:
         run["events"] = [event for event in run["events"] if event[0] > since]
     return run
 
 
-def _play_without(commands: Sequence[Sequence[object]], until: float, seed: int) -> Run:
+def _play_in_subprocess(*arguments: object) -> Run:
     """Simulate in a subprocess, because disabling a rule patches the core's functions."""
     with subprocess.Popen(
         [sys.executable, "-P", "-m", "oarlock.lab.worker"],
@@ -53,7 +64,7 @@ def _play_without(commands: Sequence[Sequence[object]], until: float, seed: int)
     ) as worker:
         atexit.register(worker.kill)  # the worker must not outlive this process
         try:
-            request = msgspec.json.encode([commands, until, seed])
+            request = msgspec.json.encode(arguments)
             output, _ = worker.communicate(request, timeout=SECONDS_MAX)
         except subprocess.TimeoutExpired:
             raise UsageError(f"the run took longer than {SECONDS_MAX:.0f} s: play a shorter one") from None

@@ -1,12 +1,14 @@
-"""Answers the requests of the lab's page for simulated runs, and for the lists of lessons and rules.
+"""Computes everything that the lab's page requests: the table of contents, lessons, and runs.
 
-Importing this module takes a moment, because it loads the simulator.
+`oarlock lab` serves these responses over HTTP. The static site stores the first two kinds as files, and calls
+`answer_to` in the browser for the rest. Importing this module takes a moment, because it loads the simulator.
 """
 
 from __future__ import annotations
 
 import threading
-from typing import Final
+from functools import cache
+from typing import Any, Final
 
 import msgspec
 from msgspec.json import encode
@@ -15,60 +17,101 @@ from oarlock.errors import UsageError
 from oarlock.lab.advance import advance
 from oarlock.lab.examples import EXAMPLES
 from oarlock.lab.export import render_page
-from oarlock.lab.lessons import CHALLENGE, LESSONS
+from oarlock.lab.lessons import CHAPTERS, LESSONS, NUMBERED, Scene
 from oarlock.lab.rules import RULES
 from oarlock.lab.run import Run
 
-_LESSONS: Final = (*LESSONS, CHALLENGE)
-_TURN: Final = threading.Lock()
-"""Held while a run is played: further ones wait."""
+SAVED_CODE_SECONDS: Final = 30.0
+"""A saved page includes the code behind the events of its last this many seconds."""
+_LOCK: Final = threading.Lock()
+"""Simulations run one at a time."""
 
 
-class _Wanted(msgspec.Struct):
-    """The page's request for a run, given by its commands or by the number of a lesson."""
+class _Request(msgspec.Struct):
+    """The arguments of `advance`, or the name of a lesson to save."""
 
     until: float = 0
     commands: list[tuple[float, str]] = []
     seed: int = 1
     since: float | None = None
-    lesson: int = 0
+    code_since: float | None = None
+    lesson: str = ""
 
 
-def answer_to(path: str, request: bytes) -> tuple[str, bytes]:
+def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
     """Return the content type and the content for a path of the site.
 
     Raises:
-        UsageError: the request is wrong.
+        UsageError: the request is invalid.
     """
-    if path == "/contents":
-        return "application/json", _contents()
-    with _TURN:
-        run = _wanted_run(request)
-    return ("text/html", render_page(run).encode()) if path == "/save" else ("application/json", encode(run))
+    if path == "/contents.json":
+        return "application/json", encode(_contents())
+    with _LOCK:
+        if path.startswith("/lessons/"):
+            return "application/json", encode(_lesson(path.removeprefix("/lessons/").removesuffix(".json")))
+        try:
+            request = msgspec.json.decode(body, type=_Request)
+        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            raise UsageError(f"invalid request for a run: {error}") from None
+        arguments = request.commands, request.until, request.seed
+        if path != "/save":
+            return "application/json", encode(advance(*arguments, request.since, request.code_since))
+        if request.lesson:
+            return "text/html", render_page(_lesson(request.lesson)).encode()
+        run = advance(*arguments, code_since=request.until - SAVED_CODE_SECONDS)
+        return "text/html", render_page(run).encode()
 
 
-def _contents() -> bytes:
-    """The titles of the lessons, and the rules that can be taken away."""
-    rules = [
-        {**_fields(rule, "name", "sentence", "section", "promise"), "example": EXAMPLES[rule.name]}
-        for rule in RULES.values()
+def _contents() -> dict[str, Any]:
+    return {
+        "chapters": [
+            {"title": title, "lessons": [_fields(lesson, "name", "title") for lesson in lessons]}
+            for title, lessons in CHAPTERS.items()
+        ],
+        "numbered": [lesson.name for lesson in NUMBERED],
+        "rules": [
+            {**_fields(rule, "name", "sentence", "section", "promise"), "example": EXAMPLES[rule.name]}
+            for rule in RULES.values()
+        ],
+    }
+
+
+@cache
+def _lesson(name: str) -> dict[str, Any]:
+    """Return a lesson with a run for each scene. ``known`` lists what the earlier lessons have revealed."""
+    known: list[str] = []
+    for lesson in LESSONS:
+        reveals = [part for scene in lesson.scenes for step in scene.steps for part in step.reveals.split()]
+        if lesson.name == name:
+            # Lessons that list no events omit the code, which keeps a first visit small.
+            scenes = [_scene(scene, with_code="story" in known + reveals) for scene in lesson.scenes]
+            about = _fields(lesson, "name", "title", "remember", "differs")
+            return {**about, "known": known, "scenes": scenes}
+        known += reveals
+    raise UsageError(f"there is no lesson {name[:40]!r}; there are: {', '.join(e.name for e in LESSONS)}")
+
+
+def _scene(scene: Scene, *, with_code: bool) -> dict[str, Any]:
+    run = advance(scene.commands, scene.until, scene.seed, code_since=0 if with_code else None)
+    steps = [
+        {
+            **msgspec.structs.asdict(step),
+            "marks": step.marks.split(),
+            "reveals": step.reveals.split(),
+            "code": _position_of(step.code, step.time, run) if step.code else None,
+        }
+        for step in scene.steps
     ]
-    return encode({"lessons": [lesson.title for lesson in _LESSONS], "rules": rules})
+    return {"run": run, "steps": steps}
 
 
-def _wanted_run(request: bytes) -> Run:
-    try:
-        wanted = msgspec.json.decode(request, type=_Wanted)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise UsageError(f"this does not ask for a run: {error}") from None
-    if not wanted.lesson:
-        return advance(wanted.commands, wanted.until, wanted.seed, wanted.since)
-    if not 0 < wanted.lesson <= len(_LESSONS):
-        raise UsageError(f"there is no lesson {wanted.lesson}: they are numbered from 1 to {len(_LESSONS)}")
-    lesson = _LESSONS[wanted.lesson - 1]
-    run = advance(lesson.commands, max(wanted.until, lesson.until), lesson.seed, wanted.since)
-    about = _fields(lesson, "title", "corrects", "question", "answer", "differs", "to_try", "try_until")
-    return {**run, "captions": lesson.captions, "lesson": {"number": wanted.lesson, **about}}
+def _position_of(words: str, time: float, run: Run) -> int:
+    """Return the position of the last story event up to `time` that contains `words`."""
+    events = enumerate(run["events"])
+    found = [at for at, event in events if event[0] <= time and event[1] == "story" and words in event[3]]
+    if not found:
+        raise LookupError(f"no event up to {time} s contains {words!r}: update the lesson")
+    return found[-1]
 
 
 def _fields(value: object, *names: str) -> dict[str, object]:

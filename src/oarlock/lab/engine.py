@@ -53,6 +53,8 @@ class Engine(World):
         match command.verb:
             case "cluster":
                 self._bootstrap(command)
+            case "without":
+                pass  # the rule was disabled before the run started
             case "put" | "read":
                 self._ask(command)
             case "cut" | "heal" | "slow" | "split":

@@ -20,7 +20,10 @@ class Example(msgspec.Struct, frozen=True):
 
 
 EXAMPLES = {
-    lesson.without: Example(lesson.commands, lesson.until) for lesson in LESSONS if lesson.without
+    scene.without: Example(scene.script, scene.until)
+    for lesson in LESSONS
+    for scene in lesson.scenes
+    if scene.without
 } | {
     "vote_granted_twice": Example(
         ((0, "cluster 3"), (0.01, "cut 1 3"), (0.05, "time_out 1"), (0.05, "time_out 3")), 2

@@ -29,11 +29,11 @@ def page_files() -> dict[str, str]:
 
 def modules_of(page: Iterable[str]) -> list[str]:
     """Return the names of the JavaScript modules that are needed to play a run."""
-    return [name for name in page if name.endswith(".js") and not name.startswith("live")]
+    return [name for name in page if name.endswith(".js") and name not in ("live.js", "worker.js")]
 
 
 def render_page(run: Run) -> str:
-    """Return a self-contained page that plays `run`."""
+    """Return a self-contained page that plays `run`, or a lesson as `oarlock.lab.answers` returns it."""
     page = page_files()
     html = page["index.html"]
     modules = {

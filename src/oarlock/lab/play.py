@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from hashlib import blake2b
 
 import msgspec
@@ -15,8 +15,16 @@ from oarlock.lab.run import EVENTS_MAX, FORMAT, Run
 from oarlock.lab.world import SETTINGS
 
 
-def play(commands: Sequence[Sequence[object]], until: float, seed: int = 1) -> Run:
+def play(
+    commands: Sequence[Sequence[object]],
+    until: float,
+    seed: int = 1,
+    drive: Callable[[Engine, float], bool] = Engine.run,
+) -> Run:
     """Simulate `commands` for `until` seconds. The caller has to disable the rules that `without` names.
+
+    Args:
+        drive: advances the engine, like `Engine.run`.
 
     Raises:
         UsageError: a command, `until` or `seed` is invalid.
@@ -27,7 +35,7 @@ def play(commands: Sequence[Sequence[object]], until: float, seed: int = 1) -> R
     if isinstance(seed, bool) or not isinstance(seed, int) or not 0 <= seed < 1 << 32:
         raise UsageError(f"a seed is a number from 0 to 2^32-1, not {seed!r:.40}")
     engine = Engine(seed, parsed)
-    complete = engine.run(round(until, 3))
+    complete = drive(engine, round(until, 3))
     events = engine.recorder.events
     run: Run = {
         "format": FORMAT,
@@ -43,7 +51,6 @@ def play(commands: Sequence[Sequence[object]], until: float, seed: int = 1) -> R
         },
         "commands": [[when, command.text] for when, command in parsed],
         "events": events,
-        "captions": [],
     }
     if not complete:
         run["ended"] = f"The run has reached the limit of {EVENTS_MAX} events."

@@ -241,7 +241,6 @@ class Recording:
             },
             "commands": [],
             "events": without_first(events, left_out),
-            "captions": [],
         }
 
 

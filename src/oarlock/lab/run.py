@@ -5,12 +5,12 @@ The lab's engine and the simulator produce runs, and the lab's page shows them. 
     {"format": 1, "oarlock": "0.2.0", "source": "lab", "seed": 7, "until": 20.0, "digest": "…",
      "settings": {"election_timeout": 1.0, "heartbeat_interval": 0.2, "without": []},
      "commands": [[0, "cluster 5"], [2.31, "crash 1"]],
-     "events": […], "captions": [[2.344, "Members 1, 2 and 3 hold x.", ["n1", "3"]]]}
+     "events": […]}
 
 `commands` lists what was done to the lab's cluster, and when (see `oarlock.lab.commands`). `until` is the end
-of the run. `digest` is a hash of the events: the same seed and commands always give the same digest. A
-caption has a time, a text, and a list of what to highlight: ``n1`` stands for member 1, and ``3`` for index 3
-of the logs. If the run stopped early, `ended` says why.
+of the run. `digest` is a hash of the events: the same seed and commands always give the same digest. If the
+run stopped early, `ended` says why. `code`, if present, links events to the source of the core (see
+`oarlock.lab.code`).
 
 Every event is a list that begins with the event's time, in seconds, and its type. Events are in chronological
 order.

@@ -59,7 +59,7 @@ class Site:
         # import.
         modules = ", ".join(f"<{name}>; rel=modulepreload" for name in modules_of(files))
         self._pages: dict[str, Handler] = {
-            "/contents": _compute,
+            "/contents.json": _compute,
             "/advance": _play,
             "/save": _play,
             **{f"/{name}": _file(name, content) for name, content in files.items()},
@@ -91,6 +91,8 @@ class Site:
             say(exchange, 403, f"this page is only served as {self.url}")
         elif origin and origin.partition("://")[2].lower() != host.lower():
             say(exchange, 403, "other sites may not use the lab")
+        elif path.startswith("/lessons/"):
+            _compute(exchange)
         elif path not in self._pages:
             say(exchange, 404, "not found")
         else:

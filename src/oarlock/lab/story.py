@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from oarlock.raft import trace
+from oarlock.raft.messages import AppendEntriesReply
 from oarlock.raft.quorum import VoteResult, majority, vote_result
 from oarlock.raft.raft import Raft
 from oarlock.raft.reasons import Reason
@@ -14,6 +15,7 @@ Sentence = tuple[str, str]
 _REASONS: dict[Reason | None, Sentence] = {
     Reason.NO_LEADER_AT_START: ("it has not heard from a leader since it started", "9.6"),
     Reason.ELECTION_TIMEOUT: ("its election timer expired", "9.6"),
+    Reason.LATER_TERM: ("it has seen a later term", "3.3"),
     Reason.OTHER_CANDIDATE: ("another member is campaigning", "3.4"),
     Reason.LEADERSHIP_TRANSFER: ("leadership is being transferred", "3.10"),
     Reason.ELECTION_LOST: ("it lost the election", "3.4"),
@@ -55,6 +57,23 @@ def of(event: trace.Event) -> Sentence | None:
             return f"{who} starts to transfer leadership to {name(event.target)}.", "3.10"
         case trace.TransferGivenUp():
             return f"{who} aborts the leadership transfer to {name(event.target)}: {event.reason}.", "3.10"
+        case _:
+            return None
+
+
+def of_replication(event: trace.Event, raft: Raft) -> Sentence | None:
+    """Describe appended and rejected entries. Recordings of the simulator have too many to list them."""
+    who = name(event.node)
+    match event:
+        case trace.EntriesAppended(first=first, last=last):
+            entries = f"entry {first}" if first == last else f"entries {first} to {last}"
+            source = "" if raft.leading is not None else f" from {name(raft.leader_id)}"
+            return f"{who} appends {entries}{source} to its log.", "3.5"
+        case trace.MessageQueued(message=AppendEntriesReply(success=False) as reply):
+            rejects = f"{who} rejects AppendEntries from {name(reply.to)}"
+            if reply.to != raft.leader_id or not reply.round:
+                return f"{rejects}: the sender's term is out of date.", "3.3"
+            return f"{rejects}: its log lacks the preceding entry.", "3.5"
         case _:
             return None
 

@@ -6,17 +6,23 @@ import __future__
 import inspect
 import linecache
 import textwrap
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from importlib import import_module
 from types import FunctionType
 
 from oarlock.lab.rules import Rule
 
 
-def disable(rule: Rule) -> None:
-    """Disable a rule for all cores in this process."""
-    function = function_of(rule)
-    function.__code__ = edited(function, rule.old, rule.new, rule.name).__code__
+@contextmanager
+def disabled(rules: Iterable[Rule]) -> Iterator[None]:
+    """Disable rules for all cores in this process, and restore them on exit."""
+    with ExitStack() as restore:
+        for rule in rules:
+            function = function_of(rule)
+            restore.callback(setattr, function, "__code__", function.__code__)
+            function.__code__ = edited(function, rule.old, rule.new, rule.name).__code__
+        yield
 
 
 def function_of(rule: Rule) -> FunctionType:

@@ -1,31 +1,39 @@
-"""A subprocess that simulates one run with rules of Raft disabled. `oarlock.lab.advance` starts it.
+"""Simulates a run with rules of Raft disabled, which patches the core for the whole process.
 
-Disabling a rule patches the core for the whole process. The process reads the arguments of
-`oarlock.lab.play.play` as a JSON list, and writes the run as JSON, or ``{"refused": reason}``.
+On CPython, `oarlock.lab.advance` therefore starts this module as a subprocess. It reads the arguments of
+`play_without` as a JSON list, and writes the run as JSON, or ``{"refused": reason}``. In the browser, the
+interpreter belongs to a single-threaded web worker, which calls `play_without` directly.
 """
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 
 import msgspec
 
 from oarlock.errors import OarlockError
+from oarlock.lab.code import play_traced
 from oarlock.lab.commands import parse_all, rules_of
-from oarlock.lab.play import play
 from oarlock.lab.rules import rule_named
-from oarlock.lab.without import disable
+from oarlock.lab.run import Run
+from oarlock.lab.without import disabled
+
+
+def play_without(
+    commands: Sequence[Sequence[object]], until: float, seed: int, code_since: float | None
+) -> Run:
+    """Like `play_traced`, with the rules that the commands name disabled for the duration of the call."""
+    with disabled(map(rule_named, rules_of(parse_all(commands)))):
+        return play_traced(commands, until, seed, code_since)
 
 
 def main() -> None:
-    commands, until, seed = msgspec.json.decode(sys.stdin.buffer.read())
     try:
-        for name in rules_of(parse_all(commands)):
-            disable(rule_named(name))
-        answer = play(commands, until, seed)
+        response = play_without(*msgspec.json.decode(sys.stdin.buffer.read()))
     except OarlockError as error:
-        answer = {"refused": str(error)}
-    sys.stdout.buffer.write(msgspec.json.encode(answer))
+        response = {"refused": str(error)}
+    sys.stdout.buffer.write(msgspec.json.encode(response))
 
 
 if __name__ == "__main__":

@@ -35,6 +35,8 @@ class World:
 
     Attributes:
         cores: the cores of the running members.
+        on_story: called during a core's step for each of its trace events that enters the story, with the
+            position of the story event, the trace event and the core.
     """
 
     def __init__(self, seed: int, text: Callable[[bytes], str]) -> None:
@@ -44,6 +46,7 @@ class World:
         self.cores: dict[NodeId, Raft] = {}
         self.recorder = Recorder(lambda: self.now, text)
         self.safety = SafetyChecker(lambda: self.cores, self.broken)
+        self.on_story: Callable[[int, trace.Event, Raft], None] | None = None
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._serial = 0
         self._explained: dict[tuple[Term, Index], None] = {}
@@ -79,9 +82,14 @@ class World:
 
     def traced(self, event: trace.Event) -> None:
         """Pass a core's trace event to the observers."""
-        if not isinstance(event, trace.MessageReceived | trace.MessageQueued | trace.Stored):
-            self.recorder.trace(event)
-            self.safety.take(event)
+        position, raft = len(self.recorder.events), self.cores.get(event.node)
+        self.recorder.trace(event)
+        if raft is not None:
+            if sentence := story.of_replication(event, raft):
+                self.narrate(event.node, *sentence)
+            if self.on_story is not None and len(self.recorder.events) > position:
+                self.on_story(position, event, raft)
+        self.safety.take(event)
         if isinstance(event, trace.EntriesAppended):
             self.after(EXPLAIN_AFTER, lambda: self._explain(event.node, event.last, event.term))
 

@@ -12,7 +12,8 @@ from oarlock.cli import run as oarlock
 from oarlock.lab.export import render_page, write_page
 from oarlock.lab.play import play
 from tests.lab.browser.conftest import Pages
-from tests.lab.browser.test_page import STORMY, go, leader, link, members
+from tests.lab.browser.reader import go, leader, link, members
+from tests.lab.browser.test_page import STORMY
 
 HOSTILE = "</script><script>document.title = 'taken'</script><img src=x onerror=\"document.title = 'taken'\">"
 

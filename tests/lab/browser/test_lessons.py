@@ -1,78 +1,73 @@
-"""A lesson from its first step to the answer: on a phone, by keyboard alone, and without motion."""
+"""Lessons as a learner goes through them: on a phone, by keyboard alone, and from a link of 0.1."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, expect
 
-from oarlock.lab.lessons import LESSONS
+from oarlock.lab.export import write_page
+from oarlock.lab.lessons import Lesson, Step, basics, safety
 from tests.lab.browser.conftest import Pages
-
-NUMBER = 7
-LESSON = LESSONS[NUMBER - 1]
-
-
-def read(page: Page, turn: Callable[[], None]) -> None:
-    """Turn the steps over and compare them, then reveal the answer."""
-    caption = page.locator("#caption")
-    expect(caption).to_have_text(LESSON.title)
-    page.locator("#speed").press("Home")  # so slow that no step is reached before the test looks
-    for _, text, _ in LESSON.captions:
-        turn()
-        if page.locator("#play").inner_text() == "pause":
-            turn()  # a second time skips the way
-        expect(caption).to_have_text(text)
-    turn()
-    expect(caption).to_have_text(LESSON.question)
+from tests.lab.browser.reader import go, label_of, leader, members, turn
+from tests.lab.test_release_0_1 import RELEASED
 
 
-def test_on_a_phone(lab: str, open_page: Pages) -> None:
-    page = open_page(
-        f"{lab}#lesson={NUMBER}", viewport={"width": 390, "height": 844}, is_mobile=True, has_touch=True
-    )
-    read(page, page.get_by_role("button", name="Next ›").tap)
-    page.get_by_role("button", name="Answer", exact=True).tap()
-    expect(page.get_by_text(LESSON.answer)).to_be_visible()
-    for tab in page.get_by_role("tab").all():
-        tab.tap()
-        panel = page.locator(f"#{tab.get_attribute('aria-controls')}")
-        expect(panel).to_be_visible()
-    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), (
-        "the page is wider than the phone"
-    )
+def read(page: Page, lesson: Lesson, leave: Callable[[Step], None]) -> None:
+    for scene in lesson.scenes:
+        for step in scene.steps:
+            expect(page.locator("#caption")).to_have_text(step.text.replace("*", ""))
+            leave(step)
+    expect(page.locator("#remember li")).to_have_text(list(lesson.remember))
+
+
+def test_a_first_visit_on_a_phone_starts_with_one_server_and_few_controls(lab: str, open_page: Pages) -> None:
+    phone = {"viewport": {"width": 390, "height": 844}, "is_mobile": True, "has_touch": True}
+    page = open_page(lab, reduced_motion="reduce", **phone)
+    expect(page.get_by_role("button")).to_have_text(["all controls", "‹ Back", "Write x = 1 ›", "n1"])
+    read(page, basics.WHY, lambda step: turn(page, step))
+    page.get_by_role("button", name="all controls").tap()
+    expect(page.get_by_role("cell", name="x = 2")).to_have_count(3)
+    assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "the page is too wide"
 
 
 def test_by_keyboard_alone(lab: str, open_page: Pages) -> None:
-    page = open_page(f"{lab}#lesson={NUMBER}")
+    page = open_page(f"{lab}#lesson={safety.DURABILITY.name}", reduced_motion="reduce")
 
-    def press(button: str) -> None:
-        """Go to a button with the tab key, and press it."""
+    def press(step: Step) -> None:
         for _ in range(50):
-            if page.evaluate("document.activeElement.textContent") == button:
+            if page.evaluate("document.activeElement.textContent") == label_of(step):
                 page.keyboard.press("Enter")
                 return
             page.keyboard.press("Tab")
-        pytest.fail(f"the tab key does not lead to {button!r}")
+        pytest.fail(f"the tab key does not lead to {label_of(step)!r}")
 
-    read(page, lambda: press("Next ›"))
-    press("Answer")
-    expect(page.get_by_text(LESSON.answer)).to_be_visible()
-    press("Try it")
-    expect(page.get_by_role("button", name="Back to the lesson")).to_be_visible()
-    page.keyboard.press("End")
-    expect(page.locator("#caption")).to_contain_text("Broken: leader step-down")
-    press("‹ Back to the lesson")
-    expect(page.locator("#caption")).to_have_text(LESSON.question)
+    read(page, safety.DURABILITY, press)
+    expect(page.locator("#violation")).to_contain_text("election safety")
 
 
-def test_without_motion(lab: str, open_page: Pages) -> None:
-    page = open_page(f"{lab}#lesson={NUMBER}", reduced_motion="reduce")
-    next_ = page.get_by_role("button", name="Next ›")
+def test_a_prediction_is_judged_and_the_code_is_shown(lab: str, open_page: Pages) -> None:
+    page = open_page(f"{lab}#lesson=who-may-win&step=3")
+    expect(page.locator("#story")).not_to_contain_text("would not vote")
+    page.get_by_role("button", name="Yes, n3 asks first").click()
+    expect(page.locator("#verdict")).to_have_text("Not quite. The answer is: No.")
+    page.get_by_role("button", name="Show the code").click()
+    expect(page.locator("#code mark", has_text="up_to_date").first).to_be_visible()
+    page.get_by_role("button", name="restart").click()
+    page.get_by_role("button", name="Back to the lesson").click()
+    expect(page.locator("#step")).to_contain_text("4/")
 
-    def turn() -> None:
-        next_.click()
-        expect(page.locator("#play")).to_have_text("play")
 
-    read(page, turn)
+def test_links_and_runs_of_0_1_open(lab: str, open_page: Pages, tmp_path: Path) -> None:
+    page = open_page(lab)
+    for fragment in [each for each in RELEASED["links"] if not each.startswith("#lesson=1")][-3:]:
+        page.goto(lab + fragment)
+        expect(page.locator("#clock")).to_have_text(f"{fragment.rpartition('=')[2]} s")
+        assert "; ".join(members(page)) == RELEASED["links"][fragment]
+    write_page(RELEASED["run"], tmp_path / "run.html")
+    page.goto((tmp_path / "run.html").as_uri())
+    page.wait_for_selector("#ring .member")
+    go(page, 0.3)
+    assert leader(page) == "n1"

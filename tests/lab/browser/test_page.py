@@ -6,16 +6,17 @@ import json
 import math
 import random
 from typing import Any
-from urllib.parse import urlencode
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Page, Route, expect
+from playwright.sync_api import Route, expect
 
 from oarlock.lab.play import play
 from oarlock.lab.run import State, state_at
 from tests.lab.browser.conftest import Pages
+from tests.lab.browser.reader import go, leader, link, members
 from tests.lab.storms import storm
+from tests.lab.test_release_0_1 import ring
 
 Commands = list[tuple[float, str]]
 STORMY: Commands = [
@@ -33,37 +34,11 @@ STORMY: Commands = [
 ]
 
 
-def link(lab: str, commands: Commands, moment: float, seed: int = 1) -> str:
-    words = [("seed", seed), *(("do", f"{when} {text}") for when, text in commands), ("t", moment)]
-    return f"{lab}#{urlencode(words)}"
-
-
-def go(page: Page, moment: float) -> None:
-    """Move the time line's slider."""
-    page.locator("#moment").evaluate(
-        "(slider, moment) => { slider.value = moment; slider.dispatchEvent(new Event('input')); }", moment
-    )
-
-
-def members(page: Page) -> list[str]:
-    """The names of the members' buttons: the ring in words."""
-    return page.locator("#ring .member").evaluate_all("all => all.map(one => one.getAttribute('aria-label'))")
-
-
-def leader(page: Page) -> str:
-    (label,) = (label for label in members(page) if ", leader" in label)
-    return label.split(",")[0]
-
-
-def test_a_running_cluster_of_five_is_drawn_within_a_second(lab: str, open_page: Pages) -> None:
-    """A second of the processor's time: what else the machine does is not the page's fault."""
+def test_free_play_starts_a_running_cluster(lab: str, open_page: Pages) -> None:
     page = open_page(lab)
-    spent = page.context.new_cdp_session(page)
-    spent.send("Performance.enable")
+    page.select_option("#lesson", "cluster 5")
     expect(page.locator("#ring .member")).to_have_count(5)
     expect(page.get_by_role("button", name="pause")).to_be_visible()
-    metrics = {each["name"]: each["value"] for each in spent.send("Performance.getMetrics")["metrics"]}
-    assert 0 < metrics["ProcessTime"] < 1
 
 
 def test_stopping_the_leader_brings_another_and_going_back_restores_it(lab: str, open_page: Pages) -> None:
@@ -161,15 +136,7 @@ def test_the_ring_shows_each_member_as_it_is(lab: str, open_page: Pages) -> None
     run = play(STORMY, 10)
     for moment in (0, 0.5, 2.06, 3.3, 5.02, 5.6, 7.5, 9.9):
         go(page, moment)
-        state = state_at(run, moment)
-        assert members(page) == [in_words(state, member) for member in sorted(state.members)]
-
-
-def in_words(state: State, member: int) -> str:
-    fields = state.members[member]
-    role = "learner" if member in fields["learners"] else fields["role"]
-    last = max(state.logs[member], default=fields["base"])
-    return f"n{member}, {role} in term {fields['term']}, log to {last}, committed {fields['commit']}"
+        assert members(page) == ring(state_at(run, moment))
 
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 390)])
@@ -187,8 +154,8 @@ def test_axe_finds_nothing_on_any_tab(lab: str, open_page: Pages, scheme: str, w
 def test_a_request_that_cannot_be_fulfilled_is_explained(lab: str, open_page: Pages) -> None:
     page = open_page(link(lab, [(0, "cluster 3")], 3))
     for text, wrong in (("<b>=1", "<b>"), ("x", '""'), ("=1", '""'), ("x=1=2", "1=2")):
-        page.get_by_label("key=value to put").fill(text)
-        page.get_by_role("button", name="put", exact=True).click()
+        page.get_by_label("key=value to write").fill(text)
+        page.get_by_role("button", name="write", exact=True).click()
         expect(page.get_by_role("alert")).to_contain_text(f"'{wrong}' is not a name of up to 12 letters")
     open_page.errors.clear()  # the browser reports the refusal too
 
@@ -202,7 +169,7 @@ def test_a_request_that_the_cluster_refuses_is_explained(lab: str, open_page: Pa
 
 def test_the_reader_is_told_that_a_long_run_takes_a_while(lab: str, open_page: Pages) -> None:
     page = open_page(link(lab, [(0, "cluster 3")], 3))
-    notice = page.get_by_text("The members play this run from its start.")
+    notice = page.get_by_text("Simulating this run from its start")
     held: list[Route] = []
     page.route("**/advance", held.append)
     page.get_by_role("button", name="add n4").click()

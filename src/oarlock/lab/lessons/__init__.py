@@ -1,62 +1,51 @@
-"""Fifteen short lessons about Raft, played by the production core."""
+"""Short lessons about Raft, played by the production core."""
 
 from __future__ import annotations
 
-from oarlock.lab.lessons.elections import (
-    FIRST_LEADER,
-    HANDING_OVER,
-    RETURNING_MEMBER,
-    SPLIT_VOTE,
-    TWO_LEADERS,
-    WHO_MAY_WIN,
-)
-from oarlock.lab.lessons.lesson import Lesson
-from oarlock.lab.lessons.logs import (
-    DISKS,
-    MAJORITY_NOT_COMMITTED,
-    NO_MAJORITY,
-    ONE_COMMAND,
-    READS,
-    REPAIR,
-    SNAPSHOT,
-)
-from oarlock.lab.lessons.members import NEW_MEMBER, SEVERAL_AT_ONCE
+from oarlock.lab.lessons import basics, operations, safety
+from oarlock.lab.lessons.lesson import Lesson, Scene, Step
 
-__all__ = ["CHALLENGE", "LESSONS", "Lesson"]
+__all__ = ["CHAPTERS", "LESSONS", "NUMBERED", "Lesson", "Scene", "Step"]
 
-LESSONS = (
-    FIRST_LEADER,
-    ONE_COMMAND,
-    SPLIT_VOTE,
-    WHO_MAY_WIN,
-    REPAIR,
-    MAJORITY_NOT_COMMITTED,
-    TWO_LEADERS,
-    READS,
-    RETURNING_MEMBER,
-    NEW_MEMBER,
-    SEVERAL_AT_ONCE,
-    SNAPSHOT,
-    HANDING_OVER,
-    DISKS,
-    NO_MAJORITY,
-)
-"""In the order in which they are best read."""
-
-CHALLENGE = Lesson(
-    name="challenge",
-    title="Lose a committed entry",
-    corrects="With enough bad luck, Raft loses data.",
-    until=3,
-    commands=((0, "cluster 5"), (0.05, "time_out 1"), (1, "put x 1")),
-    captions=(
-        (1.1, "x=1 is committed. Make the cluster forget it!", ("3",)),
-        (1.5, "Stop members, pull plugs, cut links, slow down disks: as much as you like.", ()),
+CHAPTERS = {
+    "The basics": (basics.WHY, basics.ELECTION, basics.REPLICATION, basics.SPLIT_VOTE, basics.PARTITION),
+    "Why Raft is safe": (
+        safety.WHO_MAY_WIN,
+        safety.REPAIR,
+        safety.OLD_TERMS,
+        safety.DURABILITY,
+        safety.NO_MAJORITY,
     ),
-    question="Can it be done?",
-    attempt=((1.5, "split 1 2 | 3 4 5"), (1.6, "put x 2 1")),
-    without="minority_commits",
-    answer="Not while all rules are in force. Take one away, and it takes a single cut: here two of five "
-    "members are enough to commit x=2, and the others elect a leader that has never heard of it.",
+    "Raft in production": (
+        operations.PRE_VOTE,
+        operations.TRANSFER,
+        operations.READS,
+        operations.SNAPSHOTS,
+        operations.NEW_MEMBER,
+        operations.JOINT_CONSENSUS,
+    ),
+    "Challenge": (safety.CHALLENGE,),
+}
+
+LESSONS = tuple(lesson for lessons in CHAPTERS.values() for lesson in lessons)
+"""All lessons, in reading order."""
+
+NUMBERED = (  # compat: 0.1
+    basics.ELECTION,
+    basics.REPLICATION,
+    basics.SPLIT_VOTE,
+    safety.WHO_MAY_WIN,
+    safety.REPAIR,
+    safety.OLD_TERMS,
+    basics.PARTITION,
+    operations.READS,
+    operations.PRE_VOTE,
+    operations.NEW_MEMBER,
+    operations.JOINT_CONSENSUS,
+    operations.SNAPSHOTS,
+    operations.TRANSFER,
+    safety.DURABILITY,
+    safety.NO_MAJORITY,
+    safety.CHALLENGE,
 )
-"""For free play, after the lessons."""
+"""The lessons that the numbers from 1 in links of 0.1 stand for. Such a link opens the first scene."""

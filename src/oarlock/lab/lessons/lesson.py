@@ -1,4 +1,4 @@
-"""The parts of a lesson: commands, captions, and a question whose answer can be tried."""
+"""The structure of a lesson: scenes, each of which is a run with captioned steps."""
 
 from __future__ import annotations
 
@@ -7,35 +7,54 @@ import msgspec
 Commands = tuple[tuple[float, str], ...]
 
 
-class Lesson(msgspec.Struct, frozen=True, kw_only=True):
-    """One lesson about Raft. Its texts are for readers who see the lab's picture next to them."""
+class Step(msgspec.Struct, frozen=True):
+    """A moment at which a lesson pauses and shows a caption."""
 
-    name: str
-    """Short name, by which its transcripts are stored."""
-    title: str
-    corrects: str
-    """The idea that it puts right."""
-    commands: Commands
+    time: float
+    text: str
+    """The caption. A term is set in *asterisks* where it is defined."""
+    marks: str = ""
+    """What to highlight, separated by spaces: ``n1`` is a member, and ``3`` an index of the logs."""
+    reveals: str = ""
+    """Parts of the page that are shown from this step on, in later lessons too: see `page/lesson.js`."""
+    action: str = ""
+    """A label for the button that leads to the next step, if the learner causes what happens next."""
+    choices: tuple[str, ...] = ()
+    """The predictions from which the learner chooses. The next step shows the outcome."""
+    correct: int = 0
+    """The position of the right prediction in `choices`."""
+    code: str = ""
+    """Words from the story event whose code the step offers to show."""
+
+
+class Scene(msgspec.Struct, frozen=True, kw_only=True):
+    """A run, and the steps that lead through it."""
+
+    script: Commands
+    without: str = ""
+    """The name of a rule that is disabled in this scene."""
     until: float
     seed: int = 1
-    captions: tuple[tuple[float, str, tuple[str, ...]], ...]
-    """When, what, and what to highlight: see `oarlock.lab.run`."""
-    question: str
-    attempt: Commands = ()
-    """Commands to add in order to find the answer."""
-    without: str = ""
-    """The rule to switch off to find the answer, if any."""
-    answer: str
+    steps: tuple[Step, ...]
+
+    @property
+    def commands(self) -> Commands:
+        return (*self.script, (0, f"without {self.without}")) if self.without else self.script
+
+    def what_if(self, *steps: Step, add: Commands = (), without: str = "") -> Scene:
+        """Return a replay of this scene with additional commands or a disabled rule."""
+        until = max(self.until, steps[-1].time + 0.5)
+        return Scene(script=(*self.script, *add), without=without, until=until, seed=self.seed, steps=steps)
+
+
+class Lesson(msgspec.Struct, frozen=True, kw_only=True):
+    """One lesson about Raft."""
+
+    name: str
+    """Identifies the lesson in links and in `--lesson`."""
+    title: str
+    scenes: tuple[Scene, ...]
+    remember: tuple[str, ...]
+    """The summary that ends the lesson."""
     differs: str = ""
-    """How the real core differs from the paper here, if it does."""
-
-    @property
-    def to_try(self) -> Commands:
-        """The lesson's commands with those that answer its question."""
-        rule: Commands = ((0, f"without {self.without}"),) if self.without else ()
-        return (*self.commands, *rule, *self.attempt)
-
-    @property
-    def try_until(self) -> float:
-        """How far to play them."""
-        return max(self.until, *(when + 3 for when, _ in self.to_try))
+    """How the production core differs from the paper on this topic, if it does."""

@@ -26,14 +26,15 @@ function prepare(canvas) {
   return { context, width, height, ink: colour("--ink"), quiet: colour("--quiet"), line: colour("--line"), alarm: colour("--alarm") };
 }
 
-/** Draw a lane per member: its term as colour, thick while it leads, nothing while it is stopped. Lines are commands. */
-export function drawTimeLine(canvas, run) {
+/** Draw a lane per member up to `horizon`: coloured by term, thick while the member leads, empty while it is stopped. */
+export function drawTimeLine(canvas, run, horizon) {
   const { context, width, height, quiet, alarm } = prepare(canvas);
   const x = (when) => NAMES + (when / (run.end || 1)) * (width - NAMES - 8);
   const ids = [...new Set(run.turns.map(([, id]) => id))].sort((one, other) => one - other);
   const lane = (height - 26) / Math.max(1, ids.length);
   const y = (id) => 6 + lane * (ids.indexOf(id) + 0.5);
   context.font = context.font.replace("12px", `${Math.min(12, lane + 1)}px`);
+  const turns = run.turns.slice(0, firstAfter(run.turns, horizon));
   const now = new Map();
   const line = (id, until) => {
     const { since, role, term } = now.get(id);
@@ -42,30 +43,24 @@ export function drawTimeLine(canvas, run) {
     const thick = Math.min(lane - 2, role === "leader" ? 9 : 3);
     context.fillRect(x(since), y(id) - thick / 2, Math.max(1, x(until) - x(since)), thick);
   };
-  for (const [when, id, changes] of run.turns) {
+  for (const [when, id, changes] of turns) {
     if (now.has(id)) line(id, when);
     now.set(id, { ...now.get(id), ...changes, since: when });
   }
   for (const id of ids) {
-    line(id, run.end);
+    if (now.has(id)) line(id, Math.min(run.end, horizon));
     context.fillStyle = quiet;
     context.fillText(name(id), 4, y(id));
   }
   context.fillStyle = alarm;
-  for (const [when, id, changes] of run.turns) {
+  for (const [when, id, changes] of turns) {
     if (changes.role === "stopped") context.fillText("✕", x(when) - 4, y(id));
   }
   context.globalAlpha = 0.4;
   for (const [when] of run.data.commands) {
-    if (when) context.fillRect(x(when) - 0.5, 2, 1, height - 24);
+    if (when && when <= horizon) context.fillRect(x(when) - 0.5, 2, 1, height - 24);
   }
   context.globalAlpha = 1;
-  context.fillStyle = quiet;
-  for (const [when] of run.captions) {
-    context.beginPath();
-    context.arc(x(when), height - 13, 3, 0, 7);
-    context.fill();
-  }
 }
 
 /** Draw messages as lines between the members' lanes, from when they were sent to when they arrive. */

@@ -1,14 +1,14 @@
-// The chosen member, message or entry: a sentence about it, and the buttons that change it.
+// The selected member, message or entry: its description, and the available actions.
 
 import { each, html, say, set } from "./dom.js";
 import { leaderOf, linkOf } from "./run.js";
 import { entrySentences, memberSentences, messageFields, messageName, name, seconds } from "./words.js";
 
-// Each condition of a link: its sign, and what its button does next.
+// For each state of a link: its sign, what its button does, and the commands for that.
 const LINKS = {
   fine: ["↔", "cut it", "cut"],
   cut: ["✕", "make it slow", "heal", "slow"],
-  slow: ["…", "mend it", "heal"],
+  slow: ["…", "restore it", "heal"],
 };
 
 export class Chosen {
@@ -16,13 +16,13 @@ export class Chosen {
     this.text = html("p");
     this.acts = html("div", { class: "acts" });
     this.links = html("div", { class: "acts links", role: "group", "aria-label": "Links" });
-    this.put = html("input", { value: "x=1", size: 8, maxlength: 40, "aria-label": "key=value to put", spellcheck: "false" });
+    this.put = html("input", { value: "x=1", size: 8, maxlength: 40, "aria-label": "key=value to write", spellcheck: "false" });
     this.form = html(
       "form", { class: "acts", onsubmit: (event) => this.submit(event) },
       this.put,
-      html("button", { type: "submit", value: "put" }, "put"),
+      html("button", { type: "submit", value: "put" }, "write"),
       html("button", { type: "submit", value: "read" }, "read"),
-      html("button", { type: "submit", value: "local", title: "The member answers without asking others" }, "read local"),
+      html("button", { type: "submit", value: "local", title: "Read without contacting a majority", "data-part": "reads" }, "local read"),
     );
     this.frozen = html(
       "p", { class: "quiet" }, "This is a recording. To change a run, start ", html("code", {}, "oarlock lab"), ".",
@@ -33,7 +33,7 @@ export class Chosen {
 
   submit(event) {
     event.preventDefault();
-    const [key, ...rest] = this.put.value.split("=").map((word) => word.trim() || '""'); // the engine refuses it
+    const [key, ...rest] = this.put.value.split("=").map((word) => word.trim() || '""'); // the engine rejects it
     const value = rest.join("=") || '""';
     const way = event.submitter?.value;
     if (way === "read" || way === "local") {
@@ -59,13 +59,13 @@ export class Chosen {
       return;
     }
     if (!member) {
-      say(this.text, "Choose a member, a message or an entry.");
+      say(this.text, "Select a member, a message or an entry.");
       this.offer([]);
       return;
     }
     const entry = view.entry?.id === view.member ? ` ${entrySentences(view.entry.index, view.entry.id, state)}` : "";
     say(this.text, memberSentences(view.member, state, time) + entry);
-    this.offer(actions(view.member, state));
+    this.offer(actions(view.member, state).filter(([, , part]) => !part || view.parts.has(part)));
     const others = Object.keys(state.members).map(Number).filter((id) => id !== view.member);
     each(this.links, others, () => html("button", { type: "button" }), (button, other) => {
       const link = `${view.member} ${other}`;
@@ -87,7 +87,7 @@ export class Chosen {
   }
 }
 
-/** Return what can be done with a member: the words on each button, and its command if it can be done at this moment. */
+/** Return a member's actions: the label, the command if the action is possible now, and the part that reveals it. */
 function actions(id, state) {
   const member = state.members[id];
   const others = Object.keys(state.members).map(Number).filter((other) => other !== id);
@@ -95,13 +95,13 @@ function actions(id, state) {
   const up = member.role !== "stopped";
   const follows = up && member.role !== "leader";
   return [
-    up ? ["stop", `crash ${id}`] : ["start again", `restart ${id}`],
-    ["pull the plug", up && `power_cut ${id}`],
+    up ? ["stop", `crash ${id}`] : ["restart", `restart ${id}`],
+    ["cut power", up && `power_cut ${id}`, "disks"],
     alone ? ["reconnect", `heal ${id}`] : ["cut off", `cut ${id}`],
-    member.slow_disk ? ["normal disk", `fast_disk ${id}`] : ["slow disk", `slow_disk ${id}`],
-    ["time out", follows && `time_out ${id}`],
-    ["make it leader", follows && leaderOf(state) && `transfer ${id}`],
-    ["snapshot", up && `snapshot ${id}`],
-    ["remove", leaderOf(state) && `remove ${id}`],
+    member.slow_disk ? ["normal disk", `fast_disk ${id}`, "disks"] : ["slow disk", `slow_disk ${id}`, "disks"],
+    ["expire timer", follows && `time_out ${id}`],
+    ["transfer leadership", follows && leaderOf(state) && `transfer ${id}`, "transfer"],
+    ["snapshot", up && `snapshot ${id}`, "snapshots"],
+    ["remove", leaderOf(state) && `remove ${id}`, "membership"],
   ];
 }

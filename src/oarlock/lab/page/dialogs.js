@@ -1,6 +1,7 @@
-// The dialogs: the legend with the keys, the link to this moment, and the rules that can be taken away.
+// The dialogs: the legend, the link to this moment, and the rules that can be disabled.
 
 import { html, svg } from "./dom.js";
+import { PARTS } from "./lesson.js";
 import { paint } from "./logs.js";
 import { memberPicture, messagePicture } from "./ring.js";
 
@@ -9,15 +10,15 @@ const KEYS = [
   ["← →", "one event back or forward"],
   ["shift ← →", "one step of the lesson"],
   ["home end", "the start or end of the run"],
-  ["1 … 9", "choose a member"],
-  ["↑ ↓", "move in the logs and the story"],
+  ["1 … 9", "select a member"],
+  ["↑ ↓", "move in the logs and the events"],
   ["?", "this legend"],
 ];
 
 function legend() {
   const picture = (kind, ...content) => svg("svg", { viewBox: "-30 -22 60 44", class: kind }, ...content);
   const member = (...looks) => picture("", svg("g", { transform: "scale(0.42)" }, memberPicture(...looks)));
-  const message = (type, fields) => picture("message", ...messagePicture({ type, fields: { term: 2, ...fields } }));
+  const message = (type, fields) => picture("message", ...messagePicture({ type, fields: { term: 2, ...fields } }, PARTS));
   const entry = (kind) => {
     const sample = html("span", {}, "x=1");
     paint(sample, 2);
@@ -25,19 +26,22 @@ function legend() {
   };
   return [
     [member("leader", 2), "the leader; the colour and the number are its term"],
-    [member("follower", 2, 0.7), "the arc is its election timer: when it has run out, the member stands for election"],
-    [member("stopped", 2), "stopped: only its disk is left"],
-    [message("AppendEntries", { entries: [1, 2] }), "entries for the log, and their number"],
+    [member("follower", 2, 0.7), "a follower; when the arc of its election timer runs out, it starts a pre-vote"],
+    [member("stopped", 2), "a stopped member: only its disk remains"],
+    [message("AppendEntries", { entries: [[3, 2, "x=1"]] }), "AppendEntries with one command, or with a number of entries"],
     [message("AppendEntries", {}), "a heartbeat"],
-    [message("AppendEntriesReply", { success: true }), "the answer: I have it"],
-    [message("RequestVote", {}), "asks for a vote"],
-    [message("RequestVoteReply", { granted: true }), "gives its vote"],
-    [message("RequestVoteReply", { granted: false }), "refuses"],
-    [entry("volatile"), "dashed: not yet safe on this member's disk"],
-    [entry(""), "on disk, and not known to be committed"],
-    [entry("committed commit"), "committed; the bar marks the last one that this member knows of"],
-    [entry("match"), "the line: up to here, the leader knows that this member has its log"],
-    [html("div", { class: "next mark" }), "the next entry that the leader sends to this member"],
+    [message("AppendEntriesReply", { success: true }), "an acknowledgement or another reply"],
+    [message("RequestVote", {}), "a request for a vote or a pre-vote"],
+    [message("RequestVoteReply", { granted: true }), "a granted vote"],
+    [message("RequestVoteReply", { granted: false }), "a denied vote, or rejected entries"],
+    [message("InstallSnapshot", {}), "a snapshot, or the offer of one"],
+    [message("TimeoutNow", {}), "TimeoutNow, which transfers leadership"],
+    [entry("volatile"), "an entry that is not yet on this member's disk"],
+    [entry(""), "an entry on disk, not known to be committed"],
+    [entry("committed commit"), "a committed entry; the bar is this member's commit index"],
+    [html("div", {}, "▤"), "an entry that compaction has discarded"],
+    [html("div", {}, html("small", {}, "match")), "match_index: the last entry that this member has acknowledged to the leader"],
+    [html("div", {}, html("small", {}, "next")), "next_index: the next entry that the leader will send to this member"],
   ];
 }
 
@@ -51,13 +55,14 @@ export function openLink(dialog, link) {
   const field = html("input", { value: link, readonly: true, "aria-label": "link", class: "wide" });
   const copy = html("button", { type: "button", class: "chief", onclick: async () => {
     field.select();
-    await navigator.clipboard.writeText(link);
-    copy.textContent = "copied";
+    // The clipboard is only available over HTTPS and on localhost.
+    const copied = await navigator.clipboard?.writeText(link).then(() => true, () => false);
+    copy.textContent = copied ? "copied" : "press Ctrl-C to copy";
   } }, "copy");
-  open(dialog, "A link to this moment", html("p", {}, "It opens the same run wherever ", html("code", {}, "oarlock lab"), " runs."), field, copy);
+  open(dialog, "A link to this moment", html("p", {}, "The part from # on contains the whole run. It works on the lab's site and with ", html("code", {}, "oarlock lab"), "."), field, copy);
 }
 
-/** Let the reader choose rules to take away from this run: `take` gets their names. Or show one in an example. */
+/** List the rules. `take` receives the names of those to disable, and `show` a rule whose example to open. */
 export function openRules(dialog, rules, without, take, show) {
   const rows = rules.map((rule) => {
     const box = html("input", { type: "checkbox", value: rule.name, checked: without.includes(rule.name) });
@@ -69,13 +74,13 @@ export function openRules(dialog, rules, without, take, show) {
     };
     return html("div", {}, label, example);
   });
-  const apply = html("button", { type: "button", class: "chief" }, "play this run without them");
+  const apply = html("button", { type: "button", class: "chief" }, "replay without these rules");
   apply.onclick = () => {
     dialog.close();
     take([...dialog.querySelectorAll("input:checked")].map((box) => box.value));
   };
-  const text = "Each rule keeps a promise. Choose rules that the members do not follow, or look at an example.";
-  open(dialog, "Take a rule away", html("p", {}, text), html("div", { class: "choice" }, ...rows), apply);
+  const text = "Each rule upholds a property. Select the rules to disable, or open an example of what goes wrong.";
+  open(dialog, "Disable a rule", html("p", {}, text), html("div", { class: "choice" }, ...rows), apply);
 }
 
 function open(dialog, title, ...content) {

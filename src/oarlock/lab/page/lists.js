@@ -1,4 +1,4 @@
-// The tabs with words: the story so far, and the messages.
+// The lists of events and of messages.
 
 import { each, html, moveByArrows, say, set } from "./dom.js";
 import { firstAfter } from "./run.js";
@@ -8,23 +8,27 @@ const LINES_BEFORE = 100; // story lines that are shown before the moment, and a
 const LINES_AFTER = 30;
 const MESSAGES = 40;
 
-/** The story: what happened, in sentences. A line leads to its moment. */
+/** The story: the run's events as sentences. `select` receives the position of the event that the reader picks. */
 export class Story {
-  constructor(parent, go) {
+  constructor(parent, select) {
     this.list = html("ol", { class: "story" });
-    this.empty = html("p", { class: "quiet" }, "Nothing has happened yet: press play.");
+    this.empty = html("p", { class: "quiet" }, "Nothing has happened yet.");
     parent.append(this.empty, this.list);
     moveByArrows(this.list);
     this.parent = parent;
-    this.go = go;
+    this.select = select;
   }
 
-  draw(run, time) {
+  draw(run, time, view) {
     const now = firstAfter(run.stories, time);
     const first = Math.max(0, now - LINES_BEFORE);
-    if (this.run === run && this.now === now && this.length === run.stories.length) return;
-    Object.assign(this, { run, now, length: run.stories.length });
-    const lines = run.stories.slice(first, now + LINES_AFTER);
+    const end = Math.min(now + LINES_AFTER, firstAfter(run.stories, view.horizon));
+    const shown = [run, now, end, view.event, view.parts];
+    if (this.shown?.every((each, place) => each === shown[place])) return;
+    this.shown = shown;
+    const lines = run.stories.slice(first, end).filter(([, kind]) => kind === "story" || view.parts.has("rules"));
+    const selected = lines.indexOf(run.events[view.event]);
+    const focus = selected >= 0 && !view.playing ? selected : Math.max(0, firstAfter(lines, time) - 1);
     set(this.empty, "hidden", lines.length > 0);
     each(this.list, lines, newLine, (item, event, place) => {
       const button = item.firstElementChild;
@@ -32,16 +36,18 @@ export class Story {
       const [time_, kind, subject, detail, section] = event;
       const broken = kind === "broken";
       say(when, seconds(time_));
-      say(text, broken ? `Broken: ${subject}. ${detail}` : detail);
+      say(text, broken ? `Violated: ${subject}. ${detail}` : detail);
       say(where, section ? `§ ${section}` : "");
-      set(item, "class", [broken && "broken", first + place >= now && "future"].filter(Boolean).join(" ") || null);
-      const current = first + place === Math.max(0, now - 1);
+      set(item, "class", [broken && "broken", time_ > time && "future"].filter(Boolean).join(" ") || null);
+      const current = place === focus;
       set(button, "aria-current", current && now ? "step" : null);
       set(button, "tabindex", current ? 0 : -1);
-      button.onclick = () => this.go(time_);
+      button.onclick = () => this.select(run.positions.get(event));
     });
-    const current = this.list.children[Math.max(0, now - first - 1)];
-    if (current) this.parent.scrollTop = current.offsetTop - this.parent.offsetTop - this.parent.clientHeight / 3;
+    // Keep the current line in view, but do not move a line that is visible already.
+    const line = this.list.children[focus];
+    const top = line?.offsetTop - this.parent.scrollTop;
+    if (top < 0 || top + line?.offsetHeight > this.parent.clientHeight) this.parent.scrollTop = line.offsetTop - this.parent.clientHeight / 2;
   }
 }
 
@@ -49,7 +55,7 @@ function newLine() {
   return html("li", {}, html("button", { type: "button" }, html("time"), html("span"), html("small")));
 }
 
-/** The latest messages, the newest first. One in flight can be dropped. */
+/** The latest messages, newest first. A message in flight can be dropped. */
 export class Messages {
   constructor(parent, drop) {
     this.rows = html("tbody");

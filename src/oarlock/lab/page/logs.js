@@ -1,13 +1,14 @@
-// The logs: a row per member, a column per index.
+// The logs: a row per member and a column per index, followed by the member's state machine.
 
 import { colourOf, inkOn } from "./colours.js";
 import { each, html, moveByArrows, say, set } from "./dom.js";
 import { entryAt, lastIndex, leaderOf } from "./run.js";
-import { entryName, name, requestSentence } from "./words.js";
+import { dataText, entryName, name } from "./words.js";
 
-const CELL = 54; // width of a column, as in the style sheet
-const NAMES = 64; // width of the column of names
-const REQUESTS = 2; // shown at once
+// Column widths, as in the style sheet.
+const CELL = 54;
+const NAMES = 46;
+const STATE = 72; // at least; on a wide page, a fifth of the width
 
 export class Logs {
   constructor(parent, { chooseEntry, choose }) {
@@ -19,13 +20,17 @@ export class Logs {
     );
     this.older = html("button", { type: "button", onclick: () => this.turn(-1) }, "‹ older entries");
     this.newer = html("button", { type: "button", onclick: () => this.turn(1) }, "newer entries ›");
-    this.requests = html("ul", { class: "requests", "aria-label": "The client's requests" });
     this.place = html("div", { class: "scroll" }, this.table);
-    parent.append(this.place, html("p", { class: "pages" }, this.older, this.newer), this.requests);
+    const key = (kind, text) => html("li", { class: kind }, html("i"), text);
+    parent.append(
+      this.place,
+      html("ul", { class: "key", "data-part": "commit" }, key("dashed", "not on disk"), key("", "on disk"), key("filled", "committed"), key("bar", "commit index")),
+      html("p", { class: "pages" }, this.older, this.newer),
+    );
     moveByArrows(this.rows);
     this.chooseEntry = chooseEntry;
     this.choose = choose;
-    this.back = 0; // columns that the reader has gone back
+    this.back = 0; // columns by which the reader has paged back
   }
 
   turn(direction) {
@@ -38,41 +43,44 @@ export class Logs {
     this.view = view;
     const members = Object.entries(state.members);
     const last = Math.max(0, ...members.map(([, member]) => lastIndex(member)));
-    this.columns = Math.max(4, Math.floor((this.place.clientWidth - NAMES) / CELL));
-    this.back = Math.min(this.back, Math.max(0, last - this.columns));
-    const end = Math.max(last - this.back, Math.min(this.columns, last + 1));
+    const machine = view.parts.has("state") ? ["state"] : [];
+    const width = this.place.clientWidth;
+    this.columns = Math.max(3, Math.floor((width - NAMES - Math.max(STATE, width / 5) * machine.length) / CELL));
+    if (view.marks !== this.marks) {
+      // Page back as far as is needed to show the indexes that a lesson points at.
+      this.marks = view.marks;
+      this.back = Math.max(0, last + 2 - this.columns - Math.min(...view.marks.map(Number).filter(Boolean)));
+    }
+    this.back = Math.min(this.back, Math.max(0, last + 1 - this.columns));
+    const end = last + 1 - this.back; // one column beyond the logs, for next_index
     const first = Math.max(1, end - this.columns + 1);
-    const indexes = Array.from({ length: end - first + 1 }, (_, place) => first + place);
+    const indexes = Array.from({ length: this.columns }, (_, place) => first + place);
+    const columns = ["name", ...indexes, ...machine];
+    if (this.layout !== `${this.columns} ${machine}`) for (const part of [this.heads, this.rows]) part.replaceChildren();
+    this.layout = `${this.columns} ${machine}`;
     set(this.older, "hidden", first === 1);
     set(this.newer, "hidden", this.back === 0);
-    each(this.heads, [null, ...indexes], () => html("th", { scope: "col" }), (cell, index) => {
-      say(cell, index === null ? "log" : String(index));
-      set(cell, "class", index !== null && view.marks.includes(String(index)) ? "marked" : null);
+    each(this.heads, columns, () => html("th", { scope: "col" }), (cell, column) => {
+      say(cell, { name: "index", state: "state machine" }[column] ?? String(column));
+      set(cell, "class", column === "state" ? "machine" : view.marks.includes(String(column)) ? "marked" : null);
     });
-    const peers = state.members[leaderOf(state)]?.peers ?? [];
-    each(this.rows, members, () => html("tr"), (row, [id, member]) => {
+    const peers = (view.parts.has("progress") && state.members[leaderOf(state)]?.peers) || [];
+    each(this.rows, members, () => html("tr"), (row, [key, member]) => {
+      const id = Number(key);
       set(row, "class", member.role === "stopped" ? "stopped" : null);
-      each(row, [null, ...indexes], newCell, (cell, index) => {
+      each(row, columns, newCell, (cell, column) => {
         const button = cell.firstElementChild;
-        set(button, "tabindex", index === null && Number(id) === view.member ? 0 : -1);
-        if (index === null) {
-          say(button, `${member.role === "leader" ? "★ " : ""}${name(id)}`);
-          button.onclick = () => this.choose(Number(id));
-        } else {
-          drawCell(cell, button, Number(id), member, index, peers, view);
-          button.onclick = () => this.chooseEntry(Number(id), index);
-        }
+        set(button, "tabindex", column === "name" && id === view.member ? 0 : -1);
+        button.onclick = () => (typeof column === "number" ? this.chooseEntry(id, column) : this.choose(id));
+        if (column === "name") say(button, `${name(id)}${member.role === "leader" ? "★" : ""}`);
+        else if (column === "state") drawMachine(cell, button, member);
+        else drawEntry(cell, button, id, member, column, peers, view);
       });
-    });
-    const requests = [...state.requests.values()].slice(-REQUESTS).reverse();
-    each(this.requests, requests, () => html("li"), (item, request) => {
-      set(item, "class", request.outcome === null ? "waits" : null);
-      say(item, requestSentence(request));
     });
   }
 }
 
-/** Give an element the colours of an entry of this term. */
+/** Give an element the colours of an entry from this term. */
 export function paint(element, term) {
   set(element, "class", "entry");
   set(element, "data-term", term);
@@ -82,41 +90,43 @@ export function paint(element, term) {
 
 function newCell(place) {
   const button = html("button", { type: "button" });
-  return place ? html("td", {}, button) : html("th", { scope: "row" }, button);
+  return place ? html("td", {}, button, html("small")) : html("th", { scope: "row" }, button);
 }
 
-function drawCell(cell, button, id, member, index, peers, view) {
+function drawMachine(cell, button, member) {
+  set(cell, "class", "machine");
+  say(button, dataText(member) || "–");
+  set(button, "title", dataText(member) || null);
+  set(button, "data-applied", member.applied);
+}
+
+function drawEntry(cell, button, id, member, index, peers, view) {
   const entry = entryAt(member, index);
   const covered = index <= member.base;
+  const showsCommit = view.parts.has("commit");
   const committed = index <= member.commit;
   const durable = index <= member.stored;
-  const peer = peers.find(([other]) => other === id); // what the leader knows of this member
+  const [, match, next] = peers.find(([other]) => other === id) ?? []; // the leader's view of this member
   const chosen = view.entry?.index === index && view.entry.id === id;
   set(button, "disabled", !entry);
   set(button, "aria-pressed", entry ? String(chosen) : null);
   set(cell, "class", [
-    committed && "committed",
-    index === member.commit && "commit",
+    showsCommit && committed && "committed",
+    showsCommit && index === member.commit && "commit",
     entry && !durable && "volatile",
-    covered && "covered",
-    peer?.[1] === index && "match",
-    peer?.[2] === index && "next",
+    match === index && "match",
+    next === index && "next",
   ].filter(Boolean).join(" ") || null);
-  if (covered) {
-    say(button, "▤");
-    set(button, "aria-label", `${index}, in ${name(id)}'s snapshot`);
-    set(button, "class", null);
-    set(button, "data-term", null);
-  } else if (entry) {
+  say(cell.lastElementChild, match === index ? "match_index" : next === index ? "next_index" : "");
+  if (entry) {
     const [term, kind, text] = entry;
     say(button, kind === "configuration" ? "voters" : text);
     set(button, "aria-label", `${entryName(index, entry)} on ${name(id)}, ${committed ? "committed" : "not committed"}${durable ? "" : ", not durable"}`);
     set(button, "title", entryName(index, entry));
     paint(button, term);
   } else {
-    say(button, "");
-    set(button, "aria-label", `${name(id)} has no entry ${index}`);
-    set(button, "class", null);
-    set(button, "data-term", null);
+    say(button, covered ? "▤" : "");
+    set(button, "aria-label", covered ? `entry ${index} is compacted on ${name(id)}` : `${name(id)} has no entry ${index}`);
+    for (const attribute of ["class", "data-term", "title"]) set(button, attribute, null);
   }
 }

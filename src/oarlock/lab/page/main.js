@@ -1,24 +1,29 @@
-// The page: plays a run, and passes the reader's wishes to the engine.
+// The page: decides which moment of which run is shown, and sends the reader's commands to the engine.
 
 import { drawSpaceTime, drawTimeLine } from "./canvas.js";
 import { Chosen } from "./chosen.js";
+import { Code } from "./code.js";
 import { openHelp, openLink, openRules } from "./dialogs.js";
 import { html, say, set } from "./dom.js";
+import { preload } from "./engine.js";
+import { Lesson, LessonCard, PARTS } from "./lesson.js";
 import { Messages, Story } from "./lists.js";
 import { Logs } from "./logs.js";
 import { Ring } from "./ring.js";
-import { Run, firstAfter, leaderOf } from "./run.js";
-import { advance, contents, fromFragment, ownRun, save, toFragment } from "./source.js";
+import { Run, leaderOf } from "./run.js";
+import { advance, embedded, fetchContents, fetchLesson, fromFragment, save, toFragment } from "./source.js";
 import { seconds } from "./words.js";
 
 const SPEEDS = [0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5];
-const AHEAD = 10; // seconds of virtual time that free play asks for
-const STEP_SECONDS = 0.7; // between two steps, for readers who prefer less motion
-const STEP_MAX = 0.25; // seconds of virtual time in one such step
-const FRAME_MAX = 0.1; // seconds that one frame may take up: a hidden page does not jump when it is shown again
+const AHEAD = 10; // seconds of virtual time that free play simulates in advance
+const STEP_SECONDS = 0.7; // with reduced motion: real seconds between two frames
+const STEP_MAX = 0.25; // with reduced motion: virtual seconds per frame
+const FRAME_MAX = 0.1; // longest frame in seconds, so that a hidden page does not jump when it reappears
+const APPROACH_SPEED = 0.09; // the speed at which a lesson arrives at its next step
 const FREE_SIZES = [3, 5, 7, 9];
 const MEMBERS_MAX = 9;
-const PATIENCE = 1000; // milliseconds until the reader is told why nothing happens
+const SLOW = 1000; // milliseconds after which the page says that it is waiting for the engine
+const NO_MARKS = [];
 
 const $ = (id) => document.getElementById(id);
 
@@ -26,17 +31,22 @@ class Lab {
   constructor() {
     this.run = null;
     this.time = 0;
-    this.step = -1; // the caption that is shown
-    this.stopAt = Infinity; // where playing pauses: the next caption
+    this.lesson = null;
+    this.position = 0; // of the current step in the lesson
+    this.moving = false; // whether the lesson is on its way to the next step
+    this.everything = false; // whether a lesson shows all controls
     this.speed = 0.2;
-    this.tab = "story";
-    this.left = null; // the place in a lesson that the reader left to try something, and its question
-    this.answered = false;
-    this.rules = []; // that can be taken away
-    this.view = { member: 1, message: null, entry: null, marks: [], playing: false, canChange: false };
+    this.tab = "events";
+    this.lessons = []; // names and titles
+    this.rules = [];
+    this.loads = 0; // counts changes of the run, so that a late response cannot replace a newer run
+    this.view = { member: 1, message: null, entry: null, event: null, marks: NO_MARKS, playing: false, canChange: false };
     this.still = matchMedia("(prefers-reduced-motion: reduce)");
-    this.narrow = matchMedia("(max-width: 760px)");
-    this.ring = new Ring($("ring"), {
+    this.card = new LessonCard((choice) => {
+      this.lesson.predictions.set(this.position, choice);
+      this.turn(1);
+    });
+    this.ring = new Ring($("ring"), $("requests"), {
       choose: (id) => this.choose({ member: id }),
       tapMessage: (id) => this.choose({ message: id }),
     });
@@ -45,67 +55,75 @@ class Lab {
       chooseEntry: (id, index) => this.choose({ member: id, entry: { id, index } }),
     });
     this.chosen = new Chosen($("chosen"), { command: (...texts) => this.command(...texts) });
-    this.story = new Story($("story"), (time) => this.go(time));
+    this.story = new Story($("story"), (position) => {
+      this.go(this.run.events[position][0]);
+      this.showCode(position);
+    });
+    this.code = new Code($("code"));
     this.messages = new Messages($("messages"), (id) => this.command(`drop ${id}`));
     this.listen();
   }
 
-  // The reader's wishes
+  /** The current step, unless there is no lesson or the reader has branched off from it. */
+  get step() {
+    const step = this.lesson?.steps[this.position];
+    return step?.run === this.run ? step : null;
+  }
+
+  // ---- Input
 
   listen() {
     const buttons = {
       back: () => this.turn(-1),
       next: () => this.turn(1),
+      return: () => this.goToStep(this.position),
+      "show-code": () => this.showCode(this.step.code),
+      everything: () => {
+        this.everything = !this.everything;
+        this.draw();
+      },
       start: () => this.go(0),
       end: () => this.go(this.run.end),
       "event-back": () => this.go(this.run.previous(this.time)),
       "event-next": () => this.go(this.run.next(this.time)),
       play: () => (this.view.playing ? this.pause() : this.play()),
       help: () => openHelp($("dialog")),
-      share: () => openLink($("dialog"), location.href.split("#")[0] + toFragment(this.wanted(), this.time)),
-      save: () => this.ask(() => save({ ...this.wanted(), until: this.run.end })),
-      return: () => this.open(this.left.place),
-      answer: () => {
-        this.answered = true;
-        this.draw();
-      },
-      try: () => this.tryAnswer(),
+      share: () => openLink($("dialog"), location.href.split("#")[0] + toFragment(this.address(), this.time)),
+      save: () => this.request(() => save({ ...this.address(), until: this.run.end })),
       add: () => this.command(`add ${this.newcomer}`),
       heal: () => this.command("heal"),
       rules: () => this.openRules(),
     };
     for (const [id, act] of Object.entries(buttons)) $(id).addEventListener("click", () => this.run && act());
-    $("moment").addEventListener("input", (event) => this.go(Number(event.target.value)));
-    $("lesson").addEventListener("change", (event) => {
-      const choice = event.target.value;
-      this.open(choice.startsWith("cluster") ? free(choice) : { lesson: Number(choice) });
+    $("moment").addEventListener("input", (event) => this.run && this.go(Number(event.target.value)));
+    $("lesson").addEventListener("change", ({ target: { value } }) => {
+      this.open(value.startsWith("cluster") ? freePlay(value) : { lesson: value });
     });
     for (const speed of SPEEDS) $("speed").append(html("option", { value: speed }, `${speed} ×`));
     $("speed").value = this.speed;
     $("speed").addEventListener("change", (event) => (this.speed = Number(event.target.value)));
-    for (const tab of $("tabs").children) {
-      tab.addEventListener("click", () => this.show(tab.id.slice(4)));
-    }
+    for (const tab of $("tabs").children) tab.addEventListener("click", () => this.showTab(tab.id.slice(4)));
     $("tabs").addEventListener("keydown", (event) => this.turnTab(event));
     document.addEventListener("keydown", (event) => this.key(event));
-    for (const change of [this.narrow, this.still]) change.addEventListener("change", () => this.show(this.tab));
+    this.still.addEventListener("change", () => this.draw());
     addEventListener("resize", () => this.draw());
-    addEventListener("hashchange", () => this.open(fromFragment(location.hash) ?? free("cluster 5")));
-    this.show(this.tab);
+    this.showTab(this.tab);
   }
 
   key(event) {
-    const typing = event.target.closest("input, select, [role=tab], dialog");
+    const typing = event.target.closest("input, select, [role=tab], dialog, #code");
     if (!this.run || typing || event.ctrlKey || event.metaKey || event.altKey) return;
+    const turns = event.shiftKey || !this.view.parts.has("time");
     const acts = {
-      ArrowLeft: event.shiftKey ? "back" : "event-back",
-      ArrowRight: event.shiftKey ? "next" : "event-next",
+      ArrowLeft: turns ? "back" : "event-back",
+      ArrowRight: turns ? "next" : "event-next",
       Home: "start",
       End: "end",
       "?": "help",
       ...(event.target.closest("button, [role=button]") ? {} : { " ": "play" }),
     };
-    if (acts[event.key]) $(acts[event.key]).click();
+    const button = acts[event.key] && $(acts[event.key]);
+    if (button && !button.closest("[data-part]:not([data-revealed])")) button.click();
     else if (this.run.at(this.time).members[event.key]) this.choose({ member: Number(event.key) });
     else return;
     event.preventDefault();
@@ -113,18 +131,17 @@ class Lab {
 
   choose({ member = this.view.member, message = null, entry = null }) {
     Object.assign(this.view, { member, message, entry });
-    if (this.narrow.matches) this.show("chosen");
-    else this.draw();
+    this.draw();
+    $("chosen").scrollIntoView({ block: "nearest" });
   }
 
-  show(name) {
-    if (!this.narrow.matches && (name === "logs" || name === "chosen")) name = "story";
+  showTab(name) {
     this.tab = name;
-    document.body.dataset.tab = name;
     for (const tab of $("tabs").children) {
       const selected = tab.id === `tab-${name}`;
       set(tab, "aria-selected", String(selected));
       set(tab, "tabindex", selected ? 0 : -1);
+      set($(tab.getAttribute("aria-controls")), "hidden", !selected);
     }
     this.draw();
   }
@@ -138,28 +155,71 @@ class Lab {
     next.focus();
   }
 
-  // Time
+  // ---- Lessons
 
-  /** Go to a moment, and stay there. */
-  go(time, step) {
-    this.time = Math.max(0, Math.min(time, this.run.end));
-    this.step = step ?? firstAfter(this.run.captions, this.time) - 1;
+  async openLesson({ lesson, step, time }) {
+    const numbered = /^\d+$/.test(lesson); // compat: 0.1
+    const name = numbered ? this.numbered[lesson - 1] : lesson;
+    if (!this.lessons.some((each) => each.name === name)) {
+      if (!this.run) await this.openLesson({ lesson: this.lessons[0].name });
+      this.notify(`There is no lesson “${lesson}”. Choose one from the list.`);
+      return;
+    }
+    const data = await this.load(() => fetchLesson(name));
+    if (!data) return;
+    this.lesson = new Lesson(data);
+    this.everything ||= numbered && time !== undefined;
+    const { steps } = this.lesson;
+    const position = step ?? (time === undefined ? 0 : this.lesson.positionAt(steps[0].run, time));
+    this.goToStep(Math.min(Math.floor(position), steps.length - 1), time);
+    if (time > this.run.end) await this.branch(this.run.data.commands, time);
+  }
+
+  goToStep(position, time) {
+    const step = this.lesson.steps[position];
+    this.loads++;
+    if (step.run !== this.run) this.replace(step.run);
+    this.position = position;
+    this.time = Math.min(time ?? step.time, step.run.end);
+    this.notify("");
+    this.remember(time);
     this.pause();
   }
 
-  /** Turn to the caption before or after this one. The way forward is played, unless it is already being played. */
+  /** Go to the previous or next step. The way forward is animated, unless that is already happening. */
   turn(direction) {
-    const step = this.step + direction;
-    const caption = this.run.captions[step];
-    const flies = direction > 0 && !this.view.playing && !this.still.matches && caption?.[0] > this.time;
-    if (flies) this.play();
-    else if (caption) this.go(caption[0], step);
-    else if (direction > 0) this.go(this.time, step); // the question follows the last caption
+    if (!this.step) return;
+    const target = this.lesson.steps[this.position + direction];
+    if (!target) {
+      if (direction > 0 && this.view.canChange) this.open(this.following() ?? freePlay("cluster 5"));
+    } else if (direction > 0 && !this.moving && !this.still.matches && target.run === this.run && target.time > this.time) {
+      this.time = Math.max(this.time, this.step.time);
+      this.moving = true;
+      this.play();
+    } else {
+      this.goToStep(this.position + direction);
+    }
+  }
+
+  /** Return the address of the lesson after this one, if there is one. */
+  following() {
+    const next = this.lessons[this.lessons.findIndex(({ name }) => name === this.lesson.name) + 1];
+    return next && { lesson: next.name };
+  }
+
+  // ---- Time
+
+  /** Pause at a moment. Looking back does not undo a lesson's steps. */
+  go(time) {
+    this.time = Math.max(0, Math.min(time, this.run.end));
+    if (this.step && this.time > this.step.time) {
+      this.position = Math.max(this.position, this.lesson.positionAt(this.run, this.time));
+    }
+    this.pause();
   }
 
   play() {
-    if (this.time >= this.run.end && !this.view.canChange) this.time = 0;
-    this.stopAt = this.run.captions.find(([time]) => time > this.time)?.[0] ?? Infinity;
+    if (this.time >= this.run.end && !this.extensible) this.time = 0;
     this.view.playing = true;
     this.stepped = 0;
     this.last = performance.now();
@@ -169,7 +229,7 @@ class Lab {
   }
 
   pause() {
-    this.view.playing = false;
+    this.view.playing = this.moving = false;
     this.draw();
   }
 
@@ -180,171 +240,219 @@ class Lab {
     this.pending = requestAnimationFrame((later) => this.frame(later));
   }
 
-  /** Let time pass: continuously, or in steps for readers who prefer less motion. */
+  get extensible() {
+    return this.view.canChange && !this.step && !this.run.ended;
+  }
+
+  /** Advance virtual time by one frame: smoothly, or in jumps for readers who prefer reduced motion. */
   pass(passed) {
+    const next = this.step && this.lesson.steps[this.position + 1];
+    const stopAt = next?.run === this.run && !next.summary ? next.time : Infinity;
     if (this.still.matches) {
       this.stepped += passed;
       if (this.stepped < STEP_SECONDS) return;
       this.stepped = 0;
-      this.time = Math.min(Math.max(this.run.next(this.time), this.time + STEP_MAX), this.run.end);
+      this.time = Math.max(this.run.next(this.time), this.time + STEP_MAX);
     } else {
-      this.time = Math.min(this.time + passed * this.speed, this.run.end);
+      // Between steps, hurry through the quiet part and slow down for the events just before the caption.
+      this.time += passed * (this.moving ? Math.max(APPROACH_SPEED, 0.7 * (stopAt - this.time)) : this.speed);
     }
-    if (this.time >= this.stopAt) {
-      this.go(this.stopAt);
+    if (this.time >= stopAt) {
+      this.goToStep(this.position + 1);
       return;
     }
-    this.step = firstAfter(this.run.captions, this.time) - 1;
-    if (this.view.canChange && !this.run.ended && this.run.end - this.time < AHEAD / 2) this.extend();
+    this.time = Math.min(this.time, this.run.end);
+    if (this.extensible && this.run.end - this.time < AHEAD / 2) this.extend();
     else if (this.time >= this.run.end) {
-      this.tell(this.run.ended);
+      this.notify(this.run.ended);
       this.pause();
     }
     this.draw(true);
   }
 
-  // The engine
+  // ---- The engine
 
-  /** Return what the engine needs to play this run again. */
-  wanted() {
-    const { seed, commands, lesson } = this.run.data;
-    return lesson ? { lesson: lesson.number } : { seed, commands };
-  }
-
-  without() {
-    return this.run.data.settings?.without ?? [];
-  }
-
-  /** Open another run, a lesson's or the one that commands lead to, and go to a moment of it. */
-  async open({ time = 0, step, ...wanted }) {
-    const data = await this.ask(() => advance({ until: time + AHEAD, ...wanted }));
-    if (!data) return;
-    this.left = null;
-    this.replace(data, time);
-    this.go(time, step);
-    if (!data.lesson && !time && !this.still.matches) this.play();
-  }
-
-  /** Show another run in the place of this one. */
-  replace(data, time) {
-    this.run = new Run(data);
-    this.time = time;
-    this.answered = false;
-    this.view.message = this.view.entry = null;
-    history.replaceState(null, "", toFragment(this.wanted(), time)); // loading the page again keeps the run
-  }
-
-  /** Play what the lesson's question asks for. */
-  tryAnswer() {
-    const { commands: played, seed, lesson } = this.run.data;
-    const attempt = lesson.to_try.slice(played.length).filter(([time]) => time > 0);
-    const wanted = { seed, commands: lesson.to_try, until: lesson.try_until };
-    this.demonstrate(wanted, attempt[0]?.[0], { place: this.place(), about: lesson });
-  }
-
-  /** Open a run shortly before something happens in it: at a time, or else when a promise breaks. */
-  async demonstrate(wanted, time, left) {
-    await this.open(wanted);
-    const broken = this.run.events.find(([, kind]) => kind === "broken");
-    this.left = left;
-    this.go(time ?? (broken?.[0] ?? 1) - 1);
-    this.play();
-  }
-
-  /** Return where the reader is in this lesson. */
-  place() {
-    return { lesson: this.run.data.lesson.number, time: this.time, step: this.step };
-  }
-
-  /** Do something at this moment. What the run held after it is replaced by what happens now. */
-  async command(...texts) {
+  /** Return what identifies the current run or step, in links and for the engine. */
+  address() {
     const { seed, commands } = this.run.data;
+    return this.step ? { lesson: this.lesson.name, step: this.position } : { seed, commands };
+  }
+
+  /** Put the address into the URL, so that a reload returns here. */
+  remember(time) {
+    if (this.view.canChange) history.replaceState(null, "", toFragment(this.address(), time));
+  }
+
+  /** Open a lesson, or the run of a list of commands. */
+  async open(address) {
+    if (address.lesson !== undefined) return this.openLesson(address);
+    const { time = 0, until = 0, ...request } = address;
+    const data = await this.load(() => advance({ ...request, until: Math.max(until, time + AHEAD) }));
+    if (!data) return false;
+    this.lesson = null;
+    this.replace(new Run(data));
+    this.remember(time);
+    this.go(time);
+    if (!time && !this.still.matches) this.play();
+    return true;
+  }
+
+  replace(run) {
+    this.run = run;
+    this.moving = false;
+    this.view.message = this.view.entry = this.view.event = null;
+    this.code.clear();
+  }
+
+  /** Continue at a time with other commands. The current lesson stays open, so that the reader can return to it. */
+  async branch(commands, time) {
+    const data = await this.load(() => advance({ seed: this.run.data.seed, commands, until: time + AHEAD }));
+    if (!data) return false;
+    this.replace(new Run(data));
+    this.remember(time);
+    this.go(time);
+    return true;
+  }
+
+  /** Execute commands now, and discard what the run had after this moment. */
+  async command(...texts) {
     const time = Number(this.time.toFixed(3));
-    const all = [...commands.filter(([when]) => when <= time), ...texts.map((text) => [time, text])];
-    const data = await this.ask(() => advance({ seed, commands: all, until: time + AHEAD }));
-    if (!data) return;
-    if (this.run.data.lesson) this.left = { place: this.place() };
-    this.replace(data, time);
-    // A story of this moment that is about no member says why the command changes nothing.
-    this.tell(this.run.stories.findLast(([when, kind, member]) => when === time && kind === "story" && !member)?.[3]);
+    const earlier = this.run.data.commands.filter(([when]) => when <= time);
+    if (!(await this.branch([...earlier, ...texts.map((text) => [time, text])], time))) return;
+    // A story event without a member explains why a command had no effect.
+    this.notify(this.run.stories.findLast(([when, kind, member]) => when === time && kind === "story" && !member)?.[3]);
     this.play();
   }
 
-  /** Ask for more of this run, before its end is reached. */
+  /** Simulate more of this run before playback reaches its end. */
   async extend() {
-    if (this.asking) return;
+    if (this.busy) return;
     const run = this.run;
-    const data = await this.attempt(() => advance({ ...this.wanted(), since: run.end, until: run.end + AHEAD }));
+    const data = await this.attempt(() => advance({ ...this.address(), since: run.end, until: run.end + AHEAD }));
     if (data && this.run === run) run.append(data);
   }
 
-  openRules() {
-    const { seed, commands } = this.run.data;
-    const kept = commands.filter(([, text]) => !text.startsWith("without "));
-    const without = (names) => names.map((name) => [0, `without ${name}`]);
-    openRules(
-      $("dialog"), this.rules, this.without(),
-      (names) => this.open({ seed, commands: [...kept, ...without(names)] }),
-      ({ name, example }) => this.demonstrate({ ...example, commands: [...example.commands, ...without([name])] }),
-    );
+  /** Show the code behind an event. If the run lacks that code, the engine traces the moment again. */
+  async showCode(position) {
+    const { run } = this;
+    const [time, , , sentence] = run.events[position];
+    const { seed, commands } = run.data;
+    this.view.event = position;
+    this.showTab("events");
+    if (!run.code.events[position] && this.view.canChange) {
+      this.code.explain("Tracing the core…");
+      const data = await this.request(() => advance({ seed, commands, until: time, since: time, code_since: time }));
+      if (data) run.addCode(data.code);
+      if (run !== this.run || position !== this.view.event) return;
+      if (!data) return this.code.clear();
+    }
+    const decision = run.code.events[position];
+    if (decision) this.code.draw(sentence, decision, run.code.functions);
+    else if (this.view.canChange) this.code.explain("This event comes from the lab, not from the core.");
+    else this.code.explain("This recording has no code for this event.");
+    $("code").scrollIntoView({ block: "nearest" });
   }
 
-  /** Wait for the engine, and tell the reader if that takes long. */
-  async ask(question) {
-    const slow = setTimeout(() => this.tell("The members play this run from its start. A long one takes a while."), PATIENCE);
+  openRules() {
+    const { seed, commands, settings } = this.run.data;
+    const kept = commands.filter(([, text]) => !text.startsWith("without "));
+    const without = (names) => names.map((name) => [0, `without ${name}`]);
+    const demonstrate = async ({ name, example }) => {
+      if (!(await this.open({ ...example, commands: [...example.commands, ...without([name])] }))) return;
+      this.go((this.run.events.find(([, kind]) => kind === "broken")?.[0] ?? 1) - 1);
+      this.play();
+    };
+    const apply = (names) => this.open({ seed, commands: [...kept, ...without(names)] });
+    openRules($("dialog"), this.rules, settings.without, apply, demonstrate);
+  }
+
+  /** Like `request`, but return nothing if the reader has moved on in the meantime. */
+  async load(call) {
+    const load = ++this.loads;
+    const data = await this.request(call);
+    return load === this.loads ? data : null;
+  }
+
+  /** Like `attempt`, with a notice if the response is slow. */
+  async request(call) {
+    const why = () => ($("loading").hidden ? "Simulating this run from its start…" : "Waiting for Python to load in your browser…");
+    const slow = setTimeout(() => this.notify(why(), "quiet"), SLOW);
     try {
-      return await this.attempt(question);
+      return await this.attempt(call);
     } finally {
       clearTimeout(slow);
     }
   }
 
-  /** Ask the engine. If it refuses, tell the reader why, and return nothing. */
-  async attempt(question) {
-    this.asking = true;
+  /** Return the result of a call to the engine. If the call fails, show the reason and return null. */
+  async attempt(call) {
+    this.busy = true;
     try {
-      const answer = await question();
-      this.tell("");
-      return answer;
+      const result = await call();
+      this.notify("");
+      return result;
     } catch (error) {
-      this.tell(error.message);
+      this.notify(error.message);
       this.pause();
       return null;
     } finally {
-      this.asking = false;
+      this.busy = false;
     }
   }
 
-  /** Show the reader a notice, or none. */
-  tell(text) {
+  notify(text, tone = null) {
     say($("notice"), text ?? "");
+    set($("notice"), "class", tone);
     set($("notice"), "hidden", !text);
   }
 
-  // The picture
+  // ---- Drawing
 
-  /** Draw this moment. While only time passes, what has not changed is left as it is. */
+  /** Draw the current moment. If `onlyTime` is set, skip the parts that no event has changed. */
   draw(onlyTime = false) {
     if (!this.run) return;
-    const { run, time, view } = this;
+    const { run, time, view, step } = this;
     const state = run.at(time);
-    const caption = run.captions[this.step];
-    view.marks = caption?.[2] ?? NO_MARKS;
+    view.parts = (!this.everything && this.lesson?.steps[this.position].parts) || PARTS;
+    view.marks = step?.time === time ? step.marks : NO_MARKS;
     view.still = this.still.matches;
+    view.horizon = step ? Math.max(time, step.time) : Infinity; // a lesson does not give away what comes next
     if (!state.members[view.member]) view.member = leaderOf(state) ?? Number(Object.keys(state.members)[0]);
-    this.ring.draw(state, time, view);
+    const changed = !onlyTime || state.count !== this.drawn;
     const tenth = Math.floor(time * 10);
-    if (!onlyTime || state.count !== this.drawn || tenth !== this.tenth) this.chosen.draw(state, time, view);
-    if (!onlyTime || state.count !== this.drawn) {
+    if (!onlyTime) this.drawCard();
+    this.ring.draw(run, state, time, view);
+    if (changed || tenth !== this.tenth) this.chosen.draw(state, time, view);
+    if (changed) {
+      this.drawControls(run, state);
       this.logs.draw(state, view);
-      this.drawControls(run, caption, state);
     }
-    if (!onlyTime || run.end !== this.ended) drawTimeLine($("time").querySelector("canvas"), run);
-    if (this.tab === "story") this.story.draw(run, time);
+    if (!onlyTime || step || run.end !== this.ended) drawTimeLine($("time").querySelector("canvas"), run, view.horizon);
+    if (this.tab === "events") this.story.draw(run, time, view);
     if (this.tab === "messages") this.messages.draw(run, state, time, view.canChange);
     if (this.tab === "space-time") drawSpaceTime($("space-time").firstElementChild, run, state, time);
     this.drawTime(run, time);
     Object.assign(this, { drawn: state.count, ended: run.end, tenth });
+  }
+
+  drawCard() {
+    const { lesson, run, view } = this;
+    if (this.step) {
+      const onward = !view.canChange ? "" : this.following() ? "Next lesson ›" : "Free play ›";
+      this.card.drawStep(lesson, this.position, { moving: this.moving, onward });
+    } else if (lesson) {
+      this.card.drawText("You have changed the run. See what happens.", true);
+    } else {
+      this.card.drawText(run.data.title ?? (view.canChange ? "Free play: select a member, and break something." : "A saved run."), false);
+    }
+    set(document.body, "class", this.step && !this.step.summary ? "in-lesson" : null);
+    $("lesson").value = lesson?.name ?? run.data.commands[0]?.[1].split(" ", 2).join(" ");
+    set($("everything"), "hidden", !lesson);
+    set($("everything"), "aria-pressed", String(this.everything));
+    for (const element of document.querySelectorAll("[data-part]")) {
+      set(element, "data-revealed", view.parts.has(element.dataset.part));
+    }
+    say($("play"), view.playing ? "pause" : "play");
   }
 
   drawTime(run, time) {
@@ -355,79 +463,67 @@ class Lab {
     set($("moment"), "aria-valuetext", seconds(time));
   }
 
-  drawControls(run, caption, state) {
-    say($("play"), this.view.playing ? "pause" : "play");
-    this.drawLesson(run, caption, state.broken);
-    $("lesson").value = run.data.lesson?.number ?? run.data.commands[0]?.[1].split(" ", 2).join(" ");
+  drawControls(run, state) {
+    const { canChange, parts } = this.view;
+    this.card.drawViolation(parts.has("rules") ? state.violation : null);
+    $("time").style.setProperty("--members", Object.keys(state.members).length);
     this.newcomer = [...Array(MEMBERS_MAX)].map((_, place) => place + 1).find((id) => !state.members[id]);
     say($("add"), `add n${this.newcomer}`);
-    set($("add"), "hidden", !this.view.canChange || !this.newcomer || !leaderOf(state));
-    set($("heal"), "hidden", !this.view.canChange || !Object.values(state.links).some((link) => link !== "fine"));
-    const without = this.without();
-    const broken = this.rules.filter(({ name }) => without.includes(name)).map(({ sentence }) => sentence);
-    say($("rules"), without.length ? `not in force: ${broken.join(" ")}` : "all rules in force");
+    set($("add"), "hidden", !canChange || !this.newcomer || !leaderOf(state));
+    set($("heal"), "hidden", !canChange || !Object.values(state.links).some((link) => link !== "fine"));
+    const without = run.data.settings?.without ?? [];
+    const disabled = this.rules.filter(({ name }) => without.includes(name)).map(({ sentence }) => sentence);
+    say($("rules"), without.length ? `Disabled rule: ${disabled.join(" ")}` : "all rules enabled");
     set($("rules"), "class", without.length ? "broken" : null);
-  }
-
-  /** Draw the caption or the question, and the buttons that lead on. */
-  drawLesson(run, caption, broken) {
-    const { lesson } = run.data;
-    const about = lesson ?? this.left?.about;
-    const last = run.captions.length - 1;
-    const asks = about && (!lesson || this.step > last);
-    const text = broken ? `Broken: ${broken.promise}. ${broken.text}` : asks ? about.question : caption?.[1];
-    const otherwise = this.left ? "You changed the run: see what happens." : "Free play: choose a member, and break something.";
-    const belief = lesson && this.step <= 0 ? `Often believed: “${lesson.corrects}”` : "";
-    say($("caption"), text || lesson?.title || run.data.title || otherwise);
-    set($("caption"), "class", broken ? "broken" : null);
-    say($("aside"), asks ? (this.answered ? `${about.answer} ${about.differs}` : "") : belief);
-    say($("step"), `${this.step + 1}/${last + 2}`);
-    const shown = {
-      return: this.left,
-      answer: asks && !this.answered,
-      try: asks && lesson && this.view.canChange,
-      back: lesson,
-      step: lesson,
-      next: lesson && !asks,
-    };
-    const focused = document.activeElement.id;
-    for (const [id, visible] of Object.entries(shown)) set($(id), "hidden", !visible);
-    set($("back"), "disabled", this.step <= 0);
-    if (focused in shown && !shown[focused]) ["next", "answer", "try", "return"].map($).find((each) => !each.hidden)?.focus();
+    set($("rules"), "hidden", !canChange);
   }
 }
 
-const NO_MARKS = [];
-
-function free(cluster) {
+function freePlay(cluster) {
   return { seed: Math.floor(Math.random() * 1e6), commands: [[0, cluster]] };
 }
 
-async function start() {
-  if (document.documentElement.dataset.source === "live") {
-    (await import("./live.js")).start($("app"));
-    return;
-  }
-  const lab = new Lab();
-  const recorded = ownRun();
-  if (recorded) {
-    for (const id of ["share", "save"]) $(id).hidden = true;
-    lab.run = new Run(recorded);
-    lab.go(0);
-    return;
-  }
-  lab.view.canChange = true;
-  const opened = lab.open(fromFragment(location.hash) ?? free("cluster 5"));
-  const { lessons, rules } = await contents();
-  lab.rules = rules;
-  $("rules").hidden = false;
-  $("lesson").hidden = false;
-  $("lesson").append(
-    ...lessons.map((title, place) => html("option", { value: place + 1 }, `${place + 1} of ${lessons.length} · ${title}`)),
-    ...FREE_SIZES.map((size) => html("option", { value: `cluster ${size}` }, `Free play with ${size} members`)),
-  );
-  await opened;
-  lab.draw();
+function showProgress(fraction) {
+  set($("loading"), "hidden", fraction === null);
+  $("loading").firstElementChild.value = fraction ?? 0;
 }
 
-start();
+function startSaved(lab, saved) {
+  for (const id of ["share", "save"]) $(id).hidden = true;
+  if (saved.scenes) {
+    lab.lesson = new Lesson(saved);
+    lab.goToStep(0);
+  } else {
+    lab.replace(new Run(saved));
+    lab.go(0);
+  }
+}
+
+async function start(lab) {
+  const contents = await lab.attempt(fetchContents);
+  if (!contents) return;
+  const { chapters, numbered, rules } = contents;
+  Object.assign(lab, { lessons: chapters.flatMap(({ lessons }) => lessons), numbered, rules });
+  lab.view.canChange = true;
+  const group = (label, options) => html("optgroup", { label }, ...options.map(([value, text]) => html("option", { value }, text)));
+  $("lesson").append(
+    ...chapters.map(({ title, lessons }) => group(title, lessons.map((lesson) => [lesson.name, lesson.title]))),
+    group("Free play", FREE_SIZES.map((size) => [`cluster ${size}`, `Free play with ${size} members`])),
+  );
+  $("lesson").hidden = false;
+  const address = (url) => fromFragment(new URL(url).hash) ?? { lesson: lab.lessons[0].name };
+  addEventListener("hashchange", ({ newURL }) => lab.open(address(newURL)));
+  const first = address(location.href);
+  if (first.lesson === undefined) preload(showProgress);
+  await lab.open(first);
+  // Python must not compete with a lesson's first picture for bandwidth.
+  requestAnimationFrame(() => setTimeout(() => preload(showProgress)));
+}
+
+if (document.documentElement.dataset.source === "live") {
+  (await import("./live.js")).start($("app"));
+} else {
+  const saved = embedded();
+  if (saved) startSaved(new Lab(), saved);
+  else start(new Lab());
+}

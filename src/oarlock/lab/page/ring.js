@@ -1,28 +1,31 @@
 // The ring: members, their election timers, links, and the messages in flight.
 
+import { Client } from "./client.js";
 import { colourOf, inkOn } from "./colours.js";
 import { say, set, svg } from "./dom.js";
 import { leaderOf, linkOf } from "./run.js";
-import { memberName, messageName, name, roleOf } from "./words.js";
+import { dataText, memberName, messageName, name, roleOf } from "./words.js";
 
-const WIDTH = 560;
-const HEIGHT = 480;
-const CENTRE = [WIDTH / 2, HEIGHT / 2];
-const RADII = [205, 165];
+const WIDTH = 520;
+const HEIGHT = 486;
+const CENTRE = [WIDTH / 2, 222];
+const RADII = [198, 150];
+const CLIENT = [WIDTH / 2, 466];
 const CROWD = 6; // members above which they are drawn smaller, and cut links fainter
-const LOSS_SHOWN = 0.25; // part of a lost message's way that is at least drawn
+const LOSS_SHOWN = 0.25; // minimum fraction of its path that a lost message travels
 const GAP = 20; // between a member and a message that leaves or arrives
-const LANE = 8; // how far a message keeps to its right, so that both directions can be seen
+const LANE = 8; // sideways offset of messages, which separates the two directions
 
 export class Ring {
-  constructor(parent, { choose, tapMessage }) {
+  constructor(parent, requests, { choose, tapMessage }) {
+    this.client = new Client(CLIENT, requests);
     this.links = svg("g");
     this.messages = svg("g");
     this.members = svg("g");
     this.picture = svg(
       "svg",
       { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "group", "aria-label": "Members and messages in flight" },
-      this.links, this.messages, this.members,
+      this.links, this.client.paths, this.client.box, this.members, this.client.labels, this.messages,
     );
     parent.prepend(this.picture);
     this.choose = choose;
@@ -32,33 +35,40 @@ export class Ring {
     this.dots = new Map();
   }
 
-  draw(state, time, view) {
+  draw(run, state, time, view) {
     const ids = Object.keys(state.members).map(Number);
     const crowd = ids.join();
     if (crowd !== this.crowd) this.place(ids, crowd);
+    const stale = run !== this.run || view.parts !== this.parts; // message numbers repeat between runs
+    Object.assign(this, { run, parts: view.parts });
+    this.client.draw(run, state, time, view, this.places, this.radius + 58);
     const leader = state.members[leaderOf(state)];
     const group = leader && [...leader.voters, ...leader.outgoing, ...leader.learners];
     for (const id of ids) this.drawMember(id, state.members[id], !group || group.includes(id), time, view);
     for (const line of this.lines.values()) this.drawLink(line, state);
     for (const [id, dot] of this.dots) {
-      if (!state.flying.has(id)) {
+      if (stale || !state.flying.has(id)) {
         dot.remove();
         this.dots.delete(id);
       }
     }
-    for (const message of state.flying.values()) this.drawMessage(message, time, view);
+    for (const message of state.flying.values()) {
+      if (view.parts.has("messages") || commandIn(message)) this.drawMessage(message, time, view);
+    }
   }
 
-  /** Set the members out on the ring, and draw a line between every two. */
+  /** Lay out the members on the ring, and draw a link between each pair. */
   place(ids, crowd) {
     this.crowd = crowd;
     const crowded = ids.length > CROWD;
-    this.radius = crowded ? 32 : 38;
+    this.radius = crowded ? 31 : 38;
     set(this.picture, "class", crowded ? "crowded" : null);
     this.places = new Map(
       ids.map((id, order) => {
-        const angle = (order / ids.length) * 2 * Math.PI - Math.PI / 2;
-        return [id, [CENTRE[0] + RADII[0] * Math.cos(angle), CENTRE[1] + RADII[1] * Math.sin(angle)]];
+        // No member is at the bottom centre, where the client's requests enter the ring.
+        const angle = ((order - (ids.length % 2 ? 0 : 0.5)) / ids.length) * 2 * Math.PI - Math.PI / 2;
+        const [x, y] = ids.length > 1 ? [RADII[0] * Math.cos(angle), RADII[1] * Math.sin(angle)] : [0, 0];
+        return [id, [CENTRE[0] + x, CENTRE[1] + y]];
       }),
     );
     for (const map of [this.nodes, this.lines, this.dots]) {
@@ -95,15 +105,21 @@ export class Ring {
   drawMember(id, member, belongs, time, view) {
     const node = this.nodes.get(id);
     const wait = member.due - member.dueSince;
-    wind(node.timer, wait > 0 ? Math.max(0, Math.min(1, (member.due - time) / wait)) : 0);
-    const shown = [member, belongs, view.member, view.marks];
+    const { parts } = view;
+    wind(node.timer, wait > 0 && parts.has("timers") ? Math.max(0, Math.min(1, (member.due - time) / wait)) : 0);
+    const shown = [member, belongs, view.member, view.marks, parts];
     if (node.shown?.every((each, place) => each === shown[place])) return;
     node.shown = shown;
-    const role = roleOf(id, member);
-    colour(node, role, member.term);
+    const plain = !parts.has("roles"); // the opening lesson shows only servers and their data
+    const role = plain && member.role !== "stopped" ? "" : roleOf(id, member);
+    colour(node, role, parts.has("terms") ? member.term : 1);
+    say(node.term, plain ? dataText(member) : parts.has("terms") ? `term ${member.term}` : "");
+    set(node.title, "y", node.term.textContent ? -3 : 7);
+    set(node.track, "display", parts.has("timers") ? null : "none");
     set(node.whole, "class", `member ${role}${view.marks.includes(name(id)) ? " marked" : ""}`);
-    set(node.whole, "aria-label", `${memberName(id, member)}${belongs ? "" : ", not in the cluster"}`);
-    set(node.whole, "aria-pressed", view.member === id ? "true" : "false");
+    const label = plain ? [name(id), role || dataText(member)].filter(Boolean).join(", ") : memberName(id, member);
+    set(node.whole, "aria-label", `${label}${belongs ? "" : ", not in the cluster"}`);
+    set(node.whole, "aria-pressed", String(view.member === id && parts.has("actions")));
     const where = belongs ? role : "not in the cluster";
     say(node.role, `${role === "leader" ? "★ " : ""}${where}${member.slow_disk ? ", slow disk" : ""}`);
   }
@@ -119,7 +135,7 @@ export class Ring {
     const [from, to] = [this.places.get(message.from), this.places.get(message.to)];
     if (!from || !to) return;
     if (!dot) {
-      dot = this.newMessage(message);
+      dot = this.newMessage(message, view.parts);
       this.dots.set(message.id, dot);
       this.messages.append(dot);
     }
@@ -132,21 +148,20 @@ export class Ring {
     const x = from[0] + dx * at - (dy / length) * LANE;
     const y = from[1] + dy * at + (dx / length) * LANE;
     dot.setAttribute("transform", `translate(${x.toFixed(1)} ${y.toFixed(1)})`);
-    // While the time runs, a message is gone before a key could reach it.
+    // During playback, a message is gone before the tab key could reach it.
     set(dot, "tabindex", view.playing ? -1 : 0);
     set(dot, "class", [
       "message",
       message.lost && "lost",
       view.message === message.id && "chosen",
-      view.marks.includes(`m${message.id}`) && "marked",
     ].filter(Boolean).join(" "));
     set(dot, "aria-label", messageName(message) + (message.lost ? `, lost: ${message.lost.why}` : ""));
     if (message.lost && dot.lastChild.textContent !== "✕") dot.append(svg("text", { class: "cross", y: 6 }, "✕"));
   }
 
-  newMessage(message) {
+  newMessage(message, parts) {
     const act = () => this.tapMessage(message.id);
-    return svg("g", { role: "button", onclick: act, onkeydown: pressed(act) }, ...messagePicture(message));
+    return svg("g", { role: "button", onclick: act, onkeydown: pressed(act) }, ...messagePicture(message, parts));
   }
 }
 
@@ -158,8 +173,8 @@ function memberParts(r, labelAbove) {
     timer: svg("circle", { r: r + 6, class: "timer", pathLength: 1, transform: "rotate(-90)" }),
     body: svg("circle", { r, class: "body" }),
     title: svg("text", { y: -3, class: "title" }),
-    term: svg("text", { y: 15, class: "term" }),
-    role: svg("text", { y: labelAbove ? -r - 15 : r + 24, class: "role" }),
+    term: svg("text", { y: 16, class: "term" }),
+    role: svg("text", { y: labelAbove ? -r - 16 : r + 27, class: "role" }),
   };
 }
 
@@ -172,37 +187,50 @@ function colour(node, role, term) {
   const up = role !== "stopped";
   set(node.body, "fill", up ? colourOf(term) : null);
   for (const text of [node.title, node.term]) set(text, "fill", up ? inkOn(term) : null);
-  say(node.term, `term ${term}`);
 }
 
 /** Return a picture of a member for the legend. */
 export function memberPicture(role, term, left = 0) {
   const parts = memberParts(38, true);
   colour(parts, role, term);
+  say(parts.term, `term ${term}`);
   wind(parts.timer, left);
   return svg("g", { class: `member ${role}` }, ...Object.values(parts));
 }
 
 /** Return the elements that show a message, around the origin. */
-export function messagePicture({ type, fields }) {
-  const [shape, sign] = looks(type, fields);
-  const term = fields.term;
-  const size = sign ? 10 : 5;
+export function messagePicture(message, parts) {
+  const [shape, sign] = looks(message, parts);
+  const term = parts.has("terms") ? (message.fields.term ?? 0) : 1;
+  const size = sign ? 11 : 5;
+  const width = Math.max(2 * size, 8 * sign.length + 10);
   const colours = { fill: shape === "ring" ? "none" : colourOf(term), stroke: colourOf(term) };
   return [
     svg("circle", { r: 14, class: "reach" }),
     shape === "square"
-      ? svg("rect", { x: -size, y: -size, width: 2 * size, height: 2 * size, rx: 3, ...colours })
+      ? svg("rect", { x: -width / 2, y: -size, width, height: 2 * size, rx: 3, ...colours })
       : svg("circle", { r: size, ...colours }),
     svg("text", { y: 5, fill: inkOn(term) }, sign),
   ];
 }
 
-/** Return a message's shape and sign. */
-function looks(type, fields) {
+/** Return the text of a message's only entry, if that is a short command. */
+function commandIn({ fields }) {
+  const text = fields.entries?.length === 1 ? fields.entries[0][2] : "";
+  return text.includes("=") && text.length <= 6 ? text : "";
+}
+
+function entriesSign(entries) {
+  return entries.length === 1 && entries[0][2] === "no-op" ? "no-op" : `×${entries.length}`;
+}
+
+/** Return a message's shape and sign. Entries look like heartbeats until a lesson has introduced the log. */
+function looks(message, parts) {
+  const { type, fields } = message;
   switch (type) {
     case "AppendEntries":
-      return fields.entries?.length ? ["square", String(fields.entries.length)] : ["dot", ""];
+      if (commandIn(message)) return ["square", commandIn(message)];
+      return fields.entries?.length && parts.has("logs") ? ["square", entriesSign(fields.entries)] : ["dot", ""];
     case "AppendEntriesReply":
       return fields.success === false ? ["dot", "✕"] : ["ring", ""];
     case "RequestVote":
@@ -212,6 +240,7 @@ function looks(type, fields) {
     case "PreVoteReply":
       return ["dot", fields.granted ? "✓" : "✕"];
     case "InstallSnapshot":
+    case "Snapshot":
       return ["square", "S"];
     case "TimeoutNow":
       return ["dot", "!"];
@@ -220,7 +249,7 @@ function looks(type, fields) {
   }
 }
 
-/** Return a key listener: SVG has no buttons of its own. */
+/** Return a key listener that makes an SVG element act as a button. */
 function pressed(act) {
   return (event) => {
     if (event.key !== "Enter" && event.key !== " ") return;

@@ -11,15 +11,18 @@ const NEW_MEMBER = {
 
 export class Run {
   constructor(data) {
-    this.states = [{ count: 0, members: {}, links: {}, flying: new Map(), requests: new Map(), broken: null }];
+    this.states = [{ count: 0, members: {}, links: {}, flying: new Map(), requests: new Map(), violation: null }];
     this.current = copy(this.states[0]);
     this.data = data;
-    this.captions = data.captions ?? [];
     this.events = [];
     this.stories = [];
+    this.positions = new Map(); // of the story events in `events`
+    this.requests = []; // {member, text, start, end, outcome} of each request that names a member
+    this.pending = new Map();
+    this.code = { functions: {}, events: {}, ...data.code };
     this.sends = [];
     this.lost = new Map();
-    this.turns = []; // [time, member, what changed]: what the time line draws
+    this.turns = []; // [time, member, what changed]: what the timeline draws
     this.append(data);
   }
 
@@ -28,15 +31,28 @@ export class Run {
     for (const event of events) {
       const [time, kind, subject, changes] = event;
       this.events.push(event);
-      if (kind === "story" || kind === "broken") this.stories.push(event);
-      else if (kind === "send") this.sends.push(event);
+      if (kind === "story" || kind === "broken") {
+        this.stories.push(event);
+        this.positions.set(event, this.events.length - 1);
+      } else if (kind === "client" && changes.member) {
+        this.requests.push({ ...changes, start: time, end: Infinity });
+        this.pending.set(subject, this.requests.at(-1));
+      } else if (kind === "client" && this.pending.has(subject)) {
+        Object.assign(this.pending.get(subject), changes, { end: time });
+        this.pending.delete(subject);
+      } else if (kind === "send") this.sends.push(event);
       else if (kind === "lost") this.lost.set(subject, event);
       else if (kind === "member" && ("role" in changes || "term" in changes)) {
         this.turns.push([time, subject, changes]);
       }
     }
     this.ended = ended; // why the run cannot be extended, if it cannot
-    this.end = Math.max(until ?? 0, this.events.at(-1)?.[0] ?? 0, this.captions.at(-1)?.[0] ?? 0);
+    this.end = Math.max(until ?? 0, this.events.at(-1)?.[0] ?? 0);
+  }
+
+  addCode({ functions, events }) {
+    Object.assign(this.code.functions, functions);
+    Object.assign(this.code.events, events);
   }
 
   /** Return the state at a time: everything that happened up to and including it. */
@@ -117,8 +133,8 @@ const CHANGES = {
     const finished = [...state.requests.values()].filter(({ outcome }) => outcome !== null);
     for (const { id: old } of finished.slice(0, -REQUESTS_KEPT)) state.requests.delete(old);
   },
-  broken(state, [time, , promise, text]) {
-    state.broken ??= { time, promise, text };
+  broken(state, [time, , property, text]) {
+    state.violation ??= { time, property, text };
   },
 };
 

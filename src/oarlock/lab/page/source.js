@@ -1,59 +1,53 @@
-// The sources of runs: this file itself, or the engine that serves the page. And the links that lead back to one.
+// Where runs come from: this file itself, recorded lessons, or the engine. Also the links that lead back to a run.
 
-/** Return the run that was written into this page, or null. */
-export function ownRun() {
+import { callEngine } from "./engine.js";
+
+/** Return the run or lesson that is embedded in a saved page, or null. */
+export function embedded() {
   const element = document.getElementById("run");
   return element ? JSON.parse(element.textContent) : null;
 }
 
-/** Ask the engine for a run. Throws an error whose message is for the reader. */
-export async function advance(wanted) {
-  return (await post("advance", wanted)).json();
+/** Simulate a run. The message of an error can be shown to the reader. */
+export async function advance(request) {
+  return JSON.parse(await callEngine("advance", request));
 }
 
-/** Ask for a page that plays this run offline, and offer it as a download. */
-export async function save(wanted) {
-  const blob = await (await post("save", wanted)).blob();
+/** Download a page that plays a run or a lesson offline. */
+export async function save(request) {
   const link = document.createElement("a");
-  link.href = URL.createObjectURL(blob);
+  link.href = URL.createObjectURL(new Blob([await callEngine("save", request)], { type: "text/html" }));
   link.download = "oarlock-run.html";
   link.click();
   URL.revokeObjectURL(link.href);
 }
 
-/** Return the lessons and rules that the engine knows. */
-export async function contents() {
-  return (await fetch("contents")).json();
+/** Return the table of lessons and rules. */
+export const fetchContents = () => fetchJson("contents.json");
+
+/** Return a lesson with its recorded runs. */
+export const fetchLesson = (name) => fetchJson(`lessons/${name}.json`);
+
+async function fetchJson(path) {
+  const response = await fetch(path).catch(() => null);
+  if (!response?.ok) throw new Error(`Could not load ${path}. Check the connection, and reload the page.`);
+  return response.json();
 }
 
-async function post(path, body) {
-  let response;
-  try {
-    response = await fetch(path, {
-      method: "POST",
-      headers: { "content-type": "application/json" },
-      body: JSON.stringify(body),
-    });
-  } catch {
-    throw new Error("The lab does not answer. Start it again with: oarlock lab");
-  }
-  if (!response.ok) throw new Error((await response.text()).trim());
-  return response;
-}
-
-/** Return the fragment of a URL that leads to this moment of this run. */
-export function toFragment({ lesson, seed, commands }, time) {
-  const words = new URLSearchParams(lesson ? { lesson } : { seed });
+/** Return the URL fragment for a moment of a run, or for a step of a lesson. */
+export function toFragment({ lesson, step, seed, commands }, time) {
+  const words = new URLSearchParams(lesson ? { lesson, step: step + 1 } : { seed });
   if (!lesson) for (const [when, text] of commands) words.append("do", `${when} ${text}`);
-  words.set("t", time.toFixed(2));
+  if (time !== undefined) words.set("t", time.toFixed(3));
   return `#${words}`;
 }
 
-/** Return what a fragment asks for: {lesson} or {seed, commands}, and a time; or null if it asks for nothing. */
+/** Parse a fragment into {lesson, step, time} or {seed, commands, time}. Return null if it names neither. */
 export function fromFragment(fragment) {
   const words = new URLSearchParams(fragment.slice(1));
-  const time = Math.max(0, Number(words.get("t")) || 0);
-  if (words.has("lesson")) return { lesson: Number(words.get("lesson")), time };
+  const number = (key, offset) => (words.has(key) ? Math.max(0, Number(words.get(key)) - offset || 0) : undefined);
+  const time = number("t", 0);
+  if (words.has("lesson")) return { lesson: words.get("lesson"), step: number("step", 1), time };
   if (!words.has("do")) return null;
   const commands = words.getAll("do").map((line) => {
     const space = line.indexOf(" ");

@@ -28,10 +28,11 @@ export function memberSentences(id, state, time) {
   const me = name(id);
   const last = lastIndex(member);
   if (member.role === "stopped") {
-    return `${me} is stopped. Its disk holds term ${member.term} and the log to ${last}.`;
+    return `${me} is stopped. Its disk holds term ${member.term} and the log up to index ${last}.`;
   }
   const parts = [position(me, id, member)];
   parts.push(last ? `Its log ends at index ${last}, and is committed up to ${member.commit}.` : "Its log is empty.");
+  if (dataText(member)) parts.push(`Its state machine has ${dataText(member)}.`);
   if (member.stored < last) parts.push(`Only the entries up to ${member.stored} are on its disk.`);
   const behind = member.peers.filter(([, match]) => match < last).map(([peer]) => name(peer));
   if (behind.length) parts.push(`${list(behind)} ${behind.length > 1 ? "have" : "has"} not acknowledged the last entry.`);
@@ -100,11 +101,25 @@ export function messageFields(fields) {
 }
 
 /** Describe a client request and its outcome. */
-export function requestSentence({ member, text, outcome }) {
-  if (member === undefined) return `${text} → ${outcome ?? "waits"}`;
+export function requestSentence(request, withReason) {
+  const { member, text, outcome } = request;
+  if (member === undefined) return `${text} → ${outcome ?? "waiting"}`;
+  const result = outcome === null ? "waiting" : withReason && outcome.includes(":") ? outcome : responseLabel(request);
+  return `Client to ${member ? name(member) : "the cluster"}: ${requestLabel(request)} → ${result}`;
+}
+
+export function requestLabel({ text }) {
   const [verb, key, value] = text.split(" ");
-  const wish = verb === "put" ? `put ${key}=${value}` : `${verb} ${key}${text.endsWith(" local") ? " without asking others" : ""}`;
-  return `Client to ${member ? name(member) : "no leader"}: ${wish} → ${outcome ?? "waits"}`;
+  return verb === "put" ? `write ${key}=${value}` : `read ${key}`;
+}
+
+export function responseLabel({ outcome }) {
+  return outcome.endsWith(" is stopped") ? "no reply" : outcome.split(":")[0];
+}
+
+/** Return the contents of a member's state machine: "x = 1, y = 2". */
+export function dataText({ data }) {
+  return Object.entries(data).map(([key, value]) => `${key} = ${value}`).join(", ");
 }
 
 export function entryName(index, [term, kind, text]) {

@@ -1,0 +1,105 @@
+// A lesson as a sequence of steps, and the card that shows the current step.
+
+import { each, html, say, set } from "./dom.js";
+import { Run } from "./run.js";
+
+/** The parts of the page that a step can reveal. Outside lessons, all of them are shown. */
+export const PARTS = new Set([
+  ...["roles", "timers", "messages", "terms"], // in the ring
+  ...["logs", "commit", "state", "progress"], // in the logs
+  ...["story", "time", "tools", "rules", "actions"], // panels and buttons
+  ...["disks", "transfer", "reads", "snapshots", "membership"], // further actions
+]);
+
+const $ = (id) => document.getElementById(id);
+
+export class Lesson {
+  constructor(data) {
+    Object.assign(this, data);
+    let parts = new Set(data.known);
+    this.steps = data.scenes.flatMap((scene) => {
+      const run = new Run(scene.run);
+      return scene.steps.map((step) => ({ ...step, run, parts: (parts = new Set([...parts, ...step.reveals])) }));
+    });
+    const { run, time } = this.steps.at(-1);
+    this.steps.push({ run, time, parts, text: "*Remember*", marks: [], choices: [], code: null, summary: true });
+    this.predictions = new Map(); // the chosen answers, by the position of the question
+  }
+
+  /** Return the position of the last step of a run up to a time, or else of the run's first step. */
+  positionAt(run, time) {
+    const reached = this.steps.findLastIndex((step) => step.run === run && step.time <= time && !step.summary);
+    return reached >= 0 ? reached : this.steps.findIndex((step) => step.run === run);
+  }
+}
+
+export class LessonCard {
+  constructor(predict) {
+    this.predict = predict;
+  }
+
+  /** Draw a step. `moving` is true on the way to the next step, and `onward` labels the button after the summary. */
+  drawStep(lesson, position, { moving, onward }) {
+    const step = lesson.steps[position];
+    const asks = step.choices.length > 0 && !moving;
+    this.caption(step.text, true);
+    this.verdict(lesson.steps[position - 1], lesson.predictions.get(position - 1));
+    each($("remember"), step.summary ? lesson.remember : [], () => html("li"), say);
+    say($("aside"), lesson.differs);
+    say($("step"), `${position + 1}/${lesson.steps.length}`);
+    say($("next"), moving ? "Skip ›" : step.summary ? onward : `${step.action || "Next"} ›`);
+    set($("back"), "disabled", position === 0);
+    each($("choices"), step.choices, () => html("button", { type: "button" }), (button, choice, number) => {
+      say(button, choice);
+      button.onclick = () => this.predict(number);
+    });
+    this.show({
+      remember: step.summary,
+      aside: step.summary && lesson.differs,
+      back: true,
+      step: true,
+      "show-code": step.code !== null,
+      choices: asks,
+      next: !asks && (!step.summary || onward),
+    });
+  }
+
+  /** Draw a plain line of text, outside a lesson. */
+  drawText(text, canReturn) {
+    this.caption(text, false);
+    this.verdict();
+    this.show({ return: canReturn });
+  }
+
+  drawViolation(violation) {
+    say($("violation"), violation ? `Violated: ${violation.property}. ${violation.text}` : "");
+    set($("violation"), "hidden", !violation);
+  }
+
+  caption(text, hasTerms) {
+    if (text === this.text) return;
+    this.text = text;
+    const pieces = hasTerms ? text.split("*") : [text];
+    $("caption").replaceChildren(...pieces.map((piece, place) => (place % 2 ? html("dfn", {}, piece) : piece)));
+  }
+
+  verdict(question, choice) {
+    set($("verdict"), "hidden", choice === undefined);
+    if (choice === undefined) return;
+    const right = choice === question.correct;
+    set($("verdict"), "class", right ? "right" : "wrong");
+    say($("verdict"), `${right ? "Correct:" : "Not quite. The answer is:"} ${question.choices[question.correct]}.`);
+  }
+
+  /** Show these elements of the card, and move the focus on if its element disappears. */
+  show(visible) {
+    const focused = $("lesson-step").contains(document.activeElement) ? document.activeElement : null;
+    for (const id of ["remember", "aside", "return", "back", "step", "show-code", "choices", "next"]) {
+      set($(id), "hidden", !visible[id]);
+    }
+    if (focused && (focused.closest("[hidden]") || focused.disabled)) {
+      const successors = [$("next"), $("choices").firstElementChild, $("return"), $("back")];
+      successors.find((button) => button && !button.closest("[hidden]"))?.focus({ preventScroll: true });
+    }
+  }
+}
