@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import resource
 import subprocess
@@ -10,6 +11,7 @@ import sys
 import pytest
 
 from tests.cli.conftest import Oarlock
+from tests.polling import comes_below
 from tests.unused import unused_address
 
 COMMANDS = (
@@ -34,17 +36,17 @@ HELP_SECONDS = 0.2
 """CPU time allowed for `oarlock --help`."""
 
 
-def test_help_is_printed_within_its_time_limit() -> None:
-    seconds = [HELP_SECONDS]
-    while min(seconds) >= HELP_SECONDS and len(seconds) <= 20:  # a busy machine takes more CPU time
+async def test_help_is_printed_by_a_new_process() -> None:
+    async def seconds() -> float:
         before = resource.getrusage(resource.RUSAGE_CHILDREN)
         command = [sys.executable, "-m", "oarlock.cli", "--help"]
-        done = subprocess.run(command, capture_output=True, timeout=120)
+        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, timeout=120)
         after = resource.getrusage(resource.RUSAGE_CHILDREN)
-        # It never waits, so on an idle machine its CPU time is its response time.
-        seconds.append(after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime)
         assert done.returncode == 0
-    assert min(seconds) < HELP_SECONDS
+        # It never waits, so on an idle machine its CPU time is its response time.
+        return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+    await comes_below(HELP_SECONDS, seconds, attempts=20)
 
 
 def test_help_does_not_import_what_the_commands_need() -> None:

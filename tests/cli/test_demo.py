@@ -21,7 +21,7 @@ PROGRAM = [sys.executable, "-m", "oarlock.cli", "demo"]
 
 
 @pytest.mark.timeout(900)
-async def test_the_check_loses_no_write_and_ends_within_a_minute(tmp_path: Path) -> None:
+async def test_the_check_loses_no_write(tmp_path: Path) -> None:
     async def seconds() -> float:
         began = time.monotonic()
         await asyncio.to_thread(check, tmp_path)

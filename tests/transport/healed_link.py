@@ -1,6 +1,7 @@
 """Run two members in two network namespaces, with a link that drops all packets for a while.
 
-This prints the seconds from the repair of the link until a message arrives. Run it with ``unshare
+This checks that a new connection is made, and prints the seconds from the repair until a message arrives.
+ Run it with ``unshare
 --map-root-user --net``: it needs no special rights on the machine, and reaches no other network.
 """
 
@@ -12,6 +13,7 @@ import socket
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 from oarlock.raft import Member
 from oarlock.raft.messages import PreVote
@@ -37,6 +39,12 @@ def set_up(number: int) -> None:
 def way_to(number: int, mac: str, device: str) -> None:
     """Drop frames for other network cards silently, like a broken switch."""
     ip("neigh", "replace", f"10.9.0.{number}", "lladdr", mac, "dev", device, "nud", "permanent")
+
+
+def connections() -> set[tuple[str, str]]:
+    """Return the local and remote address of each established TCP connection in this namespace."""
+    rows = map(str.split, Path("/proc/self/net/tcp").read_text().splitlines())
+    return {(row[1], row[2]) for row in rows if row[3] == "01"}
 
 
 async def member(number: int, on_messages: object) -> TcpTransport:
@@ -83,6 +91,7 @@ async def talk() -> None:
 
         saying = asyncio.create_task(say())
         await other.stdout.readline()
+        stalled = connections()
         way_to(2, "02:00:00:00:00:99", "v1")
         await asyncio.sleep(CUT_SECONDS)
         way_to(2, MACS[2], "v1")
@@ -90,6 +99,7 @@ async def talk() -> None:
         while int(await other.stdout.readline()) <= newest:
             pass
         print(time.monotonic() - healed)
+        assert connections() - stalled, "the message waited for TCP's retransmission"
         saying.cancel()
         await transport.close()
     finally:

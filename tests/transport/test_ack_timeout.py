@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+from tests.settings import TIMED
+
 NAMESPACES = ("unshare", "--map-root-user", "--net")
 
 
@@ -20,6 +22,6 @@ def test_a_repaired_link_carries_messages_long_before_tcp_would_retry() -> None:
         done = subprocess.run(command, capture_output=True, text=True, timeout=60)
         assert done.returncode == 0, done.stderr
         seconds.append(float(done.stdout))
-        if seconds[-1] < 2.0:
+        if not TIMED or seconds[-1] < 2.0:
             return
     pytest.fail(f"TCP alone takes 2.8 s, and it took {seconds}")

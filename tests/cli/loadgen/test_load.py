@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 
 import pytest
@@ -204,8 +205,9 @@ async def test_failover_is_measured_to_the_first_write_that_was_sent_after_the_k
         asyncio.get_running_loop().call_later(outage, setattr, fake, "broken", False)
 
     async def beyond() -> float:
+        began = time.monotonic()
         seconds = await measure_failover([fake.endpoint], kill)
-        assert seconds >= outage
+        assert outage <= seconds < time.monotonic() - began
         return seconds - outage
 
     await comes_below(0.5, beyond)
