@@ -10,12 +10,12 @@ from oarlock.raft.progress import Progress
 from oarlock.raft.raft import Raft
 from oarlock.raft.snapshots import SnapshotState
 from tests.raft.mutation import Mutation, broken
-from tests.raft.mutations_modern import MODERN
-from tests.raft.mutations_plain import PLAIN
+from tests.raft.mutations_consensus import CONSENSUS
+from tests.raft.mutations_extensions import EXTENSIONS
 
 __all__ = ["HARMLESS", "MUTATIONS", "Mutation", "broken"]
 
-MUTATIONS = (*PLAIN, *MODERN)
+MUTATIONS = (*CONSENSUS, *EXTENSIONS)
 
 HARMLESS = (
     Mutation(

@@ -20,8 +20,9 @@ from tests.raft.mutation import NONSENSE
 from tests.raft.mutations import HARMLESS, MUTATIONS, Mutation, broken
 from tests.raft.profiles import PROFILES
 from tests.raft.schedules import Outcome, profile_of, run_schedule
+from tests.settings import scaled, seed_or
 
-SCHEDULES = int(os.environ.get("OARLOCK_SCHEDULES", "400"))
+SCHEDULES = int(os.environ.get("OARLOCK_SCHEDULES", scaled(150, nightly=2000)))
 CHUNK = 50
 """Number of schedules per test, so that pytest-xdist can distribute them."""
 
@@ -49,6 +50,7 @@ NOTICED_BY = {
 @pytest.mark.parametrize("first", range(0, SCHEDULES, CHUNK))
 def test_random_schedules_violate_no_property(first: int) -> None:
     outcomes: list[Outcome] = []
+    first += seed_or(0)
     for seed in range(first, first + CHUNK):
         try:
             outcomes.append(run_schedule(seed))

@@ -18,13 +18,13 @@ from pathlib import Path
 
 import msgspec
 
-from tests.sim.mutations_around import AROUND
 from tests.sim.mutations_core import CORE
 from tests.sim.mutations_etcd import ETCD
 from tests.sim.mutations_node import NODE
+from tests.sim.mutations_replica import REPLICA
 from tests.sim.planting import Hunt, Planted, hunt, store
 
-PLANTED: tuple[Planted, ...] = (*CORE, *AROUND, *ETCD, *NODE)
+PLANTED: tuple[Planted, ...] = (*CORE, *REPLICA, *ETCD, *NODE)
 ROUND = 16
 """Seeds that each bug gets in the first round."""
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 from oarlock.raft import leader, quorum, reads
 from oarlock.raft.raft import Raft
 from tests.raft.mutation import Mutation
-from tests.raft.mutations_modern import MODERN
-from tests.raft.mutations_plain import PLAIN
+from tests.raft.mutations_consensus import CONSENSUS
+from tests.raft.mutations_extensions import EXTENSIONS
 from tests.sim.planting import Needs, Planted, has
 
-_KNOWN = {mutation.name: mutation for mutation in (*PLAIN, *MODERN)}
+_KNOWN = {mutation.name: mutation for mutation in (*CONSENSUS, *EXTENSIONS)}
 
 TAKEN_OVER = (
     # ---- Votes

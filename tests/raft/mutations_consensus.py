@@ -20,7 +20,7 @@ from oarlock.raft.log import RaftLog
 from oarlock.raft.raft import Raft
 from tests.raft.mutation import Mutation, shared
 
-PLAIN = (
+CONSENSUS = (
     # ---- Terms
     Mutation(
         "no_term_adoption",

@@ -24,7 +24,7 @@ from oarlock.raft.raft import Raft
 from oarlock.raft.snapshots import SnapshotState
 from tests.raft.mutation import Mutation, shared
 
-MODERN = (
+EXTENSIONS = (
     # ---- Membership
     Mutation(
         "change_before_own_commit",

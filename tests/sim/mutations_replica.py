@@ -136,7 +136,7 @@ STORAGE = (
     ),
 )
 
-REPLICA = (
+RUNTIME = (
     Mutation(
         "promises_sent_before_stored",
         "Ready 2: messages that promise durability are sent once it is reached",
@@ -441,10 +441,10 @@ _NEEDS: dict[str, Needs] = {
     **dict.fromkeys((mutation.name for mutation in MACHINE), runs("sessions")),
 }
 
-AROUND = (
+REPLICA = (
     tuple(
         Planted(mutation, part, _NEEDS.get(mutation.name))
-        for part, mutations in (("storage", STORAGE), ("replica", REPLICA), ("kv", KV), ("machine", MACHINE))
+        for part, mutations in (("storage", STORAGE), ("replica", RUNTIME), ("kv", KV), ("machine", MACHINE))
         for mutation in mutations
     )
     + RETURN
