@@ -111,6 +111,7 @@ class Admission(HandshakePolicy):
         patience: seconds to wait for replies before participating with the existing data.
         skip: whether to participate without waiting. This is unsafe if this member has lost its data.
         history: this member's history. None: histories are not compared.
+        peer_urls: this member's own peer URLs.
 
     Attributes:
         on_admitted: called when this member starts to participate.
@@ -126,6 +127,7 @@ class Admission(HandshakePolicy):
         patience: float = 0.5,
         skip: bool = False,
         history: HistoryTracker | None = None,
+        peer_urls: tuple[str, ...] = (),
     ) -> None:
         self.on_admitted: Callable[[], None] = lambda: None
         self.admitted = False
@@ -135,6 +137,7 @@ class Admission(HandshakePolicy):
         self._timeout = patience
         self._skip = skip
         self._history = history
+        self._peer_urls = frozenset(peer_urls)
         self._marks = HighWaterMarks()
         self._replies: dict[NodeId, HelloAccepted | HelloRejected | None] = {}
         """The latest handshake reply of each peer; None if the peer was unreachable."""
@@ -224,6 +227,11 @@ class Admission(HandshakePolicy):
         """Handle the commit of a new term's first entry, of a configuration, or of a snapshot."""
         if self._history is not None:
             self._history.update()
+        # A replacement that was requested while the volume was missing may commit after it is back.
+        if self._raft is not None and self._raft.removed and not self._skip:
+            members = self._raft.committed_configuration.members
+            if any(self._peer_urls.intersection(member.peer_urls) for member in members):
+                self._suspect(Cause.REPLACED)
 
     def forked(self, leader: NodeId, error: LogForked) -> None:
         """Reject all peers from now on, because this leader and its followers have lost committed entries."""

@@ -130,6 +130,7 @@ class MemberInstance:
             patience=settings.config.election_timeout,
             skip=settings.skip_bootstrap_check,
             history=self.history,
+            peer_urls=settings.peer_urls,
         )
         # Inbound peers are dialed back before the log is loaded, and need our address if the log lacks it.
         itself = Member(member_id, "", settings.peer_urls)

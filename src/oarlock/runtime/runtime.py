@@ -593,7 +593,7 @@ class Runtime:
             self._replacing = self._loop.create_task(self._changes.replace_lost_voters())
 
     def _was_removed(self, how: str) -> None:
-        if not self.removed.done():
+        if not (self.removed.done() or self.failed.done()):
             _log.warning("this member was removed from the cluster: %s", how)
             self._events.add("configuration", f"was removed from the cluster: {how}")
             self.removed.set_result(how)
