@@ -222,8 +222,7 @@ def main() -> None:
     built = STAGE / "site"
     for name in ("404.html", "sitemap.xml"):  # these two only work with an absolute address
         (built / name).unlink(missing_ok=True)
-    if (ROOT / "scripts/build_lab.py").exists():
-        run(sys.executable, "scripts/build_lab.py", built / "lab", "--manual", "../")
+    run(sys.executable, "scripts/build_lab.py", built / "lab", "--manual", "../")
     shutil.rmtree(SITE, ignore_errors=True)
     built.rename(SITE)
     print(f"Built {count} pages and the lab. To view them: python3 -m http.server -b 127.0.0.1 -d site")

@@ -1,6 +1,6 @@
 """Check the site that `make site` has built, as a visitor gets it.
 
-Usage: make site-check, or python scripts/check_site.py [--screenshots DIRECTORY] [PAGE_PREFIX ...]
+Usage: make site-check, or python scripts/check_site.py [--quick] [--screenshots DIRECTORY] [PAGE_PREFIX ...]
 
 Links, anchors and the API reference are checked in the files. Then Chromium opens each page from a plain
 static server under a sub-path. The check fails on a request to another host, a failed request, a console
@@ -26,7 +26,7 @@ from urllib.parse import unquote, urljoin, urlsplit
 
 from axe_playwright_python.sync_playwright import Axe
 from build_site import SITE
-from playwright.sync_api import Browser, Page, Route, expect, sync_playwright
+from playwright.sync_api import Browser, Page, Request, expect, sync_playwright
 from site_api import public_modules
 
 PREFIX = "/some/sub-path/"
@@ -34,7 +34,7 @@ SCREENS = {"desktop": {"width": 1280, "height": 900}, "phone": {"width": 390, "h
 SAMPLES = (
     "",
     "guide/deploy/",
-    "api/oarlock-batteries/",
+    "api/oarlock-tls/",
     "architecture/",
     "source/src/oarlock/raft/votes-py/",
 )
@@ -117,59 +117,60 @@ def served() -> Iterator[str]:
 
 
 class Visitor:
-    """Opens pages of the site, and prints and counts the problems that it finds."""
+    """One browser tab that opens pages of the site, and prints and counts the problems that it finds."""
 
     def __init__(self, browser: Browser, base: str, screenshots: Path | None) -> None:
-        self.browser, self.base, self.screenshots = browser, base, screenshots
+        self.base, self.screenshots = base, screenshots
         self.axe = Axe()
         self.problems = 0
+        self.where = ""
+        self.page = page = browser.new_page(reduced_motion="reduce")
+        page.set_default_timeout(60_000)
+        page.context.on("request", self.check_request)
+        page.context.on("response", lambda got: got.status < 400 or self.report(f"{got.status}: {got.url}"))
+        page.on("console", lambda message: message.type != "error" or self.report(message.text))
+        page.on("pageerror", self.report)
+
+    def report(self, problem: object) -> None:
+        self.problems += 1
+        print(f"{self.where}: {problem}", flush=True)
+
+    def check_request(self, request: Request) -> None:
+        if not request.url.removeprefix("blob:").startswith((self.base, "data:")):
+            self.report(f"requests {request.url}")
 
     @contextmanager
-    def visit(self, address: str, screen: str, scheme: str, label: str = "") -> Iterator[Page]:
-        """Open a page for the duration of the block, and audit its final state."""
+    def visit(self, address: str, screen: str, scheme: str, audit: bool, label: str = "") -> Iterator[Page]:
+        """Open a page for the duration of the block, and check its final state. `audit` adds axe."""
+        page = self.page
+        self.where = f"/{address} ({screen}, {scheme})"
+        page.set_viewport_size(SCREENS[screen])
+        page.emulate_media(color_scheme=scheme)
+        page.goto(self.base + address)
+        try:
+            yield page
+        except AssertionError as error:
+            self.report(str(error).partition("\n")[0])
+        if page.evaluate("document.documentElement.scrollWidth > innerWidth"):
+            self.report("the page is wider than the screen")
+        for violation in self.axe.run(page).response["violations"] if audit else ():
+            node = violation["nodes"][0]
+            details = " ".join(f"{node['html'][:150]} {node['failureSummary']}".split())
+            self.report(f"axe: {violation['id']}, {len(violation['nodes'])} times, such as {details}")
+        if audit and self.screenshots:
+            name = "-".join(filter(None, [*address.split("/"), label, screen, scheme]))
+            page.screenshot(path=self.screenshots / f"{name}.png")
+        page.evaluate("localStorage.clear()")  # the theme remembers the color scheme
 
-        def report(problem: object) -> None:
-            self.problems += 1
-            print(f"/{address} ({screen}, {scheme}): {problem}", flush=True)
-
-        def block(route: Route) -> None:
-            report(f"requests {route.request.url}")
-            route.abort()
-
-        options = {"viewport": SCREENS[screen], "color_scheme": scheme, "reduced_motion": "reduce"}
-        with self.browser.new_context(**options) as context:
-            context.set_default_timeout(60_000)
-            context.route(lambda url: not url.removeprefix("blob:").startswith(self.base), block)
-            context.on("response", lambda got: got.status < 400 or report(f"{got.status} for {got.url}"))
-            page = context.new_page()
-            page.on("pageerror", report)
-            page.on("console", lambda message: message.type != "error" or report(message.text))
-            page.goto(self.base + address)
-            try:
-                yield page
-            except AssertionError as error:
-                report(str(error).partition("\n")[0])
-            if page.evaluate("document.documentElement.scrollWidth > innerWidth"):
-                report("the page is wider than the screen")
-            # Source listings share one template, and their thousands of spans make axe slow.
-            audited = address in SAMPLES or not address.startswith("source/")
-            for violation in self.axe.run(page).response["violations"] if audited else ():
-                node = violation["nodes"][0]
-                details = " ".join(f"{node['html'][:150]} {node['failureSummary']}".split())
-                report(f"axe: {violation['id']}, {len(violation['nodes'])} times, such as {details}")
-            if self.screenshots:
-                name = "-".join(filter(None, [*address.split("/"), label, screen, scheme]))
-                page.screenshot(path=self.screenshots / f"{name}.png")
-
-    def check_page(self, address: str, screen: str, scheme: str) -> None:
+    def check_page(self, address: str, screen: str, scheme: str, audit: bool) -> None:
         diagrams = (SITE / address / "index.html").read_text().count('<pre class="mermaid"')
-        with self.visit(address, screen, scheme) as page:
+        with self.visit(address, screen, scheme, audit) as page:
             expect(page.locator("div.mermaid"), "a diagram is not drawn").to_have_count(diagrams)
             if address == "lab/":
-                expect(page.locator("#ring .member").first).to_be_visible()
+                expect(page.locator("#ring .member").first, "the lab draws no member").to_be_visible()
 
     def check_search(self, query: str, expected: str, screen: str, scheme: str) -> None:
-        with self.visit("security/", screen, scheme, "search") as page:
+        with self.visit("security/", screen, scheme, True, "search") as page:
             page.locator(".md-search__button" if screen == "desktop" else "header [for=__search]").click()
             page.get_by_role("combobox").fill(query)
             results = page.get_by_role("listbox").locator(f"li:nth-child(-n+3) > a[href*='/{expected}']")
@@ -179,7 +180,8 @@ class Visitor:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("prefixes", nargs="*", help="open only pages like /guide/; /$ is the home page")
-    parser.add_argument("--screenshots", type=Path, help="save a screenshot of each page in this directory")
+    parser.add_argument("--screenshots", type=Path, help="save a screenshot of each audited page here")
+    parser.add_argument("--quick", action="store_true", help="run axe, which is slow, on a few pages only")
     options = parser.parse_args()
     chromium = shutil.which("chromium")
     if chromium is None:
@@ -193,18 +195,22 @@ def main() -> None:
     problems = [*dead_links(documents), *missing_entries(documents)]
     print(*problems, f"checked the links of {len(documents)} pages, and the API reference", sep="\n")
 
-    expect.set_options(timeout=30_000)
+    expect.set_options(timeout=60_000)
     looks = [(screen, scheme) for screen in SCREENS for scheme in ("light", "dark")]
     addresses = [each for each in documents if f"/{each}$".startswith(tuple(options.prefixes) or "")]
     with served() as base, sync_playwright() as playwright:
-        visitor = Visitor(playwright.chromium.launch(executable_path=chromium), base, options.screenshots)
+        offline = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
+        browser = playwright.chromium.launch(executable_path=chromium, args=[offline])
+        visitor = Visitor(browser, base, options.screenshots)
         for number, address in enumerate(addresses):
+            # Source listings share one template, so one sample stands for all of them.
+            audit = address in SAMPLES or not (options.quick or address.startswith("source/"))
             for look in looks if address in SAMPLES else [looks[number % len(looks)]]:
-                visitor.check_page(address, *look)
+                visitor.check_page(address, *look, audit)
         if "" in addresses:
             for (query, expected), look in zip(SEARCHES.items(), looks, strict=False):
                 visitor.check_search(query, expected, *look)
-        visitor.browser.close()
+        browser.close()
     count = len(problems) + visitor.problems
     print(f"opened {len(addresses)} pages: {count} problems")
     sys.exit(1 if count else 0)

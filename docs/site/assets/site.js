@@ -6,6 +6,12 @@ for (const diagram of document.querySelectorAll("pre.mermaid")) {
   frame.append(diagram);
 }
 
+// A level of the table of contents is not a landmark, and its label need not be unique.
+for (const level of document.querySelectorAll(".md-nav--secondary nav")) {
+  level.removeAttribute("aria-label");
+  level.setAttribute("role", "none");
+}
+
 const observer = new MutationObserver(fix);
 
 function fix() {
