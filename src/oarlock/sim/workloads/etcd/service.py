@@ -196,7 +196,9 @@ class Service:
         place: ResumePoint | None = None
         while True:
             await asyncio.sleep(STEP_SECONDS)
-            step = 100 * STEP if self._store.alarms else STEP
+            # Slow removal delays the consistency check, and thus snapshots, so it ends with the faults.
+            healed = self._member.world.now > self._member.parameters.safety_seconds
+            step = 100 * STEP if self._store.alarms or healed else STEP
             if not self._store.remove_compacted(step):
                 place = self._store.defragment(place or ResumePoint(), step)
 
