@@ -859,7 +859,7 @@ async def test_every_member_logs_the_name_of_the_new_leader_and_the_reason(
     target = next(name for name in "abc" if name != first.name)
     await first.transfer_leadership(target)
     handed_over = (
-        rf"{target} was elected leader in term \d+.* \(the previous leader was {first.name}.*hands over.*\)"
+        rf"{target} was elected leader in term \d+.* \(the previous leader was {first.name}.*transfer.*\)"
     )
     await eventually(lambda: logged(handed_over) == 3)
     for name in [name for name in "abc" if name != target]:
