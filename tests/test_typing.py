@@ -15,7 +15,7 @@ from mypy import api
 
 from tests.test_docs import ROOT, blocks
 
-OTHERS = re.compile(r"pysyncobj|import etcd3|\(storm\)")
+OTHERS = re.compile(r"pysyncobj|import etcd3|kazoo|\(storm\)")
 """Programs for other libraries, and tests without annotations."""
 
 # `# E:` marks lines in which both type checkers find a mistake, and `# M:` those in which only mypy does: for
@@ -144,6 +144,32 @@ def lead_in_a_thread(replica: sync.Replica[Counter], client: sync.Client) -> int
     with replica.leadership() as leading:
         return leading.token
 
+async def call_remotely(shop: Shop) -> None:
+    async with oarlock.connect(Counter, "http://h:1") as client:
+        total: int = await client.within(1).submit(Counter.add, 5)
+        await client.submit(Counter.add, "5")  # E: arg-type
+        await client.submit(Counter.add)  # E: call-arg
+        await client.submit(Other.act)  # E: arg-type
+        text: str = await client.stale(1).query(Counter.read)  # E: arg-type
+        client.watch(Counter.read, 1)  # E: call-arg
+        async for value in client.watch(Counter.read):
+            text = value  # E: assignment
+        async with client.semaphore("a", 2) as held:
+            text = held.token  # E: assignment
+        client.lock("a", ttl="long")  # E: arg-type
+        client.take()  # E: misc
+    async with (await oarlock.connect(shop, "http://h:1")).part(shop.orders).take() as job:
+        total = job.item  # E: assignment
+    await oarlock.connect(Dict[str, int], "http://h:1").submit(Dict[str, int].set, "a", "5")  # E: arg-type
+
+def call_remotely_in_a_thread() -> None:
+    with sync.connect(Shop, "http://h:1") as client:
+        client.part(client.machine.stock).submit(Dict[str, int].set, "oar", "5")  # E: arg-type
+        with client.part(client.machine.orders).take() as job:
+            number: int = job.item  # E: assignment
+        text: str = client.lock("a").run(lambda held: held.token)  # E: assignment|arg-type|return-value
+    sync.connect(Counter, "http://h:1").submit(Counter.add, "5")  # E: arg-type
+
 def replicate(shop: Shop) -> None:
     with sync.Replica(shop, name="a", data_dir="d", initial_cluster="a=http://h:1") as replica:
         number: int | None = replica.part(shop.stock).query(Dict.get, "oar")
@@ -177,7 +203,8 @@ def whole_programs() -> dict[str, str]:
                     case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.ClassDef(name):
                         known.add(name)
             if used <= known and not OTHERS.search(code):
-                found[f"{page.stem.replace('-', '_').lower()}_{number}.py"] = code
+                named = re.match(r"# ([\w/]+\.py)\n", code)  # other programs import it
+                found[named[1] if named else f"{page.stem.replace('-', '_').lower()}_{number}.py"] = code
     return found
 
 
@@ -186,6 +213,7 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with `USE` and the programs of the guides."""
     directory = tmp_path_factory.mktemp("typing")
     for name, code in {"use.py": USE, **whole_programs()}.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text(code)
     return directory
 
@@ -201,13 +229,17 @@ def mistakes(mark: str = "# [EM]: ") -> dict[tuple[str, int], set[str]]:
 
 def test_mypy_accepts_the_guides_and_finds_wrong_calls(programs: Path) -> None:
     configuration = programs / "mypy.ini"
+    for package in ("store", "store/management", "store/management/commands"):
+        (programs / package / "__init__.py").touch()
     # Check with the source, not the installed package, and report only errors in these files.
     configuration.write_text(
         f"[mypy]\nstrict = true\nmypy_path = {ROOT / 'src'}\n[mypy-oarlock.*]\nfollow_imports = silent\n"
+        "[mypy-django.*,celery.*]\nignore_missing_imports = true\n"  # they have no annotations
+        "[mypy-beat,store.*]\ndisallow_subclassing_any = false\n"
     )
     options = ["--config-file", str(configuration), "--cache-dir", str(programs / "cache")]
     # Without the web servers, whose libraries take mypy long.
-    files = [str(path) for path in programs.glob("*.py") if not path.name.startswith("web_")]
+    files = [str(path) for path in programs.rglob("*.py") if not path.name.startswith("web_")]
     limit = sys.getrecursionlimit()
     report, complaints, _ = api.run([*files, *options, "--no-error-summary"])
     sys.setrecursionlimit(limit)  # mypy raises it, and later tests in this process depend on it
@@ -225,7 +257,11 @@ def test_mypy_accepts_the_guides_and_finds_wrong_calls(programs: Path) -> None:
 
 
 def test_pyright_accepts_the_guides_and_finds_wrong_calls(programs: Path) -> None:
-    settings = {"include": ["*.py"], "extraPaths": [str(ROOT / "src")], "typeCheckingMode": "standard"}
+    settings = {
+        "include": ["*.py", "store"],
+        "extraPaths": [str(ROOT / "src")],
+        "typeCheckingMode": "standard",
+    }
     (programs / "pyrightconfig.json").write_text(json.dumps(settings))
     command = [sys.executable, "-m", "basedpyright", "--outputjson", "--pythonpath", sys.executable]
     done = subprocess.run(command, cwd=programs, capture_output=True, text=True, timeout=200)

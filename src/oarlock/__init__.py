@@ -23,6 +23,7 @@ if TYPE_CHECKING:
         DiskFull,
         IncompatibleCode,
         LeadershipLost,
+        LockLost,
         NoRoom,
         NotLeader,
         OarlockError,
@@ -37,12 +38,16 @@ if TYPE_CHECKING:
         WrongVersion,
     )
     from oarlock.library.changes import StateChange
+    from oarlock.library.job import Job
     from oarlock.library.leadership import ReplicaLeadership
+    from oarlock.library.lock import Lock
     from oarlock.library.members import MemberInfo
+    from oarlock.library.remote.client import RemoteClient, connect
     from oarlock.library.replay import replay
     from oarlock.library.replica import Replica
     from oarlock.library.restore import restore
     from oarlock.library.session import Session
+    from oarlock.library.watch import Watch
     from oarlock.machine import StateMachine, command, machine_version, now, query, upgrade
     from oarlock.monitoring.health import Health
     from oarlock.node.force_new_cluster import RecoveredMember, Survivor, recover
@@ -65,7 +70,10 @@ __all__ = [
     "DiskFull",
     "Health",
     "IncompatibleCode",
+    "Job",
     "LeadershipLost",
+    "Lock",
+    "LockLost",
     "MemberInfo",
     "NoRoom",  # compat: 0.1
     "NotLeader",
@@ -73,6 +81,7 @@ __all__ = [
     "OutOfSpace",
     "OutcomeUnknown",
     "RecoveredMember",
+    "RemoteClient",
     "Replica",
     "ReplicaLeadership",
     "RequestError",
@@ -88,9 +97,11 @@ __all__ = [
     "StorageError",
     "Survivor",  # compat: 0.1
     "UsageError",
+    "Watch",
     "WrongVersion",
     "__version__",
     "command",
+    "connect",
     "machine_version",
     "now",
     "query",
@@ -103,7 +114,10 @@ __all__ = [
 _HOMES = {
     "Certificates": "oarlock.tls",
     "Health": "oarlock.monitoring.health",
+    "Job": "oarlock.library.job",
+    "Lock": "oarlock.library.lock",
     "MemberInfo": "oarlock.library.members",
+    "RemoteClient": "oarlock.library.remote.client",
     "Replica": "oarlock.library.replica",
     "ReplicaLeadership": "oarlock.library.leadership",
     "RuntimeLimits": "oarlock.runtime",
@@ -114,7 +128,9 @@ _HOMES = {
     "Status": "oarlock.runtime",
     "RecoveredMember": "oarlock.node.force_new_cluster",
     "Survivor": "oarlock.node.force_new_cluster",
+    "Watch": "oarlock.library.watch",
     "command": "oarlock.machine",
+    "connect": "oarlock.library.remote.client",
     "machine_version": "oarlock.machine",
     "now": "oarlock.machine",
     "query": "oarlock.machine",

@@ -16,10 +16,12 @@ T = TypeVar("T")
 _lock = threading.RLock()
 
 
-def json_decoder(type_: type[T]) -> msgspec.json.Decoder[T]:
+def json_decoder(
+    type_: type[T], dec_hook: Callable[[type, Any], Any] | None = None
+) -> msgspec.json.Decoder[T]:
     """Return a decoder for JSON. Raises `TypeError` if the type cannot be decoded."""
     with _lock:
-        return msgspec.json.Decoder(type_)
+        return msgspec.json.Decoder(type_, dec_hook=dec_hook)
 
 
 def msgpack_decoder(

@@ -30,6 +30,7 @@
     │   ├── ChangeRefused          a membership change or leadership transfer is not allowed
     │   └── Stopped                this member is stopping or has stopped
     ├── LeadershipLost             this member has stepped down, or may have: see `Replica.leadership`
+    ├── LockLost                   the lease of a lock, a semaphore or a task has expired, or may have
     ├── RpcError                   a gRPC call failed (in oarlock.rpc.grpc)
     ├── Full                       a replicated collection is full (in oarlock.batteries)
     ├── CaptureFailed              the state could not be captured for a snapshot (in oarlock.machine)
@@ -162,6 +163,10 @@ class WireError(OarlockError):
 
 class LeadershipLost(OarlockError):
     """This member has stepped down, or can no longer confirm that it is the leader."""
+
+
+class LockLost(OarlockError):
+    """The lease of a lock, a semaphore or a task has expired, or may have: another process may hold it."""
 
 
 class SnapshotUnavailable(OarlockError):

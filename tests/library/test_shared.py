@@ -22,9 +22,9 @@ import oarlock
 from oarlock.batteries import Dict, Full, Parts
 from oarlock.library import handover
 from oarlock.library.changes import StateChanges
+from oarlock.library.remote.failures import Failure
+from oarlock.library.remote.service import REQUESTS_MAX
 from oarlock.library.shared import type_reference
-from oarlock.library.shared.failures import Failure
-from oarlock.library.shared.service import REQUESTS_MAX
 from oarlock.library.shared.type_reference import TypeReference
 from oarlock.server.processes import PortReservation
 

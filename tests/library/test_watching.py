@@ -24,7 +24,7 @@ import oarlock
 from oarlock.batteries import Counter
 from oarlock.cli import run
 from oarlock.lab.live import Live
-from oarlock.library.monitoring import page_address, page_urls
+from oarlock.library.monitoring import advertised_urls, page_address
 from oarlock.library.shared import access as shared_access
 from oarlock.runtime.cluster_events import EventHistory
 from oarlock.server.processes import HOST, PortReservation, http_get
@@ -257,7 +257,7 @@ async def test_without_prometheus_only_the_metrics_are_missing(
 def test_others_get_only_an_address_that_they_can_use(
     monitor: int | str | None, peer: str, urls: tuple[str, ...]
 ) -> None:
-    assert page_urls(page_address(monitor), peer) == urls
+    assert advertised_urls(page_address(monitor), peer) == urls
 
 
 @pytest.mark.parametrize("monitor", [0, 65536, "http://127.0.0.1:0", "127.0.0.1", "http://127.0.0.1"])

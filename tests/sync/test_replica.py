@@ -90,7 +90,7 @@ def test_a_replica_and_its_parts_work_until_it_is_closed(peers: dict[str, str]) 
 async def test_a_call_on_a_running_event_loop_names_the_asynchronous_replica(peers: dict[str, str]) -> None:
     replica = Replica(Counter(), name="a", data_dir=None, initial_cluster=peers)
     for use in (replica.start, lambda: replica.submit(Counter.add, 1), lambda: replica.promote("b")):
-        with pytest.raises(oarlock.UsageError, match=r"use oarlock\.Replica$"):
+        with pytest.raises(oarlock.UsageError, match=r"use oarlock\.Replica or"):
             use()
 
 

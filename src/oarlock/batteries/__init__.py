@@ -2,7 +2,8 @@
 
 Each battery is a `StateMachine`. A program can replicate a single one, or combine several in a state machine
 of its own: see `oarlock.machine.parts`. Reading order of the modules: `battery` (the base class),
-`dictionary` (the simplest battery), `sets`, `lists`, `counter`, `queue`, `priority_queue` and `locks`.
+`dictionary` (the simplest battery), `sets`, `lists`, `counter`, `queue`, `priority_queue`, `locks`, and
+`topics` (which watchers a command wakes).
 """
 
 from oarlock.batteries.battery import Battery, Full

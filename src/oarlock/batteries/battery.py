@@ -8,8 +8,8 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from oarlock.errors import OarlockError, UsageError
-from oarlock.machine import StateMachine, command, now, query
+from oarlock.errors import OarlockError
+from oarlock.machine import StateMachine, command, query
 from oarlock.machine.calls import spec_of
 from oarlock.machine.generics import Typed
 
@@ -17,17 +17,6 @@ T = TypeVar("T")
 
 MAXSIZE = 100_000
 """The default capacity. The state is kept in memory."""
-
-
-SECONDS_MAX = 24 * 60 * 60.0
-"""The longest timeout or TTL."""
-
-
-def deadline(seconds: float) -> float:
-    """Return the cluster time `seconds` from now. Raises `UsageError`."""
-    if not 0 < seconds <= SECONDS_MAX:
-        raise UsageError(f"a time limit must be more than 0 s and at most a day, not {seconds} s")
-    return now() + seconds
 
 
 class Full(OarlockError):

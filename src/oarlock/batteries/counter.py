@@ -7,6 +7,8 @@ from typing import Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
+from oarlock.machine.declare import extension
+from oarlock.machine.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.incremental import Frozen, Incremental
 
 T = TypeVar("T")
@@ -27,31 +29,38 @@ class Counter(Battery, Incremental, Generic[T]):
         self._numbers: dict[T, int] = {}
 
     @command
-    def add(self, key: T, amount: int = 1) -> int:
+    @extension("ttl")
+    def add(self, key: T, amount: int = 1, ttl: float | None = None) -> int:
         """Add to the number of a key, or subtract from it. Return the new number.
 
-        Raises `Full`, or `OverflowError` if the number has more than 64 bits.
+        With `ttl`, the key expires after that many seconds, unless it already has a TTL: later additions do
+        not extend it. Raises `Full`, or `OverflowError` if the number has more than 64 bits.
         """
         key, amount = self._exact(Counter.add, key, amount)
+        expire = None if ttl is None else prepare_expiry(self, ttl)
         number = self._numbers.get(key, 0) + amount
         if abs(number) > _NUMBER_MAX:
             raise OverflowError(f"the number would be {number}, but it can have at most 64 bits")
         if not number:
-            self._numbers.pop(key, None)
+            Counter.pop(self, key)
             return 0
         if key not in self._numbers:
             self._need_room()
         self._numbers[key] = number
+        if expire is not None and key not in deadlines_of(self):
+            expire(key)
         return number
 
     @command
     def pop(self, key: T) -> int:
         """Set the number of a key to 0. Return the previous number."""
+        deadlines_of(self).pop(key, None)
         return self._numbers.pop(key, 0)
 
     @command
     def clear(self) -> None:
         self._numbers.clear()
+        deadlines_of(self).clear()
 
     @query
     def get(self, key: T) -> int:
@@ -75,6 +84,9 @@ class Counter(Battery, Incremental, Generic[T]):
 
     def _freeze(self) -> Frozen:
         return Frozen((self._maxsize,), len(self), self._numbers.copy().items())
+
+    def __oarlock_expire__(self, key: T) -> None:
+        Counter.pop(self, key)
 
     def __getitem__(self, key: T) -> int:
         return self._numbers.get(key, 0)

@@ -8,6 +8,8 @@ from typing import Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
+from oarlock.machine.declare import extension
+from oarlock.machine.extensions import deadlines_of, prepare_expiry
 from oarlock.machine.incremental import Frozen, Incremental
 
 K = TypeVar("K")
@@ -33,6 +35,7 @@ class Dict(Battery, Incremental, Generic[K, V]):
     """A replicated dictionary that preserves insertion order: ``Dict[str, int]()``.
 
     A state machine can have a `Dict` as a part, and use it like a `dict`: ``self.stock["oar"] = 5``.
+    Writing a key without a `ttl` removes the TTL that it had.
     """
 
     def __init__(self) -> None:
@@ -44,19 +47,29 @@ class Dict(Battery, Incremental, Generic[K, V]):
         """The keys whose values no snapshot shares."""
 
     @command
-    def set(self, key: K, value: V) -> None:
-        """Set the value of a key. Raises `Full`."""
+    @extension("ttl")
+    def set(self, key: K, value: V, ttl: float | None = None) -> None:
+        """Set the value of a key, which expires after `ttl` seconds, or never. Raises `Full`."""
         key, value = self._exact(Dict.set, key, value)
+        expire = None if ttl is None else prepare_expiry(self, ttl)
         if key not in self._items:
             self._need_room()
         self._preserve(key)
         self._items[key] = value
+        if expire is None:
+            deadlines_of(self).pop(key, None)
+        else:
+            expire(key)
 
     @command
-    def setdefault(self, key: K, value: V) -> V:
-        """Return the value of a key, after setting it if there is none. Raises `Full`."""
+    @extension("ttl")
+    def setdefault(self, key: K, value: V, ttl: float | None = None) -> V:
+        """Return the value of a key, after setting it, with this TTL, if there is none. Raises `Full`."""
         if key not in self._items:
+            expire = None if ttl is None else prepare_expiry(self, ttl)
             self.set(key, value)
+            if expire is not None:
+                expire(self._exact(Dict.pop, key)[0])
         return self._own(key)
 
     @command
@@ -71,6 +84,7 @@ class Dict(Battery, Incremental, Generic[K, V]):
         if value is None:
             self._preserve(key)
             self._items.pop(key, None)
+            deadlines_of(self).pop(key, None)
         else:
             self.set(key, value)
         return True
@@ -83,6 +97,9 @@ class Dict(Battery, Incremental, Generic[K, V]):
         for key in items if self._replaced_values else ():
             self._preserve(key)
         self._items.update(items)
+        if deadlines := deadlines_of(self):
+            for key in items:
+                deadlines.pop(key, None)
 
     @command
     def pop(self, key: K, default: V | None = None) -> V | None:
@@ -92,11 +109,13 @@ class Dict(Battery, Incremental, Generic[K, V]):
         value = self._own(key)
         self._preserve(key)
         del self._items[key]
+        deadlines_of(self).pop(key, None)
         return value
 
     @command
     def clear(self) -> None:
         self._items, self._replaced_values = {}, []
+        deadlines_of(self).clear()
 
     @query
     def get(self, key: K, default: V | None = None) -> V | None:
@@ -147,6 +166,9 @@ class Dict(Battery, Incremental, Generic[K, V]):
             self._items[key] = value = deepcopy(value)
             self._copied[key] = None
         return value
+
+    def __oarlock_expire__(self, key: K) -> None:
+        Dict.pop(self, key)
 
     def __getitem__(self, key: K) -> V:
         return self._own(key)

@@ -1,14 +1,19 @@
-"""`Locks`: named locks, with time limits and fencing tokens."""
+"""`Locks`: named locks, with leases and fencing tokens."""
 
 from __future__ import annotations
 
+from itertools import islice
+
 import msgspec
 
-from oarlock.batteries.battery import Battery, Full, deadline
+from oarlock.batteries.battery import Battery, Full
 from oarlock.machine import command, now, query
+from oarlock.machine.clock import deadline, has_passed
+from oarlock.machine.declare import extension
+from oarlock.machine.lock_table import WAITING
 
 WAITERS_MAX = 1_000
-"""How many owners can wait for one lock."""
+"""Limit on the waiters of one lock."""
 
 
 class Holder(msgspec.Struct, frozen=True):
@@ -17,20 +22,20 @@ class Holder(msgspec.Struct, frozen=True):
     owner: str
     token: int
     until: float
-    """The time on the cluster's clock at which the lock expires, unless it is renewed."""
+    """The cluster time at which the lock expires, unless it is renewed."""
 
 
 class Waiter(msgspec.Struct, array_like=True, frozen=True):
-    """A user that waits for a lock."""
+    """An owner in a lock's wait queue."""
 
     seconds: float
     """How long the owner wants to hold the lock."""
     until: float
-    """The time on the cluster's clock at which the owner loses its place."""
+    """The cluster time at which the owner loses its place."""
 
 
 class Lock(msgspec.Struct, array_like=True):
-    """The holder of a lock and the queue for it, as a snapshot stores them.
+    """The holder and the wait queue of a lock, as a snapshot stores them.
 
     A field that is added later needs a default, because older snapshots do not contain it.
     """
@@ -53,13 +58,11 @@ class Stored(msgspec.Struct, array_like=True, frozen=True):
 class Locks(Battery):
     """Replicated locks, each with a name and at most one owner.
 
-    Each user of a lock is identified by a unique string, for example a random one. A lock expires unless its
-    owner renews it. An owner that was paused may not notice that its lock has expired. It then continues its
-    work, although another process may have the lock.
+    An owner is a unique string, for example a random one. A lock expires unless its owner renews it. A paused
+    owner may miss the expiry, and resume its work while another process holds the lock.
 
     Fencing tokens prevent damage in this case. Each new owner gets a higher token, and sends it with its
-    requests to the resource that the lock protects. The resource can then refuse a token that is lower than
-    the highest it has seen.
+    requests to the protected resource, which rejects tokens below the highest it has seen.
     """
 
     def __init__(self) -> None:
@@ -73,8 +76,8 @@ class Locks(Battery):
 
         Args:
             seconds: The time after which the lock expires, at most a day.
-            wait: The time for which the owner keeps its place among those that wait. The first one gets the
-                lock when it is free. It learns that by calling `acquire` again, which also renews its place.
+            wait: How long the owner keeps its place in the wait queue. The first waiter gets the lock when it
+                is released. Calling `acquire` again returns the token then, and otherwise renews the place.
 
         Raises:
             Full: There are too many locks, or too many owners wait for this one.
@@ -101,7 +104,7 @@ class Locks(Battery):
 
     @command
     def renew(self, name: str, owner: str, seconds: float = 30.0) -> bool:
-        """Let the lock expire this time from now. Return False if the owner has lost it."""
+        """Extend the lock to `seconds` from now. Return False if the owner has lost it."""
         until = deadline(seconds)
         lock = self._current(name)
         if lock is None or lock.holder.owner != owner:
@@ -123,9 +126,29 @@ class Locks(Battery):
 
     @query
     def holder(self, name: str) -> Holder | None:
-        """Return the holder of a lock. One that has expired counts until the next command for this lock."""
+        """Return the holder of a lock, or None if it is free or has expired.
+
+        Called from a command, it also returns an expired holder, as in 0.1: compare `until` with `now()`.
+        """
         lock = self._locks.get(name)
-        return None if lock is None else lock.holder
+        return None if lock is None or has_passed(lock.holder.until) else lock.holder
+
+    @query
+    @extension()
+    def turn(self, name: str, owner: str) -> int | None:
+        """Return the owner's fencing token, 0 while it has to wait, or None if it should call `acquire`."""
+        lock = self._locks.get(name)
+        if lock is not None and lock.holder.owner == owner:
+            return lock.holder.token
+        if lock is None or owner not in lock.waiters:
+            return None
+        first = next((each for each, waiter in lock.waiters.items() if not has_passed(waiter.until)), None)
+        return None if first == owner and has_passed(lock.holder.until) else WAITING
+
+    def next_in_line(self, name: str) -> list[str]:
+        """Return the owners whose `turn` another owner's command can have changed."""
+        lock = self._locks.get(name)
+        return [] if lock is None else [lock.holder.owner, *islice(lock.waiters, 1)]
 
     def snapshot(self) -> Stored:
         return Stored(self._maxsize, self._last_token, self._locks)
@@ -137,17 +160,17 @@ class Locks(Battery):
         return len(self._locks)
 
     def _current(self, name: str) -> Lock | None:
-        """Return a lock if somebody holds it, after handing it over if it has expired."""
+        """Hand a lock over if it has expired, and return it if it is still held."""
         lock = self._locks.get(name)
         if lock is not None and lock.holder.until <= now():
             self._hand_over(name)
         return self._locks.get(name)
 
     def _hand_over(self, name: str) -> None:
-        """Give a lock to the first owner that waits for it, or else remove it."""
+        """Grant a lock to its first live waiter, or remove it if there is none."""
         waiters = self._locks.pop(name).waiters
-        for owner in list(waiters):
-            waiter = waiters.pop(owner)
+        while waiters:
+            waiter = waiters.pop(owner := next(iter(waiters)))
             if waiter.until > now():
                 self._grant(name, owner, deadline(waiter.seconds), waiters)
                 return

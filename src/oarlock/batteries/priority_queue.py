@@ -6,6 +6,7 @@ from typing import TypeVar
 
 from oarlock.batteries.queue import Queue
 from oarlock.machine import command
+from oarlock.machine.declare import extension
 
 T = TypeVar("T")
 
@@ -17,6 +18,10 @@ class PriorityQueue(Queue[T]):
     """
 
     @command
-    def put(self, item: T, priority: int = 0) -> None:
-        """Add an item. Raises `Full`."""
-        self._put(item, priority)
+    @extension("delay")
+    def put(self, item: T, priority: int = 0, delay: float = 0.0) -> None:  # type: ignore[override]
+        """Add an item, which becomes available after `delay` seconds. Raises `Full`."""
+        if delay:
+            Queue._put_later(self, item, priority, delay)
+        else:
+            self._put(item, priority)

@@ -3,26 +3,33 @@
 from __future__ import annotations
 
 import heapq
+import math
 from copy import deepcopy
 from typing import Generic, TypeVar
 
 import msgspec
 
-from oarlock.batteries.battery import Battery, deadline
+from oarlock.batteries.battery import Battery
+from oarlock.errors import UsageError
 from oarlock.machine import command, now, query
+from oarlock.machine.clock import deadline, has_passed, query_clock
+from oarlock.machine.declare import extension
+from oarlock.machine.extensions import use_extensions
 from oarlock.machine.incremental import Frozen, Incremental
 
 T = TypeVar("T")
 
 _OBSOLETE_MAX = 100
-"""Confirmed tasks in `Queue._deadlines` that are always tolerated."""
+"""Number of obsolete entries in `Queue._deadlines` that never trigger a rebuild."""
+_DEAD = -1
+"""The `Entry.token` of a dead letter."""
 
 
 class Task(msgspec.Struct, Generic[T], frozen=True):
     """An item that a replicated queue has handed to a worker."""
 
     token: int
-    """Identifies the task. It grows from task to task, so it is also a fencing token."""
+    """Identifies the task. It increases with each task, so it is also a fencing token."""
     item: T
     attempt: int
     """How often the item was handed out, from 1. A high number may mean that the item makes workers fail."""
@@ -40,9 +47,9 @@ class Entry(msgspec.Struct, Generic[T], array_like=True):
     item: T
     attempts: int = 0
     token: int = 0
-    """The token of its task, or 0 while the item waits."""
+    """The token of its task, 0 while the item is waiting or delayed, or `_DEAD`."""
     until: float = 0.0
-    """The time on the cluster's clock until which the worker has it."""
+    """The cluster time at which the task or the delay ends; otherwise 0."""
 
 
 class Stored(msgspec.Struct, Generic[T], array_like=True, frozen=True):
@@ -61,42 +68,63 @@ class Queue(Battery, Incremental, Generic[T]):
     """A replicated queue, whose oldest item is handed out first: ``Queue[str]()``.
 
     A worker calls `get` to receive an item, and `done` when it has processed the item. If it does not call
-    `done` in time, another worker gets the item. So no item is lost, but one may be processed twice.
+    `done` in time, another worker gets the item. No item is lost, but one may be processed twice.
 
-    If a `put` is repeated after an error, the queue may contain its item twice. A `Session` prevents this.
+    If a `put` is retried after an error, the queue may contain its item twice. A `Session` prevents this.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self._last_id = self._last_token = 0
         self._entries: dict[int, Entry[T]] = {}
-        """All items by ID, including those that workers have."""
+        """All items by ID, including those in progress."""
         self._waiting: list[tuple[int, int]] = []
-        """A heap with the priority and ID of each item that waits."""
+        """A heap with the priority and ID of each available item."""
         self._tasks: dict[int, Entry[T]] = {}
-        """The items that workers have, by token."""
+        """The items in progress, by token."""
         self._deadlines: list[tuple[float, int]] = []
-        """A heap with tokens, and times that are not after the end of their tasks."""
+        """A heap with a lower bound on the deadline, and the token, of each task."""
         self._copied: set[int] = set()
         """The IDs of the entries that no snapshot shares."""
+        # Mangled names, because existing subclasses may use any other.
+        self.__delayed: list[tuple[float, int]] = []
+        """A heap with the due time and ID of each delayed item."""
+        self.__dead: set[int] = set()
+        """The IDs of the dead letters."""
 
     @command
-    def put(self, item: T) -> None:
-        """Add an item at the end. Raises `Full`."""
-        self._put(item, 0)
+    @extension("delay")
+    def put(self, item: T, delay: float = 0.0) -> None:
+        """Append an item, which becomes available after `delay` seconds. Raises `Full`."""
+        if delay:
+            Queue._put_later(self, item, 0, delay)
+        else:
+            self._put(item, 0)
 
     @command
-    def get(self, seconds: float = 60.0) -> Task[T] | None:
-        """Hand out the first item that waits, or return None.
+    @extension("attempts")
+    def get(self, seconds: float = 60.0, attempts: int | None = None) -> Task[T] | None:
+        """Hand out the first available item, or return None. `Replica.take` waits for an item instead.
 
         Args:
             seconds: The time in which the worker has to call `done` or `extend`, at most a day.
+            attempts: An item that was already handed out this often becomes a dead letter instead.
         """
         until = deadline(seconds)
+        if attempts is not None and attempts < 1:
+            raise UsageError(f"attempts must be at least 1, not {attempts}")
         self._end_tasks()
-        if not self._waiting:
-            return None
-        entry = self._own(self._entries[heapq.heappop(self._waiting)[1]])
+        while self.__delayed and self.__delayed[0][0] <= now():
+            entry = self._own(self._entries[heapq.heappop(self.__delayed)[1]])
+            entry.until = 0.0
+            heapq.heappush(self._waiting, (entry.priority, entry.id))
+        while True:
+            if not self._waiting:
+                return None
+            entry = self._own(self._entries[heapq.heappop(self._waiting)[1]])
+            if attempts is None or entry.attempts < attempts:
+                break
+            self.__bury(entry)
         self._last_token += 1
         entry.attempts += 1
         entry.token, entry.until = self._last_token, until
@@ -106,7 +134,7 @@ class Queue(Battery, Incremental, Generic[T]):
 
     @command
     def done(self, token: int) -> bool:
-        """Remove the item of a task. Return False if it was handed to another worker, or confirmed before."""
+        """Remove the item of a task. Return False if it was handed to another worker, or is already done."""
         entry = self._tasks.pop(token, None)
         if entry is None:
             return False
@@ -118,7 +146,7 @@ class Queue(Battery, Incremental, Generic[T]):
 
     @command
     def extend(self, token: int, seconds: float = 60.0) -> bool:
-        """Give a worker this time from now on. Return False if it has lost the task."""
+        """Extend a task to `seconds` from now. Return False if the worker has lost the task."""
         until = deadline(seconds)
         entry = self._tasks.get(token)
         if entry is not None:
@@ -126,22 +154,75 @@ class Queue(Battery, Incremental, Generic[T]):
         return entry is not None
 
     @command
-    def give_back(self, token: int) -> bool:
-        """Let another worker have the item of a task at once. Return False if the worker has lost it."""
+    @extension("delay")
+    def give_back(self, token: int, delay: float | None = None) -> bool:
+        """Return a task's item to the queue. Return False if the worker has lost the task.
+
+        Args:
+            delay: Seconds after which the item is available again, behind the items that are queued now.
+                None: it immediately regains its old position.
+        """
+        due = 0.0 if delay is None else _due(delay)
         if token not in self._tasks:
             return False
-        self._wait_again(token)
+        if delay is None:
+            self._wait_again(token)
+        else:
+            entry = self._own(self._tasks[token])
+            del self._tasks[token], self._entries[entry.id]
+            self.__append(entry.item, entry.priority, entry.attempts, due)
         return True
 
     @command
+    @extension()
+    def bury(self, token: int) -> bool:
+        """Make a task's item a dead letter. Return False if the worker has lost the task."""
+        if token not in self._tasks:
+            return False
+        entry = self._own(self._tasks[token])
+        del self._tasks[token]
+        self.__bury(entry)
+        return True
+
+    @command
+    @extension()
+    def retry_dead(self) -> int:
+        """Append all dead letters to the queue, with their attempts reset. Return their number."""
+        entries = self.__remove_dead()
+        for entry in entries:
+            self.__append(entry.item, entry.priority, 0, 0.0)
+        return len(entries)
+
+    @command
+    @extension()
+    def clear_dead(self) -> int:
+        """Delete all dead letters, and return their number."""
+        return len(self.__remove_dead())
+
+    @command
     def clear(self) -> None:
-        """Remove all items, including those that workers have."""
+        """Remove all items, including those in progress and dead letters."""
         self._load([])
 
     @query
     def waiting(self) -> int:
-        """Return the number of items that no worker has."""
-        return len(self._waiting)
+        """Return the number of items that are available to `get`."""
+        count = len(self._waiting)
+        if query_clock.get() is None:  # compat: 0.1. A command does not see expired tasks.
+            return count
+        count += sum(has_passed(entry.until) for entry in self._tasks.values())
+        heap, places = self.__delayed, [0]
+        while places:
+            if (place := places.pop()) < len(heap) and has_passed(heap[place][0]):
+                count += 1
+                places += (2 * place + 1, 2 * place + 2)
+        return count
+
+    @query
+    @extension()
+    def dead_letters(self, count: int = 100) -> list[T]:
+        """Return the oldest dead letters. They count towards the queue's capacity."""
+        return [self._own(self._entries[id_]).item for id_ in heapq.nsmallest(count, self.__dead)]
 
     def snapshot(self) -> Stored[T]:
         return Stored(self._maxsize, self._last_id, self._last_token, list(self._entries.values()))
@@ -161,7 +242,7 @@ class Queue(Battery, Incremental, Generic[T]):
         if self._is_shared(entry) and entry.id not in self._copied:
             self._entries[entry.id] = entry = deepcopy(entry)
             self._copied.add(entry.id)
-            if entry.token:
+            if entry.token > 0:
                 self._tasks[entry.token] = entry
         return entry
 
@@ -175,8 +256,34 @@ class Queue(Battery, Incremental, Generic[T]):
         self._entries[self._last_id] = Entry(self._last_id, priority, item)
         heapq.heappush(self._waiting, (priority, self._last_id))
 
+    def _put_later(self, item: T, priority: int, delay: float) -> None:
+        [item] = self._exact(Queue.put, item)
+        self._need_room()
+        self.__append(item, priority, 0, _due(delay))
+
+    def __append(self, item: T, priority: int, attempts: int, due: float) -> None:
+        self._last_id += 1
+        self._entries[self._last_id] = Entry(self._last_id, priority, item, attempts, 0, due)
+        if due:
+            use_extensions()
+            heapq.heappush(self.__delayed, (due, self._last_id))
+        else:
+            heapq.heappush(self._waiting, (priority, self._last_id))
+
+    def __bury(self, entry: Entry[T]) -> None:
+        use_extensions()
+        entry.token, entry.until = _DEAD, 0.0
+        self.__dead.add(entry.id)
+
+    def __remove_dead(self) -> list[Entry[T]]:
+        entries = [self._own(self._entries[id_]) for id_ in sorted(self.__dead)]
+        for entry in entries:
+            del self._entries[entry.id]
+        self.__dead.clear()
+        return entries
+
     def _end_tasks(self) -> None:
-        """Let the items wait again whose workers have used up their time."""
+        """Requeue the items of expired tasks."""
         while self._deadlines and self._deadlines[0][0] <= now():
             _, token = heapq.heappop(self._deadlines)
             entry = self._tasks.get(token)
@@ -195,8 +302,19 @@ class Queue(Battery, Incremental, Generic[T]):
 
     def _load(self, entries: list[Entry[T]]) -> None:
         self._entries = {entry.id: entry for entry in entries}
-        self._tasks = {entry.token: entry for entry in entries if entry.token}
-        self._waiting = [(entry.priority, entry.id) for entry in entries if not entry.token]
+        self._tasks = {entry.token: entry for entry in entries if entry.token > 0}
+        self._waiting = [(entry.priority, entry.id) for entry in entries if not (entry.token or entry.until)]
+        self.__delayed = sorted(
+            (entry.until, entry.id) for entry in entries if entry.until and not entry.token
+        )
+        self.__dead = {entry.id for entry in entries if entry.token == _DEAD}
         self._deadlines = [(entry.until, entry.token) for entry in self._tasks.values()]
         heapq.heapify(self._waiting)
         heapq.heapify(self._deadlines)
+
+
+def _due(delay: float) -> float:
+    """Return the cluster time at which a delay ends, or 0 for no delay. Raises `UsageError`."""
+    if not 0 <= delay < math.inf:
+        raise UsageError(f"a delay must be a finite number of seconds from 0, not {delay}")
+    return now() + delay if delay else 0.0

@@ -1,14 +1,15 @@
-"""`oarlock replica`: backs up, restores and upgrades a member that a program runs with `oarlock.Replica`."""
+"""`oarlock replica`: calls, backs up, restores and upgrades a member that runs as an `oarlock.Replica`."""
 
 from __future__ import annotations
 
+import re
 from itertools import islice
 from pathlib import Path
 
 import click
 
 from oarlock.cli.flags import group
-from oarlock.errors import StorageError, UsageError
+from oarlock.errors import CommandFailed, OarlockError, StorageError, UsageError
 
 _data_dir = click.argument("data_dir", type=click.Path(exists=True, file_okay=False, path_type=Path))
 _timeout = click.option(
@@ -18,10 +19,89 @@ _timeout = click.option(
 
 @group("replica")
 def replica_command() -> None:
-    """Back up, restore and upgrade a program's own Replica.
+    """Call, back up, restore and upgrade a program's own Replica.
 
-    Run these commands on the member's machine, as a user who may write to its data directory.
+    Except for call, run these commands on the member's machine, as a user who may write to its data
+    directory.
     """
+
+
+@replica_command.command("call", context_settings={"ignore_unknown_options": True})
+@click.argument("method")
+@click.argument("arguments", nargs=-1)
+@click.option(
+    "--endpoints",
+    required=True,
+    envvar="OARLOCK_REPLICA_ENDPOINTS",
+    show_envvar=True,
+    help="The members' serve URLs, separated by commas.",
+)
+@click.option(
+    "--token-file", envvar="OARLOCK_REPLICA_TOKEN_FILE", show_envvar=True, help="A file with the token."
+)
+@click.option("--cacert", default="", help="The certificate authorities that verify the members.")
+@click.option("--cert", default="", help="The client certificate, for mutual TLS.")
+@click.option("--key", default="", help="The client certificate's private key.")
+@click.option(
+    "--timeout", type=click.FloatRange(0, min_open=True), default=5, show_default=True, help="Seconds."
+)
+def _call(
+    method: str,
+    arguments: tuple[str, ...],
+    endpoints: str,
+    token_file: str | None,
+    cacert: str,
+    cert: str,
+    key: str,
+    timeout: float,
+) -> None:
+    """Call a command or query of a cluster with serve=…, and print its result as JSON.
+
+    METHOD is a name such as add, or stock.set for a part. Each argument is JSON, or NAME=JSON. Plain text
+    that is not JSON counts as a string. A command runs exactly once, even across a failover.
+
+    \b
+      oarlock replica call stock.set oar 5 ttl=60 --endpoints http://127.0.0.1:7101
+    """
+    import asyncio
+
+    from oarlock.library.remote.client import connect
+    from oarlock.machine import StateMachine
+    from oarlock.tls import Certificates
+
+    args, kwargs = [], {}
+    for argument in arguments:
+        if argument.startswith("--"):
+            raise click.NoSuchOption(argument)
+        if named := re.fullmatch(r"([^\W\d]\w*)=(.*)", argument, re.DOTALL):
+            kwargs[named[1]] = _as_json(named[2])
+        else:
+            args.append(_as_json(argument))
+    tls = Certificates(trusted_ca_file=cacert, cert_file=cert, key_file=key)
+    client = connect(StateMachine, endpoints, tls=tls, token_file=token_file, request_timeout=timeout)
+
+    async def call() -> str:
+        async with client:
+            try:
+                return await client._access.call_with_json(method, args, kwargs)
+            except OarlockError:
+                raise
+            except Exception as error:  # raised by a query
+                raise CommandFailed(f"{type(error).__name__}: {error}") from None
+
+    click.echo(asyncio.run(call()))
+
+
+def _as_json(text: str) -> bytes:
+    import json
+
+    try:
+        json.loads(text)
+    except (ValueError, RecursionError) as error:
+        if text.lstrip().startswith(("{", "[", '"')):
+            raise UsageError(f"the argument {text!r:.100} is not valid JSON: {error}") from None
+        text = json.dumps(text)
+    return text.encode(errors="replace")
 
 
 @replica_command.command("snapshot")

@@ -6,9 +6,12 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import secrets
+import socket
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from types import MethodType
@@ -16,16 +19,18 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from oarlock.errors import Busy, DataLost, IncompatibleCode, RequestTimeout, Stopped, UsageError, WrongVersion
+from oarlock.errors import DataLost, RequestTimeout, Stopped, UsageError, WrongVersion
 from oarlock.host import OwnLoop
 from oarlock.library.assembly import Assembly
 from oarlock.library.backups import back_up, check_target
-from oarlock.library.changes import StateChange, change_since
+from oarlock.library.changes import StateChange
 from oarlock.library.checked_machine import CheckedMachine
-from oarlock.library.members import disconnected_peers
+from oarlock.library.frontend import Frontend
+from oarlock.library.methods import Methods
 from oarlock.library.safeguards import Safeguards
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
+from oarlock.machine.clock import QueryClock
 from oarlock.machine.commands import Commands
 from oarlock.raft import Configuration, NodeId, Role
 from oarlock.raft.types import Change
@@ -37,11 +42,8 @@ T = TypeVar("T")
 NOT_STARTED = "the replica was not started: use `async with`"
 CLOSED = "the replica was closed"
 ONE_LOOP = "start, use and close a Replica within one asyncio.run, in one process"
-_UNVERIFIED = "this member's results differ from the majority's, and its state is being verified"
 WRITE_SECONDS = 3600.0
 """Default timeout for a snapshot or a backup."""
-_SWITCH_SECONDS = 2.0
-"""How long a command that needs a new version waits for announcements and for the switch."""
 
 
 class ClusterView(msgspec.Struct, frozen=True):
@@ -73,9 +75,11 @@ class Access(ABC):
 
     Attributes:
         commands: The commands of the state machine.
+        methods: Its commands and queries, for decoding results.
     """
 
     commands: Commands
+    methods: Methods
 
     @abstractmethod
     async def start(self) -> None:
@@ -89,19 +93,13 @@ class Access(ABC):
     async def close(self) -> None:
         """Release the member, after `refuse`. Idempotent."""
 
-    @property
-    @abstractmethod
-    def failed(self) -> asyncio.Future[BaseException]:
-        """A future that resolves when the member fails."""
-
-    @property
-    @abstractmethod
-    def removed(self) -> asyncio.Future[str]:
-        """A future that resolves when the member is removed from the cluster."""
-
     @abstractmethod
     def submit(self, command: bytes, timeout: float) -> Awaitable[Any]:
         """Replicate an encoded command that belongs to no session, and return its result."""
+
+    def submit_extension(self, command: bytes, timeout: float) -> Awaitable[Any]:
+        """Like `submit`, for a command that may need `oarlock.machine.extensions`."""
+        return self.submit(command, timeout)
 
     @abstractmethod
     async def send(self, command: bytes, timeout: float) -> Any:
@@ -112,12 +110,16 @@ class Access(ABC):
         """Read the state linearizably, or with bounded staleness."""
 
     @abstractmethod
+    async def wait(self, call: bytes, known: bytes, rationed: bool, timeout: float) -> bytes | None:
+        """Wait until the result of an encoded query changes: see `Waits.wait`."""
+
+    @abstractmethod
     def peek(self, question: QueryCall, timeout: float) -> Any:
         """Read the member's local state immediately, from any thread."""
 
     @abstractmethod
     def applied_index(self) -> int:
-        """Return the member's applied index, which may be up to a second old."""
+        """Return the member's applied index, which may be up to a second old; -1 if it is not known yet."""
 
     @abstractmethod
     async def next_change(self, after: int) -> StateChange:
@@ -148,6 +150,28 @@ class Access(ABC):
         """Write a snapshot for the member, or into a backup file, and return its index."""
 
     @abstractmethod
+    def check(self) -> None:
+        """Raise the exception that a request would raise if the member is unusable."""
+
+    def new_owner(self) -> str:
+        """Return a unique name for the holder of a lock."""
+        return f"{socket.gethostname()}/{os.getpid()}/{secrets.token_hex(8)}"
+
+
+class MemberAccess(Access):
+    """The `Access` of a `Replica`, which always uses the same member."""
+
+    @property
+    @abstractmethod
+    def failed(self) -> asyncio.Future[BaseException]:
+        """A future that resolves when the member fails."""
+
+    @property
+    @abstractmethod
+    def removed(self) -> asyncio.Future[str]:
+        """A future that resolves when the member is removed from the cluster."""
+
+    @abstractmethod
     def view(self) -> ClusterView | None:
         """Return the member's view of the cluster, or None before it has started. Thread-safe."""
 
@@ -156,15 +180,11 @@ class Access(ABC):
         """Return the member's status. Thread-safe."""
 
     @abstractmethod
-    def check(self) -> None:
-        """Raise the exception that a request would raise if the member is unusable."""
-
-    @abstractmethod
     def running(self) -> Runtime:
         """Return the member's runtime, which must be in this process, for callers on its event loop."""
 
 
-class LocalAccess(Access):
+class LocalAccess(MemberAccess):
     """A member that runs in this process, on the event loop that started it.
 
     A forked child has no running member: its requests raise `UsageError`.
@@ -172,11 +192,14 @@ class LocalAccess(Access):
     Attributes:
         sources: The source files of the state machine.
         code: The checksum of those files at startup.
+        frontend: Executes the requests, once the member has started.
     """
 
     def __init__(self, machine: MachineAdapter, assembly: Assembly) -> None:
         self._machine = machine
         self.commands = machine.commands
+        self.methods = Methods(machine)
+        self.frontend: Frontend
         declared = machine.commands.declared
         self._versioned = declared.version > 1 or bool(declared.retired)
         self._safeguards: Safeguards
@@ -218,7 +241,17 @@ class LocalAccess(Access):
             self._safeguards = Safeguards(
                 runtime, checked, data_dir, auto_upgrade=self._assembly.auto_upgrade
             )
+            self.frontend = Frontend(
+                runtime, self._machine, self._safeguards.rollout, self._safeguards.check.trusted
+            )
             await self._safeguards.start(parts, self._admin_handlers())
+            self._safeguards.spawn(parts, self.frontend.waits.run)
+            if self._assembly.serving is not None:
+                from oarlock.library.remote.listener import RemoteService  # it imports this module
+
+                service = RemoteService(self.frontend, self._assembly.serving, self)
+                self._safeguards.spawn(parts, service.run)
+                await service.listen(parts)
             self._own_loop = OwnLoop("this Replica", "replica.submit(…)", ONE_LOOP)
             self._runtime = runtime
             self._parts = parts.pop_all()
@@ -295,79 +328,40 @@ class LocalAccess(Access):
         runtime.propose(command, MethodType(settle, future), True, timeout)
         return future
 
+    def submit_extension(self, command: bytes, timeout: float) -> Awaitable[Any]:
+        return (self.submit if self._machine.extensions.enabled else self.send)(command, timeout)
+
     async def send(self, command: bytes, timeout: float) -> Any:
-        runtime = self.running()
-        try:
-            command = self.commands.admit(command, self._machine.version)
-        except WrongVersion as refusal:
-            if not refusal.needed:
-                raise
-            deadline = asyncio.get_running_loop().time() + timeout
-            await self._await_version(refusal, timeout)
-            return await self.send(command, max(deadline - asyncio.get_running_loop().time(), 0.001))
-        return await runtime.submit(command, True, timeout)
-
-    async def _await_version(self, refusal: WrongVersion, timeout: float) -> None:
-        """Wait for a switch that this member has yet to apply, or that is imminent. Raises `WrongVersion`."""
-        runtime, rollout, needed = self.running(), self._safeguards.rollout, refusal.needed
-        await runtime.barrier(timeout)
-
-        def decided() -> bool:
-            older = any(0 < version < needed for version in rollout.versions().values())
-            return self._machine.version >= needed or older or rollout.manual
-
-        with suppress(TimeoutError):
-            await asyncio.wait_for(runtime.until(decided), min(timeout, _SWITCH_SECONDS))
-        if self._machine.version < needed:
-            raise WrongVersion(
-                f"{refusal}: {rollout.obstacle(needed) or 'the switch is in progress'}", needed
-            )
+        self.running()
+        return await self.frontend.send(command, timeout)
 
     async def query(self, question: QueryCall, timeout: float, max_staleness: float) -> Any:
-        ask = prepare_query(question.machine, question.method, question.args, question.kwargs)
-        await self.barrier(timeout, max_staleness)
-        return self.read(ask)
+        run = prepare_query(question.machine, question.method, question.args, question.kwargs)
+        self.running()
+        await self.frontend.barrier(timeout, max_staleness)
+        return await self.frontend.read_current(run, timeout, max_staleness)
 
-    async def barrier(self, timeout: float, max_staleness: float) -> None:
-        """Wait until the state is recent enough and is not awaiting verification."""
-        await self.running().barrier(timeout, max_staleness)
-        if not (trusted := self._safeguards.check.trusted).is_set():
-            with suppress(TimeoutError):
-                await asyncio.wait_for(trusted.wait(), timeout)
-
-    def read(self, ask: Callable[[], T]) -> T:
-        """Run a query on the event loop, unless the state must not be read."""
-        self.started().check_state()
-        if not self._safeguards.check.trusted.is_set():
-            raise Busy(_UNVERIFIED)
-        return self._machine.ask(ask)
+    async def wait(self, call: bytes, known: bytes, rationed: bool, timeout: float) -> bytes | None:
+        self.running()
+        return await self.frontend.waits.wait(call, known, rationed, timeout)
 
     def peek(self, question: QueryCall, timeout: float) -> Any:
         self.working()
-        ask = partial(run_query, question.machine, question.method, question.args, question.kwargs)
-        return self._own_loop.call(partial(self.read, ask), timeout)
+        run = partial(run_query, question.machine, question.method, question.args, question.kwargs)
+        # A peek cannot wait for a tick, so it judges deadlines by this member's estimate of the time.
+        return self._own_loop.call(lambda: self.frontend.read(run, QueryClock(self.frontend.time)), timeout)
 
     def applied_index(self) -> int:
         self.running()
         return self._machine.applied_index
 
     async def next_change(self, after: int) -> StateChange:
-        runtime = self.running()
-        await runtime.until(
-            lambda: (
-                isinstance(runtime.halted, IncompatibleCode)
-                or (runtime.halted is None and self._machine.changed_at > after)
-            )
-        )
-        runtime.check_state()
-        return change_since(self._machine, after)
+        self.running()
+        return await self.frontend.next_change(after)
 
     async def wait_for_leader(self, timeout: float) -> None:
-        runtime = self.running()
-        try:
-            await runtime.barrier(timeout)
-        except RequestTimeout as error:
-            raise RequestTimeout(error.seconds, False, disconnected_peers(runtime.status())) from None
+        self.running()
+        await self.frontend.wait_for_leader(timeout)
 
     async def configuration(self) -> Configuration:
         return self.running().committed_configuration
@@ -380,12 +374,15 @@ class LocalAccess(Access):
 
     async def upgrade(self, timeout: float) -> int:
         self.running()
-        return await self._safeguards.rollout.switch(timeout)
+        version = await self._safeguards.rollout.switch(timeout)
+        await self.frontend.enable_extensions(timeout, by_operator=True)
+        return version
 
     async def snapshot(self, backup: Path | None, timeout: float) -> int:
         runtime = self.running()
-        await self.barrier(min(timeout, self._assembly.limits.request_timeout), 0.0)
-        if not self.read(lambda: self._machine.can_snapshot):
+        await self.frontend.barrier(min(timeout, self._assembly.limits.request_timeout))
+        self.frontend.check_readable()
+        if not self._machine.can_snapshot:
             raise UsageError(f"{self.commands.label} needs the methods `snapshot` and `restore` for this")
         if backup is not None:
             check_target(backup)

@@ -15,6 +15,7 @@ from oarlock.host.clock import monotonic
 from oarlock.library.handover import when_released
 from oarlock.library.identity import BootstrapArguments
 from oarlock.library.monitoring import serve_pages
+from oarlock.library.remote.security import ServeSettings
 from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
 from oarlock.node.node import Node
@@ -52,6 +53,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     skip_founding_check: bool
     auto_replace: bool = True
     auto_upgrade: bool = True
+    serving: ServeSettings | None = None
 
     def __post_init__(self) -> None:
         for address in (self.address, self.monitor):

@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from oarlock.machine import MachineAdapter
+from oarlock.machine.extensions import BUILT_IN
 
 
 class StateChange(msgspec.Struct, frozen=True):
@@ -25,7 +26,8 @@ class StateChange(msgspec.Struct, frozen=True):
     index: int
     """The member's applied index, which increases with each event."""
     commands: frozenset[str]
-    """The names of the commands that ran, such as `add`, or `stock.set` for a part."""
+    """The names of the commands that ran, such as `add`, or `stock.set` for a part. The expiry of
+    keys counts as the command `expire`."""
     replaced: bool
     """Whether a snapshot replaced the whole state. `commands` omits the commands in the snapshot."""
 
@@ -56,5 +58,6 @@ class StateChanges:
 
 def change_since(machine: MachineAdapter, index: int) -> StateChange:
     """Return everything that has changed after the given log index."""
-    commands = frozenset(name for name, run in machine.last_run.items() if run > index)
+    ran = (name for name, run in machine.last_run.items() if run > index)
+    commands = frozenset(name for name in ran if not name.startswith(BUILT_IN))
     return StateChange(machine.applied_index, commands, machine.replaced_at > index)

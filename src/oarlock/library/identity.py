@@ -26,7 +26,7 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
     token: str
     peer_url: str
     """The URL at which the other members reach this one."""
-    members: tuple[Member, ...] = ()
+    members: tuple[Member, ...] = msgspec.field(default=(), name="founders")
     """The members of the initial cluster. Empty if this member joins a cluster."""
     join: tuple[str, ...] = ()
     """Peer URLs of members of the cluster to join."""

@@ -20,8 +20,8 @@ from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import TypeVar
 
-from oarlock.errors import Busy, LeadershipLost, OutcomeUnknown, RequestTimeout, Stopped, UsageError
-from oarlock.library.access import Access
+from oarlock.errors import Busy, LeadershipLost, LockLost, OutcomeUnknown, RequestTimeout, Stopped, UsageError
+from oarlock.library.access import MemberAccess
 from oarlock.raft import Role
 from oarlock.runtime import Runtime
 
@@ -45,7 +45,7 @@ class ReplicaLeadership:
     """Cancels the block. It expires only when the leadership is lost."""
     _loss: asyncio.Task[LeadershipLost]
 
-    def __init__(self, access: Access) -> None:
+    def __init__(self, access: MemberAccess) -> None:
         self._access = access
         self.token = 0
 
@@ -144,7 +144,7 @@ def is_interruption(error: Exception) -> bool:
     """Return whether a job should be restarted after this exception, and log the exception if so."""
     if isinstance(error, ExceptionGroup):  # from an `asyncio.TaskGroup` in the job
         return all(map(is_interruption, error.exceptions))
-    interrupted = isinstance(error, LeadershipLost | RequestTimeout | OutcomeUnknown | Busy)
+    interrupted = isinstance(error, LeadershipLost | LockLost | RequestTimeout | OutcomeUnknown | Busy)
     if interrupted:
         _log.warning("the leader's job was interrupted: %s", error)
     return interrupted

@@ -42,22 +42,22 @@ def page_address(monitor: int | str | None) -> Address | None:
     return address
 
 
-def page_urls(address: Address | None, peer_url: str) -> tuple[str, ...]:
+def advertised_urls(address: Address | None, peer_url: str) -> tuple[str, ...]:
     """Return the URL to advertise for a listen address, or none if other machines cannot reach it.
 
     A loopback address is advertised if the peer URL is on loopback, too.
 
     Args:
-        address: Where the pages are served.
+        address: The listen address.
         peer_url: The URL at which the other members reach this one.
     """
     host = parse_peer_url(peer_url).host
-    if address is None or (_is_local(address.host) and not _is_local(host)):
+    if address is None or (is_loopback(address.host) and not is_loopback(host)):
         return ()
     return (str(address._replace(host=host) if _is_any(address.host) else address),)
 
 
-def _is_local(host: str) -> bool:
+def is_loopback(host: str) -> bool:
     try:
         return ip_address(host).is_loopback
     except ValueError:

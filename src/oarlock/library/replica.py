@@ -3,36 +3,30 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar, cast
-from weakref import WeakValueDictionary
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
 from oarlock.errors import Stopped, UsageError
-from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, Access, LocalAccess
+from oarlock.library.access import NOT_STARTED, WRITE_SECONDS, LocalAccess, MemberAccess
 from oarlock.library.assembly import Assembly
-from oarlock.library.changes import StateChanges
+from oarlock.library.handle import ClusterHandle, check_unused, mark_used
 from oarlock.library.identity import BootstrapArguments
 from oarlock.library.leadership import ReplicaLeadership
 from oarlock.library.members import (
     MemberInfo,
-    change_with_new_voters,
-    id_of,
-    ids_of,
     members_of,
-    new_member,
 )
-from oarlock.library.monitoring import check_health, make_collector, page_address, page_urls
-from oarlock.library.requests import Requests
-from oarlock.library.session import Session, check_session_numbers
-from oarlock.machine import Machine, MachineAdapter, StateMachine, encode_open
+from oarlock.library.monitoring import advertised_urls, check_health, make_collector, page_address
+from oarlock.library.remote.security import ServeSettings
+from oarlock.machine import Machine, MachineAdapter, StateMachine
 from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for
 from oarlock.monitoring.health import Health
 from oarlock.raft import Config
-from oarlock.raft.types import NOBODY, Change
+from oarlock.raft.types import NOBODY
 from oarlock.runtime import (
     COMMIT_DELAY,
     EARLY_BYTES_MAX,
@@ -50,13 +44,8 @@ if TYPE_CHECKING:
 
 M = TypeVar("M", bound=StateMachine | Machine)
 
-_CHANGE_SECONDS = 300.0
-"""Long enough to start new members and let them catch up."""
-_in_use: WeakValueDictionary[int, StateMachine | Machine] = WeakValueDictionary()
-"""State machines that have a replica, by `id`. A second replica would apply every command again."""
 
-
-class Replica(Requests[M]):
+class Replica(ClusterHandle[M]):
     """One member of a cluster that replicates a state machine.
 
     ::
@@ -115,10 +104,19 @@ class Replica(Requests[M]):
         shared: Whether all processes of this machine that use this `data_dir`, such as the workers of a web
             server, share one member. The member then runs in a separate process, which is started and
             restarted automatically: see `oarlock.library.shared`.
+        serve: The URL on which to accept remote clients (`oarlock.connect`), such as
+            ``https://0.0.0.0:7101``. Off loopback, it must be https, and clients need a token or a
+            certificate.
+        token_file: A file with the tokens that remote clients may present, one per line.
+        admin_token_file: The same, for clients that may also change the membership, upgrade and snapshot.
+        serve_tls: The certificates for `serve`; with a `trusted_ca_file`, clients need a certificate. None:
+            `tls`, except that a `token_file` replaces the client's certificate.
 
     Raises:
         UsageError: An argument is invalid.
     """
+
+    _access: MemberAccess
 
     def __init__(
         self,
@@ -144,13 +142,14 @@ class Replica(Requests[M]):
         auto_replace: bool = True,
         auto_upgrade: bool = True,
         shared: bool = False,
+        serve: str | None = None,
+        token_file: Path | str | None = None,
+        admin_token_file: Path | str | None = None,
+        serve_tls: Certificates | None = None,
     ) -> None:
         if not request_timeout > 0:
             raise UsageError(f"request_timeout must be a positive number of seconds, not {request_timeout}")
-        if _in_use.get(id(machine)) is machine:
-            raise UsageError(
-                "this state machine was already given to a Replica: create a new one, in its initial state"
-            )
+        check_unused(machine)
         self._adapter = adapter_for(machine)
         self._name = name
         origin = BootstrapArguments.of(name, token, initial_cluster, join, peer_url)
@@ -172,17 +171,16 @@ class Replica(Requests[M]):
                 lease_reads=lease_reads,
             ),
             monitor=pages,
-            own=MemberAttributes(priority=priority, client_urls=page_urls(pages, origin.peer_url)),
+            own=MemberAttributes(priority=priority, client_urls=advertised_urls(pages, origin.peer_url)),
             policy=snapshots,
             limits=msgspec.structs.replace(limits or RuntimeLimits(), request_timeout=request_timeout),
             skip_founding_check=unsafe_skip_founding_check,
             auto_replace=auto_replace,
             auto_upgrade=auto_upgrade,
+            serving=ServeSettings.of(serve, origin.peer_url, tls, serve_tls, token_file, admin_token_file),
         )
         super().__init__(_access(self._adapter, assembly, shared), machine, request_timeout)
-        self._sessions: dict[Session[M], None] = {}
-        """The open sessions, in order. They keep themselves alive."""
-        _in_use[id(machine)] = machine
+        mark_used(machine)
 
     def __repr__(self) -> str:
         try:
@@ -216,10 +214,7 @@ class Replica(Requests[M]):
         A leader first transfers its leadership, so that the cluster need not wait for an election. The member
         then writes a snapshot, so that changed code does not have to replay old commands.
         """
-        self._access.refuse()
-        for session in list(self._sessions):
-            await session.leave()
-        await self._access.close()
+        await self._close()
 
     async def __aenter__(self) -> Replica[M]:
         await self.start()
@@ -246,34 +241,7 @@ class Replica(Requests[M]):
         """
         return self._access.removed
 
-    # ---- Requests
-
-    async def wait_for_leader(self, timeout: float | None = None) -> None:
-        """Wait until there is a leader and this member has caught up with it.
-
-        Use this as a readiness check. Requests do not need it, because they wait for a leader themselves.
-
-        Args:
-            timeout: Seconds; None: the `request_timeout`.
-
-        Raises:
-            RequestTimeout: No majority could be reached in time. The message names the disconnected members
-                and the reasons.
-            Stopped: This member has stopped.
-        """
-        await self._access.wait_for_leader(self._timeout if timeout is None else timeout)
-
-    # ---- Snapshots, backups and versions
-
-    async def snapshot(self, timeout: float = WRITE_SECONDS) -> int:
-        """Write a snapshot that includes every command acknowledged so far, and return its index.
-
-        Raises:
-            StorageError: The snapshot cannot be written, or would not restore the state.
-            UsageError: The state machine has no `snapshot` and `restore`.
-            RequestTimeout, Stopped: See `query`.
-        """
-        return await self._access.snapshot(None, timeout)
+    # ---- Backups
 
     async def backup(self, path: Path | str, timeout: float = WRITE_SECONDS) -> int:
         """Write the state to a file, for `oarlock.restore`.
@@ -281,48 +249,6 @@ class Replica(Requests[M]):
         An existing file is replaced atomically. See `snapshot` for the result and the exceptions.
         """
         return await self._access.snapshot(Path.cwd() / path, timeout)
-
-    async def upgrade(self) -> int:
-        """Switch the cluster to the `version` of this member's class, and return the cluster's version.
-
-        This is only needed with ``auto_upgrade=False``. Afterwards, older code refuses to start.
-
-        Raises:
-            WrongVersion: A member does not have that version, or is down. The message names it.
-            RequestTimeout, Stopped: See `submit`.
-        """
-        return await self._access.upgrade(self._timeout)
-
-    # ---- Sessions
-
-    async def session(self, timeout: float = 60.0) -> Session[M]:
-        """Open a client session, which executes each command exactly once (dissertation 6.3).
-
-        Args:
-            timeout: Seconds of inactivity after which the session expires, from a millisecond to a day. The
-                session keeps itself alive while this replica runs.
-
-        Raises:
-            RequestTimeout: No majority could be reached in time.
-            Busy: There are too many sessions.
-            Stopped: This member has stopped.
-            UsageError: The timeout is invalid.
-        """
-        id_ = await self._access.send(encode_open(round(timeout * 1000)), self._timeout)
-        return self._make_session(cast(int, id_), 1, timeout)
-
-    def resume_session(self, id_: int, next_serial: int, timeout: float = 60.0) -> Session[M]:
-        """Resume a session that was opened by another member or by an earlier process.
-
-        Args:
-            id_: The session's `id`.
-            next_serial: The session's `next_serial`. If the last command got no response, pass that command's
-                number and submit it again: it is executed only if it was not executed before.
-            timeout: The timeout with which the session was opened.
-        """
-        check_session_numbers(id_, next_serial)
-        self._access.check()
-        return self._make_session(id_, next_serial, timeout)
 
     # ---- State of the cluster
 
@@ -371,7 +297,7 @@ class Replica(Requests[M]):
         """
         return make_collector(self.status)
 
-    # ---- Events
+    # ---- Leadership
 
     def leadership(self) -> ReplicaLeadership:
         """Run work only while this member is the leader: in an `async with` block, or with `run`.
@@ -385,99 +311,6 @@ class Replica(Requests[M]):
                 await work(leading.token)  # a fencing token, which grows with each leader
         """
         return ReplicaLeadership(self._access)
-
-    def changes(self, *, after: int | None = None) -> StateChanges:
-        """Iterate over the state changes on this member.
-
-        Each event covers all changes since the previous one, so a slow reader gets fewer events. The commands
-        that the member replays on startup are reported, too.
-
-        Args:
-            after: The `index` of an earlier event, possibly from another run or member, to resume from. 0:
-                the first event arrives immediately, unless no command has run. None: only changes after this
-                call; with `shared`, also those up to a second before it.
-
-        Raises:
-            Stopped: This member has stopped. The iteration raises it, too.
-
-        Example::
-
-            async for change in replica.changes(after=0):
-                show(replica.peek(Inventory.left, "oar"))
-        """
-        return StateChanges(
-            self._access.next_change, self._access.applied_index() if after is None else after
-        )
-
-    # ---- Membership and leadership
-
-    async def add_member(self, name: str, peer_url: str, *, learner: bool = False) -> int:
-        """Add a member to the cluster. Then start it, with `join` and this `peer_url`.
-
-        The new member starts as a learner, and becomes a voter automatically once it has caught up, so that
-        it never delays the others (dissertation 4.2.1).
-
-        Args:
-            name: The name of the new member, which must be unique.
-            peer_url: The URL at which the others will reach the new member.
-            learner: Whether it stays a learner until `promote` is called.
-
-        Returns:
-            The ID of the new member.
-
-        Raises:
-            ChangeRefused: The change is not allowed. `reason` says why.
-            RequestTimeout: There was no response in time. `outcome_unknown` says whether the change may still
-                be made.
-            Stopped: This member has stopped.
-        """
-        member = new_member(name, peer_url)
-        await self._access.change_membership(Change(add=(member,), learners=learner), self._timeout)
-        return member.id
-
-    async def promote(self, who: str | int) -> None:
-        """Make a learner, given by name or ID, a voter. For the exceptions, see `add_member`."""
-        await self._access.change_membership(Change(promote=(await self._id_of(who),)), self._timeout)
-
-    async def remove(self, who: str | int) -> None:
-        """Remove a member, given by name or ID, permanently. For the exceptions, see `add_member`.
-
-        This member and the leader can be removed, too.
-        """
-        await self._access.change_membership(Change(remove=(await self._id_of(who),)), self._timeout)
-
-    async def change_members(
-        self,
-        *,
-        add: Mapping[str, str] | None = None,
-        remove: Iterable[str | int] | str | int = (),
-        promote: Iterable[str | int] | str | int = (),
-        demote: Iterable[str | int] | str | int = (),
-        timeout: float = _CHANGE_SECONDS,
-        progress: Callable[[str], None] = lambda line: None,
-    ) -> None:
-        """Change several members in one step, for example replace all three (joint consensus, section 4.3).
-
-        New members are first added as learners: start them then. When they have caught up, all changes take
-        effect together. The cluster accepts commands throughout.
-
-        Args:
-            add: The names and peer URLs of new voters.
-            remove, promote, demote: One or several names or IDs. Demoted voters become learners.
-            timeout: The timeout in seconds for the whole change. If it is exceeded, the new members remain as
-                learners.
-            progress: Called with a line of text for each step.
-
-        Raises:
-            ChangeRefused, RequestTimeout, Stopped: See `add_member`.
-        """
-        configuration = await self._access.configuration()
-        step = Change(
-            promote=ids_of(configuration, promote),
-            demote=ids_of(configuration, demote),
-            remove=ids_of(configuration, remove),
-        )
-        await change_with_new_voters(self._access.change_membership, step, add or {}, timeout, progress)
 
     async def transfer_leadership(self, to: str | int | None = None) -> str:
         """Transfer leadership from this member to another one, and return the new leader's name.
@@ -497,24 +330,10 @@ class Replica(Requests[M]):
         member = (await self._access.configuration()).member(leader_id)
         return f"{leader_id:x}" if member is None else member.name
 
-    # ---- Internals
 
-    def _make_session(self, id_: int, next_serial: int, timeout: float) -> Session[M]:
-        return Session(
-            self.machine,
-            self._access.send,
-            id_,
-            next_serial,
-            timeout=timeout,
-            patience=self._timeout,
-            alive=self._sessions,
-        )
-
-    async def _id_of(self, who: str | int) -> int:
-        return id_of(await self._access.configuration(), who)
-
-
-def _access(machine: MachineAdapter, assembly: Assembly, shared: bool) -> Access:
+def _access(machine: MachineAdapter, assembly: Assembly, shared: bool) -> MemberAccess:
+    if assembly.serving is not None and isinstance(machine, BytesAdapter):
+        raise UsageError("serve needs a StateMachine, whose methods clients can call, not a Machine")
     if not shared:
         return LocalAccess(machine, assembly)
     if isinstance(machine, BytesAdapter):

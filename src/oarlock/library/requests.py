@@ -1,19 +1,26 @@
-"""`Requests`: submits commands and queries to the state machine of a `Replica`."""
+"""`Requests`: submits commands and queries to a replicated state machine, and offers the recipes."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar, cast, overload
 
+from oarlock.batteries.locks import Locks
+from oarlock.batteries.queue import Queue
 from oarlock.errors import UsageError
 from oarlock.library.access import Access, QueryCall
-from oarlock.machine import Machine, StateMachine, check_method, name_of_part
+from oarlock.library.job import Job
+from oarlock.library.lock import Lock
+from oarlock.library.watch import Watch
+from oarlock.machine import Machine, StateMachine, check_method, encode_query, name_of_part
 from oarlock.machine.bytes_adapter import encode_bytes
 from oarlock.machine.calls import Spec, spec_of_command
+from oarlock.machine.extensions import LOCKS
 
 M = TypeVar("M", bound=StateMachine | Machine)
 Part = TypeVar("Part", bound=StateMachine)
 R = TypeVar("R")
+T = TypeVar("T")
 P = ParamSpec("P")
 
 
@@ -22,6 +29,13 @@ class TakesBytes(Protocol):
 
     @property
     def machine(self) -> Machine: ...
+
+
+class HasQueue(Protocol[T]):
+    """The type of `self` for `take`, which also matches subclasses of `Queue`."""
+
+    @property
+    def machine(self) -> Queue[T]: ...
 
 
 class Requests(Generic[M]):
@@ -108,7 +122,10 @@ class Requests(Generic[M]):
             # Use the spec of the method that will run, which may be an override.
             spec = self._access.commands.find(self._prefix + command.__name__).spec
             checked = self._checked = command, spec
-        data = checked[1].encode(self._prefix, args, kwargs)
+        spec = checked[1]
+        data = spec.encode(self._prefix, args, kwargs)
+        if len(args) > spec.plain_arguments or (kwargs and spec.plain_arguments < len(spec.since) - 1):
+            return await self._access.submit_extension(data, self._timeout)
         return await self._access.submit(data, self._timeout)
 
     async def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -143,3 +160,79 @@ class Requests(Generic[M]):
         check_method(self.machine, query)
         question = QueryCall(self.machine, self._prefix, query, args, kwargs)
         return cast(R, self._access.peek(question, self._timeout))
+
+    # ---- Recipes
+
+    def watch(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
+        """Iterate over the results of a query: the current one, and then each different one.
+
+        Waiting needs no polling and no log entries. A slow reader skips to the latest result.
+
+        Example::
+
+            async for left in replica.watch(Inventory.left, "oar"):
+                show(left)
+        """
+        check_method(self.machine, query)
+        return Watch(self._access, encode_query(self.machine, query, args, kwargs, prefix=self._prefix))
+
+    def lock(self, name: str, *, ttl: float = 30.0, timeout: float | None = None) -> Lock:
+        """Return a lock, to hold in an `async with` block or to `run` a job with.
+
+        Waiters get the lock in order, and it renews itself. If it is lost, the block is cancelled and raises
+        `LockLost`. It is not reentrant. Every cluster has built-in locks; on a `Locks` battery, the lock is
+        one of that battery's instead.
+
+        Args:
+            ttl: Seconds after which the lock is released if this process dies or is cut off.
+            timeout: Seconds to wait for the lock before `RequestTimeout`; 0: try once; None: no limit.
+
+        Example::
+
+            async with replica.lock("report") as held:
+                await write_report(fencing_token=held.token)
+        """
+        table = self if isinstance(self.machine, Locks) else self._built_in_locks()
+        return Lock(table, name, 1, ttl, timeout)
+
+    def semaphore(self, name: str, permits: int, *, ttl: float = 30.0, timeout: float | None = None) -> Lock:
+        """Return a built-in lock that up to `permits` owners can hold at once. See `lock`.
+
+        All concurrent users of a name must pass the same `permits`; otherwise, they get `CommandFailed`.
+        """
+        return Lock(self._built_in_locks(), name, permits, ttl, timeout)
+
+    def take(
+        self: HasQueue[T],
+        *,
+        ttl: float = 60.0,
+        timeout: float | None = None,
+        attempts: int | None = 5,
+        retry_delay: float = 1.0,
+    ) -> Job[T]:
+        """Wait for an item of a `Queue`, to process in an `async with` block, or `run` a handler for each.
+
+        The item is removed when the block succeeds. If the block raises, the item is retried later. The job
+        renews itself; if it is lost, the block is cancelled and raises `LockLost`.
+
+        Args:
+            ttl: Seconds after which another worker gets the item if this process dies or is cut off.
+            timeout: Seconds to wait for an item before `RequestTimeout`; 0: try once; None: no limit.
+            attempts: Failed attempts after which an item becomes a dead letter; None: no limit.
+            retry_delay: Seconds before the first retry. The delay doubles with each attempt.
+
+        Example::
+
+            async with replica.part(shop.orders).take() as job:
+                await deliver(job.item)
+        """
+        return Job(cast("Requests[Any]", self), ttl, timeout, attempts, retry_delay)
+
+    def _built_in_locks(self) -> Requests[Any]:
+        if not isinstance(self.machine, StateMachine):
+            raise UsageError("locks need a StateMachine: the snapshots of a Machine cannot store them")
+        return self._with(self._access.commands.extensions.locks, LOCKS)
+
+    def _with(self, machine: Any, prefix: str) -> Requests[Any]:
+        """Return linearizable requests for another part, with the same timeout."""
+        return Requests(self._access, machine, self._timeout, 0.0, prefix)

@@ -15,6 +15,7 @@ from oarlock.library.in_thread import in_thread
 from oarlock.library.repair import Repair
 from oarlock.library.replica_check import ReplicaCheck
 from oarlock.library.watchdog import Watchdog
+from oarlock.machine.extensions import ENABLE_NAME
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.status import MachineStatus
@@ -66,9 +67,13 @@ class Safeguards:
         if self._data_dir is not None:
             tasks += [self._maintain, partial(serve_requests, self._data_dir, admin_handlers)]
         for task in [*tasks, self._catch_up]:
-            parts.push_async_callback(_cancel, asyncio.create_task(self._run(task)))
+            self.spawn(parts, task)
         runtime.snapshot_at_close = self._data_dir is not None and self._machine.can_snapshot
         parts.callback(setattr, self._machine, "closing", True)
+
+    def spawn(self, parts: AsyncExitStack, task: Callable[[], Awaitable[None]]) -> None:
+        """Run a background task until `parts` is closed. If it fails, the member stops."""
+        parts.push_async_callback(_cancel, asyncio.create_task(self._run(task)))
 
     async def _run(self, task: Callable[[], Awaitable[None]]) -> None:
         try:
@@ -96,7 +101,13 @@ class Safeguards:
     async def _maintain(self) -> None:
         while True:
             newest = self._runtime.raft.snapshots.newest
-            await in_thread(self._maintain_files, 0 if newest is None else newest.snapshot.index)
+            covered = 0 if newest is None else newest.snapshot.index
+            await in_thread(self._maintain_files, covered)
+            # compat: 0.1. It would skip the extensions' commands in the log, but rejects such a snapshot.
+            enabled_at = self._machine.adapter.last_run.get(ENABLE_NAME, 0)
+            if covered < enabled_at and self._machine.can_snapshot and not self._machine.snapshot_problem:
+                with suppress(StorageError, RequestError):
+                    await self._runtime.write_snapshot()
             await asyncio.sleep(_MAINTENANCE_SECONDS)
 
     def _maintain_files(self, covered: int) -> None:

@@ -24,6 +24,7 @@ from oarlock.errors import (
     SessionExpired,
     Stopped,
     UsageError,
+    WrongVersion,
 )
 from oarlock.host import OwnLoop
 from oarlock.library.requests import TakesBytes
@@ -40,6 +41,7 @@ from oarlock.machine import (
     name_of_part,
 )
 from oarlock.machine.bytes_adapter import encode_bytes
+from oarlock.machine.calls import spec_of_command
 
 M = TypeVar("M", bound=StateMachine | Machine)
 Part = TypeVar("Part", bound=StateMachine)
@@ -139,7 +141,9 @@ class Session(Generic[M]):
             call = encode_bytes(machine, command, args, kwargs)
         else:
             check_method(machine, command)
-            call = encode_call(command, args, kwargs, machine, prefix=prefix)
+            spec_of_command(command, machine)
+            method = getattr(type(machine), command.__name__)  # the method that will run may be an override
+            call = encode_call(method, args, kwargs, machine, prefix=prefix)
         deadline = asyncio.get_running_loop().time() + self._request_timeout
         return await self._run(call, self._request_timeout, deadline)
 
@@ -218,6 +222,12 @@ class Session(Generic[M]):
                 self._ended = error
                 error.outcome_unknown = maybe_applied
                 raise
+            except (UsageError, WrongVersion) as error:
+                if maybe_applied:  # the retry may have reached a member with other code or credentials
+                    raise OutcomeUnknown(
+                        f"the response is lost, and the retry has failed: {error}"
+                    ) from error
+                raise
             except Refused:
                 raise
             except Busy:
@@ -241,7 +251,7 @@ class Session(Generic[M]):
                 self._ended = error
             except Stopped:
                 return
-            except RequestError:
+            except (RequestError, UsageError):
                 continue  # without a leader, the cluster clock stops, so the session does not expire
 
 

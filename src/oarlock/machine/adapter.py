@@ -18,7 +18,7 @@ from oarlock.errors import (
     invariant,
 )
 from oarlock.machine.calls import Call, Spec, decode_call
-from oarlock.machine.clock import CommandClock
+from oarlock.machine.clock import CommandClock, QueryClock, query_clock
 from oarlock.machine.commands import Commands
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
@@ -51,6 +51,8 @@ class MachineAdapter:
 
     Attributes:
         commands: The commands of the machine and its parts.
+        extensions: The built-in locks and the TTLs of keys.
+        on_change: Called with the name and arguments of each command that has run; with "" for a snapshot.
         running: The command that is being applied.
         parts: The state machines that are attributes of `machine`.
         inside: Whether a method of the state machine is running. Such a method may call commands directly.
@@ -73,8 +75,10 @@ class MachineAdapter:
         self.inside = False
         self.last_run: dict[str, int] = {}
         self.replaced_at = self.changed_at = 0
-        self._clock = CommandClock()
         self.commands = Commands(machine, parts)
+        self.extensions = self.commands.extensions
+        self.on_change: Callable[[str, Sequence[Any]], None] | None = None
+        self._clock = CommandClock(extensions=self.extensions)
         self.running: Command | None = None
         self._declared = declared = self.commands.declared
         self._excludes = bool(declared.retired or declared.skip)
@@ -129,6 +133,22 @@ class MachineAdapter:
         finally:
             current_version.reset(before)
 
+    @property
+    def time(self) -> float:
+        """The cluster time of the last applied command, in seconds."""
+        return self._sessions.now / 1000
+
+    def has_session(self, id_: int) -> bool:
+        return id_ in self._sessions
+
+    def read(self, query: Callable[[], T], clock: QueryClock) -> T:
+        """Run a query, for which the deadlines up to the time on `clock` have passed."""
+        before = query_clock.set(clock)
+        try:
+            return self.ask(query)
+        finally:
+            query_clock.reset(before)
+
     def _as_machine(self, method: Callable[[], T]) -> T:
         """Run `snapshot` or `restore`, which may call commands directly."""
         inside, self.inside = self.inside, True
@@ -167,8 +187,9 @@ class MachineAdapter:
 
     def capture(self, *, whole: bool = False) -> Capture:
         """Capture the current state: see `SnapshotMethods.capture`. Raises `CaptureFailed`."""
+        methods, extensions = self._require_methods(), self.extensions.encode()
         return self._as_machine(
-            lambda: self._require_methods().capture(self._sessions, self.version, whole=whole)
+            lambda: methods.capture(self._sessions, self.version, whole=whole, extensions=extensions)
         )
 
     def capture_state(self) -> StateCapture | None:
@@ -219,6 +240,9 @@ class MachineAdapter:
         self._wanted = 0  # the snapshot may have skipped that index
         self.fingerprints.restart(applied_index)
         self._applied_index = self.replaced_at = self.changed_at = applied_index
+        self.extensions.install(prepared.extensions)
+        if self.on_change is not None:
+            self.on_change("", ())
 
     def reset(self) -> None:
         """Reset to the initial state, for a member that restarts with an empty log."""
@@ -242,6 +266,8 @@ class MachineAdapter:
         if command.time > self._sessions.now:
             self._sessions.advance(command.time)
             self._clock.milliseconds = command.time
+            if self.extensions.deadlines:
+                self._expire_keys(command)
         try:
             call = decode_call(command.data)
         except DECODE_ERRORS as error:
@@ -256,6 +282,14 @@ class MachineAdapter:
             return result if command.request is None else spec.copy_result(result)
         except (RequestError, UsageError) as error:
             return error
+
+    def _expire_keys(self, command: Command) -> None:
+        """Delete the keys that expire before a command, which is reported as the command `expire`."""
+        for prefix, deadlines in self.extensions.deadlines.items():
+            for key in deadlines.expire(command.time / 1000):
+                self.last_run[f"{prefix}expire"] = self.changed_at = command.index
+                if self.on_change is not None:
+                    self.on_change(f"{prefix}expire", (key,))
 
     def _execute(self, call: Call, command: Command) -> tuple[Spec, Any]:
         """Call the method of a command. Raises `CommandFailed`, or `IncompatibleCode`."""
@@ -284,6 +318,9 @@ class MachineAdapter:
             # Deterministic: the exception depends only on the command and the state.
             self.fingerprints.add(index, name, type(error).__qualname__)
             raise failure_of(error) from error
+        finally:
+            if self.on_change is not None:
+                self.on_change(name, arguments)
         shown = spec.comparable(result) if spec.converts_result else result
         self.fingerprints.add(index, name, shown, spec.result_shape)
         return spec, result
@@ -325,6 +362,8 @@ class MachineAdapter:
                     f"{type(error).__name__}: {error}. Fix it, and the member will run it again"
                 ) from error
         self._version.number = max(self.version, wanted)
+        if self.on_change is not None:
+            self.on_change("", ())
         self.fingerprints.add(command.index, SWITCH, self.version)
         return self.version
 

@@ -19,7 +19,7 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
-from oarlock.machine.declare import kind_of, options_of
+from oarlock.machine.declare import extension_from, kind_of, options_of
 from oarlock.machine.fingerprints import shape_bits
 from oarlock.machine.generics import Typed, hints_of
 from oarlock.machine.models import encode_value, from_fields
@@ -87,6 +87,9 @@ class Spec:
                 f"{function.__qualname__}: a type in its annotations cannot be stored: {error}"
             ) from None
         self.since = self._versions(since)
+        needs = extension_from(function)
+        self.plain_arguments = len(parameters) if needs is None else needs - 1
+        """The highest number of arguments with which a call needs no extensions; -1 if every call does."""
         schema = Schema(result)
         self._optional = schema.optional
         self.result_shape, self.converts_result = shape_bits(schema.shape), schema.converts
@@ -132,7 +135,7 @@ class Spec:
             raw, _ = self.pack(args, kwargs)
         except RecursionError:
             raw = None
-        if raw is None or any(map(_is_too_deep, raw)):
+        if raw is None or any(map(is_too_deep, raw)):
             raise UsageError(f"{self._qualname}: an argument is nested more than {DEPTH_MAX} levels deep")
         # A caller may pass a dict with extra keys in place of a dataclass. Every member ignores them.
         if self._has_fields and next(self.unknown_fields(raw), None) is None:
@@ -236,7 +239,7 @@ class Spec:
         return UsageError(f"{self._qualname} ran, but its result cannot be returned: {_reason(error)}")
 
 
-def _is_too_deep(raw: msgspec.Raw) -> bool:
+def is_too_deep(raw: msgspec.Raw) -> bool:
     """Whether an encoded value has more than `DEPTH_MAX` levels of containers."""
     if len(raw) <= DEPTH_MAX or len(bytes(raw).translate(None, _NO_CONTAINERS)) <= DEPTH_MAX:
         return False

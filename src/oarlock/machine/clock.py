@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from typing import Any
 
 from oarlock.errors import UsageError
+
+SECONDS_MAX = 24 * 60 * 60.0
+"""The longest lease of a lock or a task."""
 
 
 class CommandClock:
@@ -14,25 +19,45 @@ class CommandClock:
 
     Attributes:
         milliseconds: The running command's time on the cluster clock, or None outside a command.
+        extensions: The state machine's `Extensions`, or None in a unit test.
     """
 
-    __slots__ = ("milliseconds",)
+    __slots__ = ("extensions", "milliseconds")
 
-    def __init__(self, milliseconds: int | None = None) -> None:
+    def __init__(self, milliseconds: int | None = None, extensions: Any = None) -> None:
         self.milliseconds = milliseconds
+        self.extensions = extensions
 
     @contextmanager
     def running(self) -> Iterator[None]:
         """Make this the clock that `now` reads."""
-        before = _current.set(self)
+        before, query = _current.set(self), query_clock.set(None)
         try:
             yield
         finally:
             self.milliseconds = None
             _current.reset(before)
+            query_clock.reset(query)
+
+
+class QueryClock:
+    """The cluster time that one run of a query sees, and how long its result remains valid.
+
+    Attributes:
+        valid_until: The earliest deadline that the query has checked with `has_passed`, and found pending.
+    """
+
+    __slots__ = ("now", "valid_until")
+
+    def __init__(self, now: float) -> None:
+        self.now = now
+        self.valid_until = math.inf
 
 
 _current: ContextVar[CommandClock | None] = ContextVar("oarlock_command_clock", default=None)
+query_clock: ContextVar[QueryClock | None] = ContextVar("oarlock_query_clock", default=None)
+on_test_time: list[Callable[[float], None]] = []
+"""Called with each time that a unit test sets."""
 
 
 def now() -> float:
@@ -54,6 +79,32 @@ def now() -> float:
     return clock.milliseconds / 1000
 
 
+def deadline(seconds: float) -> float:
+    """Return the cluster time `seconds` from now. Raises `UsageError`."""
+    if not 0 < seconds <= SECONDS_MAX:
+        raise UsageError(f"a time limit must be more than 0 s and at most a day, not {seconds} s")
+    return now() + seconds
+
+
+def has_passed(until: float) -> bool:
+    """Return whether a deadline has passed for the running query.
+
+    If a replicated command calls the query, the result is False, so that logged commands keep their meaning.
+    """
+    clock = query_clock.get()
+    if clock is None:
+        return False
+    if clock.now < until < clock.valid_until:
+        clock.valid_until = until
+    return until <= clock.now
+
+
+def running_extensions() -> Any:
+    """Return the `Extensions` of the state machine whose command is running, or None."""
+    clock = _current.get()
+    return None if clock is None else clock.extensions
+
+
 @contextmanager
 def at(seconds: float) -> Iterator[None]:
     """Set the time for commands that a unit test calls without a replica: ``with at(5.0): locks.acquire(…)``.
@@ -65,4 +116,10 @@ def at(seconds: float) -> Iterator[None]:
     if clock is not None and clock.milliseconds is not None:
         raise UsageError("a command cannot change its time, which must be the same on every member")
     with CommandClock(round(seconds * 1000)).running():
-        yield
+        before = query_clock.set(QueryClock(now()))
+        try:
+            for callback in on_test_time:
+                callback(now())
+            yield
+        finally:
+            query_clock.reset(before)

@@ -13,8 +13,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
-from oarlock.machine.calls import Call, Spec, decode_call, encode_decoded, spec_of
+from oarlock.machine.calls import DEPTH_MAX, Call, Spec, decode_call, encode_decoded, is_too_deep, spec_of
 from oarlock.machine.declare import StateMachine, commands_of, queries_of, upgrades_of
+from oarlock.machine.extensions import BUILT_IN, ENABLE_NAME, LOCKS, Extensions, NotEnabled
 from oarlock.machine.schema import checksum
 from oarlock.machine.sessions import MANAGEMENT
 from oarlock.machine.versions import check_version, declared_by
@@ -34,6 +35,7 @@ class Commands:
 
     Attributes:
         by_name: The commands, under their current and former names.
+        extensions: The built-in state, whose commands are included.
         upgrades: The state migration methods, each with its target version.
 
     Raises:
@@ -48,6 +50,9 @@ class Commands:
         for name, part in parts.items():
             self._add(part, f"{name}.")
         self._add(machine, "")
+        self.extensions = Extensions(machine)
+        self._add(self.extensions, BUILT_IN)
+        self._add(self.extensions.locks, LOCKS)
 
     def _add(self, machine: StateMachine, prefix: str) -> None:
         kind, highest = type(machine), self.declared.version
@@ -93,9 +98,15 @@ class Commands:
             raise UsageError(f"not an encoded command: {error}") from None
         if call.name in MANAGEMENT:
             return data
+        if call.name == ENABLE_NAME:
+            raise UsageError("only a member can enable the extensions")
         self.check_retired(call.name, version)
         name, _, spec = self.find(call.name)
+        if any(map(is_too_deep, call.arguments)):
+            raise UsageError(f"{name}: an argument is nested more than {DEPTH_MAX} levels deep")
         spec.check(call.arguments)
+        if len(call.arguments) > spec.plain_arguments and not self.extensions.enabled:
+            raise NotEnabled(f"this call of {name} needs Oarlock 0.2 on all members")
         if call.defaults is not None:
             self.check_fields(call, spec, version)
         if (needed := spec.since[len(call.arguments)]) > version:

@@ -19,6 +19,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 _KIND = "__oarlock_kind__"
 _OPTIONS = "__oarlock_options__"
+_EXTENSION = "__oarlock_extension__"
 
 
 class Options(NamedTuple):
@@ -131,6 +132,22 @@ def query(function: Function) -> Function:
     return _mark(function, "query")
 
 
+def extension(parameter: str = "") -> Callable[[Function], Function]:
+    """Mark a method of a battery, or its parameters from the named one on, as unknown to Oarlock 0.1."""
+
+    def mark(function: Function) -> Function:
+        names = list(inspect.signature(function).parameters)
+        setattr(function, _EXTENSION, names.index(parameter) if parameter else 0)
+        return function
+
+    return mark
+
+
+def extension_from(function: object) -> int | None:
+    """Return the number of arguments from which a call needs `oarlock.machine.extensions`, or None."""
+    return getattr(function, _EXTENSION, None)
+
+
 def _mark(function: Function, kind: str) -> Function:
     if not inspect.isfunction(function):
         raise UsageError(
@@ -181,7 +198,9 @@ def commands_of(machine: type) -> dict[str, Callable[..., Any]]:
     """
     found = {}
     for name in dir(machine):
-        marked = {kind_of(base.__dict__[name]) for base in machine.__mro__ if name in base.__dict__}
+        defined = [base.__dict__[name] for base in machine.__mro__ if name in base.__dict__]
+        # compat: 0.1. A subclass may already use the name of a method that its battery has gained since.
+        marked = {kind_of(each) for each in defined if each is defined[0] or extension_from(each) != 0}
         if "command" not in marked:
             continue
         if marked != {"command"}:

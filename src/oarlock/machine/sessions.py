@@ -205,6 +205,9 @@ class Sessions:
     def __len__(self) -> int:
         return len(self._sessions)
 
+    def __contains__(self, id_: int) -> bool:
+        return id_ in self._sessions
+
     def advance(self, now: int) -> None:
         """Set the clock to the time of the next command, and remove the expired sessions."""
         self.now = max(self.now, now)

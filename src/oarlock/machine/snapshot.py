@@ -21,6 +21,7 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine import read_back
 from oarlock.machine.declare import StateMachine, kind_of
+from oarlock.machine.extensions import StoredExtensions
 from oarlock.machine.generics import hints_of
 from oarlock.machine.incremental import Frozen, freeze, is_incremental, own_attributes
 from oarlock.machine.models import encode_value, fields_of, from_fields
@@ -42,6 +43,8 @@ FORMAT = 1
 """The format of `Stored` while the cluster is at version 1 of its state machine."""
 VERSIONED_FORMAT = 2
 """The format from version 2 on. 0.1, which has no state machine versions, rejects it."""
+EXTENDED_FORMAT = 3
+"""The format once the extensions are enabled, at any version. 0.1 rejects it."""
 CHUNK_BYTES = 1 << 20
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
 """Slice size for batteries, chosen so that encoding one holds the GIL for about a millisecond."""
@@ -62,6 +65,7 @@ class Stored(msgspec.Struct, array_like=True, frozen=True):
     """The cluster's version of the state machine."""
     defaults: Defaults = {}
     """Lets older code drop new fields and parts that are still unused. Empty after the version switch."""
+    extensions: StoredExtensions | None = None
 
 
 class Restored(msgspec.Struct, frozen=True):
@@ -71,6 +75,7 @@ class Restored(msgspec.Struct, frozen=True):
     state: Any
     version: int = 1
     defaults: Defaults = {}
+    extensions: StoredExtensions | None = None
 
 
 class _Piece(typing.NamedTuple):
@@ -188,19 +193,25 @@ class SnapshotMethods:
 
     # ---- Encoding
 
-    def capture(self, sessions: Sessions, version: int = 1, *, whole: bool = False) -> StateCapture:
+    def capture(
+        self, sessions: Sessions, version: int = 1, *, whole: bool = False, extensions: bytes = b""
+    ) -> StateCapture:
         """Capture the state for a snapshot, and read it back.
 
         Args:
             whole: Whether to verify every attribute of the machine, not just the result of `snapshot`.
+            extensions: The result of `Extensions.encode`.
 
         Raises:
             CaptureFailed: `snapshot` fails, or its result cannot be stored and restored.
         """
         head = [FORMAT if version == 1 else VERSIONED_FORMAT, sessions.now, sessions.records()]
         tail: list[Any] = []
-        if self._declared.version > 1:
+        if self._declared.version > 1 or extensions:
             tail = [version, self._defaults() if version < self._declared.version else {}]
+        if extensions:
+            head[0] = EXTENDED_FORMAT
+            tail.append(msgspec.Raw(extensions))
         first = _array_header(len(head) + 1 + len(tail)) + b"".join(map(encode_value, head))
         if whole:
             self._check_own_attributes()
@@ -379,9 +390,8 @@ class SnapshotMethods:
                 f"the snapshot does not match {self._name}.restore: {error}. Run the code that wrote it, or "
                 "let the annotation of `restore` accept it"
             ) from error
-        return Restored(
-            Sessions.from_records(stored.now, stored.sessions), state, stored.version, stored.defaults
-        )
+        sessions = Sessions.from_records(stored.now, stored.sessions)
+        return Restored(sessions, state, stored.version, stored.defaults, stored.extensions)
 
     def restore(self, restored: Restored) -> None:
         """Set the state. Raises `StorageError` if `restore` fails or drops a field."""
@@ -457,7 +467,8 @@ class SnapshotMethods:
 
 def check_header(stored: Stored, name: str, declared: Declared) -> None:
     """Raise `IncompatibleCode` if a snapshot is too new for this code or for this release of Oarlock."""
-    if stored.format != (FORMAT if stored.version == 1 else VERSIONED_FORMAT):
+    plain = FORMAT if stored.version == 1 else VERSIONED_FORMAT
+    if stored.format != (plain if stored.extensions is None else EXTENDED_FORMAT):
         raise IncompatibleCode(f"the snapshot has format {stored.format}, which needs a newer Oarlock")
     if stored.version > declared.version:
         raise NewerVersion(

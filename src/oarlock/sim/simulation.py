@@ -52,8 +52,20 @@ def _etcd() -> Workload:
     return EtcdWorkload()
 
 
-WORKLOADS: dict[str, Callable[[], Workload]] = {"kv": _kv, "etcd": _etcd, "sessions": SessionsWorkload}
-"""The first two need LMDB and are imported lazily, because `storm` works without it."""
+def _recipes() -> Workload:
+    from oarlock.sim.workloads.recipes.workload import RecipesWorkload
+
+    return RecipesWorkload()
+
+
+WORKLOADS: dict[str, Callable[[], Workload]] = {
+    "kv": _kv,
+    "etcd": _etcd,
+    "sessions": SessionsWorkload,
+    "recipes": _recipes,
+}
+"""The first two need LMDB and are imported lazily, because `storm` works without it. No seed draws
+`recipes`, which has its own `plan_of`."""
 
 
 class Report(msgspec.Struct, frozen=True):

@@ -8,8 +8,8 @@
             lock.check()
 
 Reading order: `background`, which runs the event loop; then `held` and `items`, and `client`, `lease` and
-`watch`, or `replica`, `leadership` and `changes`. Results and errors have the same types as in
-`oarlock.client` and `oarlock`.
+`watch`, or `handle`, `replica`, `remote`, `recipes`, `leadership` and `changes`. Results and errors have the
+same types as in `oarlock.client` and `oarlock`.
 """
 
 from __future__ import annotations
@@ -19,29 +19,42 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from oarlock.sync.client import Client, Election
+    from oarlock.sync.handle import Session
     from oarlock.sync.leadership import ReplicaLeadership
     from oarlock.sync.lease import Leadership, Lease, Lock
-    from oarlock.sync.replica import Replica, Session
+    from oarlock.sync.recipes import Job, QueryWatch, ReplicaLock
+    from oarlock.sync.remote import RemoteClient, connect
+    from oarlock.sync.replica import Replica
     from oarlock.sync.watch import Watch
 
 __all__ = [
     "Client",
     "Election",
+    "Job",
     "Leadership",
     "Lease",
     "Lock",
+    "QueryWatch",
+    "RemoteClient",
     "Replica",
     "ReplicaLeadership",
+    "ReplicaLock",
     "Session",
     "Watch",
+    "connect",
 ]
 
 _HOMES = {
     "Election": "client",
+    "Job": "recipes",
     "Leadership": "lease",
     "Lock": "lease",
+    "QueryWatch": "recipes",
+    "RemoteClient": "remote",
     "ReplicaLeadership": "leadership",
-    "Session": "replica",
+    "ReplicaLock": "recipes",
+    "Session": "handle",
+    "connect": "remote",
 }
 """The modules of the names that do not have a module of the same name."""
 

@@ -78,8 +78,8 @@ class _Background:
     def __init__(self) -> None:
         self._lock = unpatched("_thread", "allocate_lock")()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self.held: set[asyncio.Task[None]] = set()
-        """Tasks that have to clean up at exit."""
+        self.held: dict[asyncio.Task[None], bool] = {}
+        """Tasks that have to clean up at exit, and whether each has to wait for the others."""
 
     def loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
@@ -245,20 +245,26 @@ def makes(
     return call
 
 
-def hold(coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """Start a background task that is cancelled at exit, and given time to clean up."""
+def hold(coroutine: Coroutine[Any, Any, None], *, last: bool = False) -> asyncio.Task[None]:
+    """Start a background task that is cancelled at exit, and given time to clean up.
+
+    Args:
+        last: Cancel it after the others: locks have to be released before their client is closed.
+    """
     task = asyncio.create_task(coroutine)
     held = _here().held
-    held.add(task)
-    task.add_done_callback(held.discard)
+    held[task] = last
+    task.add_done_callback(held.pop)
     return task
 
 
 def _clean_up() -> None:
     async def clean_up() -> None:
-        for task in (held := list(_here().held)):
-            task.cancel()
-        await asyncio.gather(*held, return_exceptions=True)
+        for phase in (False, True):
+            if tasks := [task for task, last in _here().held.items() if last is phase]:
+                for task in tasks:
+                    task.cancel()
+                await asyncio.wait(tasks, timeout=None if phase else EXIT_SECONDS / 2)
 
     if _here().held:
         post(clean_up).wait(EXIT_SECONDS)

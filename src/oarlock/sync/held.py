@@ -66,6 +66,8 @@ class Held(ABC):
         self._on_lost = on_lost
         self._process = 0
         self._lost: Exception | None = None
+        self._raised: type[BaseException] | None = BaseException
+        """The class of the exception that ended the block. It keeps this value if `__exit__` never runs."""
         self._exits: dict[int, weakref.ref[MethodType]] = {}
         """The `__exit__` of the `with` statement that each thread is entering."""
 
@@ -107,6 +109,7 @@ class Held(ABC):
         """Release the resource. Raise `_Loss` if it was lost and the block raised nothing else."""
         if os.getpid() != self._process:
             return  # a forked child leaves the block, but the parent is still in it
+        self._raised = kind
         wait(self._end, self._instead)
         if kind is None and self._lost is not None:
             raise self._lost

@@ -9,85 +9,36 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from oarlock.errors import RequestError
 from oarlock.host.threads import Messenger, messenger
-from oarlock.library.changes import StateChanges as AsyncStateChanges
 from oarlock.library.members import MemberInfo
 from oarlock.library.monitoring import check_health, make_collector
 from oarlock.library.replica import Replica as AsyncReplica
-from oarlock.library.requests import Requests as AsyncRequests
-from oarlock.library.requests import TakesBytes
-from oarlock.library.session import Session as AsyncSession
-from oarlock.library.session import SessionPart as AsyncSessionPart
 from oarlock.machine import Machine, StateMachine
 from oarlock.monitoring.health import Health
 from oarlock.runtime import RuntimeLimits, SnapshotPolicy, Status
 from oarlock.sync.background import hold, wait, waits
-from oarlock.sync.changes import StateChanges
+from oarlock.sync.handle import ClusterHandle
 from oarlock.sync.held import OnLost
 from oarlock.sync.leadership import ReplicaLeadership
+from oarlock.sync.recipes import INSTEAD
 from oarlock.tls import Certificates
 
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
 
 M = TypeVar("M", bound=StateMachine | Machine)
-Part = TypeVar("Part", bound=StateMachine)
-P = ParamSpec("P")
 R = TypeVar("R")
 
-INSTEAD = "oarlock.Replica"
 
-
-class Requests(Generic[M]):
-    """Submits commands and queries to a replicated state machine, and waits for their results."""
-
-    def __init__(self, requests: AsyncRequests[M]) -> None:
-        self._requests = requests
-        self._timeout = requests._timeout
-
-    @property
-    def machine(self) -> M:
-        """The state machine, whose parts `part` accepts."""
-        return self._requests.machine
-
-    def within(self, seconds: float) -> Requests[M]:
-        """Override the timeout: ``replica.within(0.5).submit(Counter.add, 5)``."""
-        return Requests(self._requests.within(seconds))
-
-    def stale(self, max_staleness: float) -> Requests[M]:
-        """Allow reads with bounded staleness: ``replica.stale(0.5).query(Counter.read)``."""
-        return Requests(self._requests.stale(max_staleness))
-
-    def part(self, part: Part) -> Requests[Part]:
-        """Address a part of the state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``."""
-        return Requests(self._requests.part(part))
-
-    @overload
-    def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
-    @overload
-    def submit(self: TakesBytes, command: bytes, /) -> Any: ...
-    def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Replicate a command and return its result: ``replica.submit(Counter.add, 5)``."""
-        return wait(lambda: self._requests.submit(command, *args, **kwargs), INSTEAD, self._timeout)
-
-    def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Read the state linearizably: the result includes every command acknowledged before this call."""
-        return wait(lambda: self._requests.query(query, *args, **kwargs), INSTEAD, self._timeout)
-
-    def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Read this member's local state immediately. It may be stale."""
-        return self._requests.peek(query, *args, **kwargs)
-
-
-class Replica(Requests[M]):
+class Replica(ClusterHandle[M]):
     """One member of a cluster that replicates a state machine, with the arguments of `oarlock.Replica`.
 
     Any number of threads can use it at the same time. It belongs to the process that starts it: a forked
@@ -99,8 +50,6 @@ class Replica(Requests[M]):
             replica.submit(Counter.add, 5)
             replica.query(Counter.read)
     """
-
-    _instead = INSTEAD
 
     def __init__(
         self,
@@ -126,6 +75,10 @@ class Replica(Requests[M]):
         auto_replace: bool = True,
         auto_upgrade: bool = True,
         shared: bool = False,
+        serve: str | None = None,
+        token_file: Path | str | None = None,
+        admin_token_file: Path | str | None = None,
+        serve_tls: Certificates | None = None,
     ) -> None:
         self._replica = AsyncReplica(
             machine,
@@ -149,6 +102,10 @@ class Replica(Requests[M]):
             auto_replace=auto_replace,
             auto_upgrade=auto_upgrade,
             shared=shared,
+            serve=serve,
+            token_file=token_file,
+            admin_token_file=admin_token_file,
+            serve_tls=serve_tls,
         )
         super().__init__(self._replica)
         self._shared = shared
@@ -184,7 +141,7 @@ class Replica(Requests[M]):
         self._failed, self._removed = Future(), Future()
         _copy(self._replica.failed, self._failed, notify)
         _copy(self._replica.removed, self._removed, notify)
-        self._open = hold(self._until_closed())
+        self._open = hold(self._until_closed(), last=True)
 
     async def _close(self) -> None:
         await self._replica.close()
@@ -220,20 +177,6 @@ class Replica(Requests[M]):
         """A future that resolves to the reason when this member is removed."""
         self._check_started()
         return self._removed
-
-    # ---- Sessions
-
-    def session(self, timeout: float = 60.0) -> Session[M]:
-        """Open a client session, which executes each command exactly once."""
-        return Session(wait(lambda: self._replica.session(timeout), INSTEAD, self._timeout), self._timeout)
-
-    def resume_session(self, id_: int, next_serial: int, timeout: float = 60.0) -> Session[M]:
-        """Resume a session that was opened by another member or by an earlier process."""
-
-        async def resume() -> AsyncSession[M]:
-            return self._replica.resume_session(id_, next_serial, timeout)
-
-        return Session(wait(resume, INSTEAD, self._timeout), self._timeout)
 
     # ---- State of the cluster
 
@@ -285,88 +228,13 @@ class Replica(Requests[M]):
         """
         return ReplicaLeadership(self._replica, timeout, on_lost)
 
-    def changes(self, *, after: int | None = None) -> StateChanges:
-        """Iterate over the state changes on this member: see `oarlock.Replica.changes`."""
-        replica = self._connected()
-
-        async def ask() -> AsyncStateChanges:
-            return replica.changes(after=after)
-
-        return StateChanges(wait(ask, INSTEAD, self._timeout))
-
     # ---- Membership and leadership
 
     def _asynchronous(self) -> AsyncReplica[Any]:
         return self._replica
 
-    wait_for_leader = waits(AsyncReplica[Any].wait_for_leader)
-    snapshot = waits(AsyncReplica[Any].snapshot)
     backup = waits(AsyncReplica[Any].backup)
-    upgrade = waits(AsyncReplica[Any].upgrade)
-    add_member = waits(AsyncReplica[Any].add_member)
-    promote = waits(AsyncReplica[Any].promote)
-    remove = waits(AsyncReplica[Any].remove)
-    change_members = waits(AsyncReplica[Any].change_members)
     transfer_leadership = waits(AsyncReplica[Any].transfer_leadership)
-
-
-class SessionPart(Generic[M]):
-    """Runs the commands of a state machine, or of one of its parts, exactly once.
-
-    A part is an attribute that is a state machine itself, such as a `Dict`. `Session.part` selects it.
-    """
-
-    def __init__(self, part: AsyncSession[M] | AsyncSessionPart[M], timeout: float | None = None) -> None:
-        self._part = part
-        self.machine: M = part.machine
-        self._timeout = timeout
-
-    @overload
-    def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
-    @overload
-    def submit(self: TakesBytes, command: bytes, /) -> Any: ...
-    def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
-        """Run a command exactly once: ``session.submit(Counter.add, 5)``."""
-        return wait(lambda: self._part.submit(command, *args, **kwargs), INSTEAD, self._timeout)
-
-
-class Session(SessionPart[M]):
-    """A client session: each command runs exactly once, even if it has to be sent repeatedly.
-
-    `Replica.session` opens a session, and `Replica.resume_session` resumes it.
-    """
-
-    def __init__(self, session: AsyncSession[M], timeout: float | None = None) -> None:
-        super().__init__(session, timeout)
-        self._session = session
-
-    @property
-    def id(self) -> int:
-        """The session's ID, for `Replica.resume_session`."""
-        return self._session.id
-
-    @property
-    def next_serial(self) -> int:
-        """The serial number of the next command."""
-        return self._session.next_serial
-
-    def part(self, part: Part) -> SessionPart[Part]:
-        """Address a part of the state machine: see `Replica.part`."""
-        return SessionPart(self._session.part(part), self._timeout)
-
-    def close(self) -> None:
-        """Close the session. Idempotent. Without a leader, the session expires later."""
-        wait(self._session.close, INSTEAD)
-
-    def leave(self) -> None:
-        """Stop using the session but leave it open, so that another member can resume it. Idempotent."""
-        wait(self._session.leave, INSTEAD)
-
-    def __enter__(self) -> Session[M]:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
 
 def _copy(source: asyncio.Future[R], target: Future[R], notify: Messenger) -> None:

@@ -17,13 +17,14 @@ import msgspec
 from oarlock.errors import OarlockError, UsageError
 from oarlock.host import fill_standard_streams, keep_from_children
 from oarlock.library.access import LocalAccess
+from oarlock.library.remote.failures import Failure
+from oarlock.library.remote.messages import frame
 from oarlock.library.shared import type_reference
-from oarlock.library.shared.failures import Failure
-from oarlock.library.shared.messages import Start, decode_start, frame, receive
-from oarlock.library.shared.methods import Methods
+from oarlock.library.shared.messages import Start, decode_start
 from oarlock.library.shared.rendezvous import remove_socket
-from oarlock.library.shared.service import Service
+from oarlock.library.shared.service import SharedService
 from oarlock.machine import MachineAdapter
+from oarlock.wire.framing import FrameReader
 
 _log = logging.getLogger("oarlock.library")
 
@@ -101,7 +102,7 @@ async def _run(
         await _refuse(error, listener)
         return
     try:
-        await Service(access, Methods(machine.machine), start.greeting).serve(listener)
+        await SharedService(access, start.greeting).serve(listener)
     finally:
         access.refuse()
         await access.close()
@@ -111,9 +112,11 @@ async def _refuse(error: OarlockError, listener: socket.socket) -> None:
     """Report the startup failure to the workers."""
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        async for _ in receive(reader):
-            writer.write(frame(0, Failure.of(error)))
-            break
+        frames = FrameReader()
+        while data := await reader.read(1 << 16):
+            if frames.feed(data):  # the greeting: closing before it is read would reset the connection
+                writer.write(frame(0, Failure.of(error)))
+                break
         writer.close()
 
     server = await asyncio.start_unix_server(talk, sock=listener)

@@ -136,6 +136,10 @@ class Network:
         link = source, target
         self.on_link(*link, "cut" if link in self._cut else "slow" if self._slow.get(link) else "fine")
 
+    def connected(self, source: str, target: str) -> bool:
+        """Return whether packets pass in one direction."""
+        return (source, target) not in self._cut
+
     def heal(self) -> None:
         """End all cuts, delays and losses of links."""
         changed = [*self._cut, *self._slow]

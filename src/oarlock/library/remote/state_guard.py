@@ -33,6 +33,6 @@ def _read(machine: Any, name: str) -> Any:
         return value
     label = type(machine).__name__
     raise UsageError(
-        f"{label}.{name} cannot be read here, because a shared Replica has the state in another process: "
+        f"{label}.{name} cannot be read here, because the state is in the member's process: "
         f"write a method with @oarlock.query, and use await replica.query({label}.method)"
     )

@@ -1,0 +1,48 @@
+"""Topics: which queries of a battery a command can affect, so that only their watchers are re-evaluated.
+
+A topic is a key, or a tuple that identifies a lock and an owner. None stands for the whole battery.
+Subclasses have no topics, because their methods may do anything.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from typing import Any
+
+from oarlock.batteries.counter import Counter
+from oarlock.batteries.dictionary import Dict
+from oarlock.batteries.locks import Locks
+from oarlock.batteries.sets import Set
+from oarlock.machine.lock_table import LockTable
+
+_KEYED: dict[type, frozenset[str]] = {
+    Dict: frozenset({"get", "set", "setdefault", "replace", "pop", "expire"}),
+    Counter: frozenset({"get", "add", "pop", "expire"}),
+    Set: frozenset({"contains", "add", "discard"}),
+}
+"""The methods that only touch the key in their first argument."""
+_LOCK_COMMANDS = frozenset({"acquire", "renew", "release"})
+
+
+def topic_of(battery: object, query: str, arguments: Sequence[Any]) -> Hashable | None:
+    """Return the only topic on which the result of a query depends, or None."""
+    if type(battery) in (Locks, LockTable):
+        return tuple(arguments) if query in ("holder", "holders", "turn") else None
+    keyed = query in _KEYED.get(type(battery), ())
+    return (arguments[0],) if keyed and _is_hashable(arguments[0]) else None
+
+
+def affected_by(battery: Any, command: str, arguments: Sequence[Any]) -> list[Hashable] | None:
+    """Return the topics that a command has affected, after it ran, or None if it may have affected any."""
+    if type(battery) in (Locks, LockTable) and command in _LOCK_COMMANDS:
+        name, owner = arguments[:2]
+        return [(name,), *((name, each) for each in (owner, *battery.next_in_line(name)))]
+    keyed = command in _KEYED.get(type(battery), ())
+    return [(arguments[0],)] if keyed and _is_hashable(arguments[0]) else None
+
+
+def _is_hashable(key: object) -> bool:
+    try:
+        return key not in {}  # noqa: RUF060 - the lookup hashes the key
+    except TypeError:
+        return False

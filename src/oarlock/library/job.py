@@ -1,0 +1,168 @@
+"""`Job`: waits for an item of a `Queue`, and holds it while a worker processes it.
+
+::
+
+    async with replica.part(shop.orders).take() as job:
+        await deliver(job.item)
+
+    await replica.part(shop.orders).take().run(handle)    # one item after another, for ever
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from oarlock.batteries.queue import Queue
+from oarlock.errors import LockLost, OarlockError, OutcomeUnknown, RequestError, RequestTimeout, UsageError
+from oarlock.library.lease import Lease
+from oarlock.library.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
+from oarlock.machine import encode_query
+
+if TYPE_CHECKING:
+    from oarlock.library.requests import Requests
+
+T = TypeVar("T")
+
+_log = logging.getLogger("oarlock.library")
+
+_DOUBLINGS_MAX = 10
+"""The retry delay doubles with each failed attempt, at most this often."""
+
+
+class Job(Lease, Generic[T]):
+    """An item of a queue, for one `async with` block. See `Replica.take`.
+
+    Attributes:
+        item: The item.
+        attempt: How often the item has been handed out, including this time.
+    """
+
+    item: T
+    attempt: int
+
+    def __init__(
+        self,
+        queue: Requests[Any],
+        ttl: float,
+        timeout: float | None,
+        attempts: int | None,
+        retry_delay: float,
+    ) -> None:
+        """Called by `Replica`."""
+        if not isinstance(queue.machine, Queue):
+            name = type(queue.machine).__name__
+            raise UsageError(f"take needs a Queue, not {name}: use replica.part(machine.queue).take()")
+        if attempts is not None and not (type(attempts) is int and attempts > 0):
+            raise UsageError(f"attempts must be None or an integer from 1, not {attempts!r}")
+        if not 0 <= retry_delay < math.inf:
+            raise UsageError(f"retry_delay must be a number of seconds from 0, not {retry_delay}")
+        super().__init__("the job", ttl, timeout)
+        self._queue = queue
+        self._attempts = attempts
+        self._retry_delay = float(retry_delay)
+
+    async def run(self, handle: Callable[[Job[T]], Awaitable[object]]) -> None:
+        """Process one item after another. Exceptions of `handle` are logged, and count as failed attempts.
+
+        Returns when no item has arrived within the `timeout`; without one, it runs until cancelled.
+        """
+        while True:
+            job = self._another()
+            try:
+                async with job:
+                    await handle(job)
+            except Exception as error:
+                if not job._survives(error):
+                    return
+
+    def _another(self) -> Job[T]:
+        return Job(self._queue, self._ttl, self._timeout, self._attempts, self._retry_delay)
+
+    def _survives(self, error: Exception) -> bool:
+        """Return whether `run` continues after an exception, or re-raise it if no item was taken."""
+        if self.token:
+            _log.error("attempt %d of job %d has failed", self.attempt, self.token, exc_info=error)
+        elif not self._drained:
+            raise error
+        return bool(self.token)
+
+    async def _acquire(self, deadline: float) -> None:
+        queue, clock, self._drained = self._queue, self._loop.time, False
+        call = encode_query(queue.machine, Queue.waiting, (), {}, prefix=queue._prefix)
+        linearizable = queue._with(queue.machine, queue._prefix)
+        while True:
+            if (seconds := deadline - clock()) > 0:
+                available = await wait_while_zero(queue._access, call, seconds, rationed=True)
+            else:  # only a linearizable read can confirm that the queue is empty
+                available = await linearizable.query(Queue.waiting)
+                if not available:
+                    self._drained = True
+                    raise RequestTimeout(self._timeout or 0.0, False, "the queue is empty")
+            if not available:
+                continue
+            self._renewed_at = clock()
+            try:
+                task = await queue.submit(Queue.get, self._ttl, self._attempts)
+            except OUTAGE as error:  # an item that was handed out returns after the TTL
+                if seconds <= 0:
+                    raise RequestTimeout(self._timeout or 0.0, False, str(error)) from None
+                await asyncio.sleep(PAUSE_SECONDS)
+                continue
+            if task is not None:
+                self.token, self.item, self.attempt = task.token, task.item, task.attempt
+                if self._is_fresh or await self._refresh():
+                    return
+                self.token = 0
+
+    async def _refresh(self) -> bool:
+        """Renew a task whose `get` was slow, so that the item's attempt is not wasted."""
+        with suppress(TimeoutError):
+            if await self._retry(self._renew, self._loop.time() + self._ttl):
+                self._renewed_at = self._sent_at
+        return self._is_fresh
+
+    def _renew(self) -> Awaitable[bool]:
+        return self._queue.submit(Queue.extend, self.token, self._ttl)
+
+    async def _release(self, kind: type[BaseException] | None) -> None:
+        if kind is None:
+            return await self._acknowledge()
+        submit: Any = self._queue.submit
+        if not issubclass(kind, Exception):  # the worker was cancelled, which is not the item's fault
+            request = partial(submit, Queue.give_back, self.token)
+        elif self._attempts is not None and self.attempt >= self._attempts:
+            request = partial(submit, Queue.bury, self.token)
+        else:
+            delay = self._retry_delay * 2 ** min(self.attempt - 1, _DOUBLINGS_MAX)
+            request = partial(submit, Queue.give_back, self.token, delay)
+        with suppress(TimeoutError, OarlockError):  # the task then expires
+            await self._retry(request, self._loop.time() + min(self._queue._timeout, self._ttl))
+
+    async def _acknowledge(self) -> None:
+        maybe_applied = False
+
+        async def done() -> bool:
+            nonlocal maybe_applied
+            try:
+                return await self._queue.submit(Queue.done, self.token)
+            except RequestError as error:
+                maybe_applied |= error.outcome_unknown
+                raise
+
+        try:
+            if await self._retry(done, self._loop.time() + max(self._queue._timeout, self._ttl)):
+                return
+        except TimeoutError:
+            maybe_applied = True
+        if not maybe_applied:
+            raise LockLost("the job is lost: it has expired or was removed")
+        if self._loop.time() >= self._expires:  # until then, no other worker can have been given the item
+            raise OutcomeUnknown(
+                "the job could not be acknowledged in time, so its item may be handed out again"
+            )

@@ -1,0 +1,127 @@
+"""`Lock`: a fair, self-renewing lock or semaphore with a fencing token.
+
+::
+
+    async with replica.lock("report") as held:
+        await write_report(fencing_token=held.token)
+
+    await replica.lock("scheduler").run(schedule)    # runs on one machine at a time
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from oarlock.batteries.locks import Locks
+from oarlock.errors import OarlockError, RequestTimeout, UsageError
+from oarlock.library.leadership import is_interruption
+from oarlock.library.lease import RENEW_AFTER, Lease
+from oarlock.library.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
+from oarlock.machine import encode_query
+from oarlock.machine.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
+
+if TYPE_CHECKING:
+    from oarlock.library.requests import Requests
+
+R = TypeVar("R")
+
+_ABANDON_SECONDS = 1.0
+"""How long a caller that stops waiting tries to leave the wait queue. Otherwise, its place expires."""
+
+
+class Lock(Lease):
+    """A lock, or one permit of a semaphore, for one `async with` block or a job. See `Replica.lock`.
+
+    Attributes:
+        name: The name of the lock.
+        owner: Identifies this holder: its host name, its process ID and a random suffix.
+    """
+
+    def __init__(
+        self, table: Requests[Any], name: str, permits: int, ttl: float, timeout: float | None
+    ) -> None:
+        """Called by `Replica`, with the requests for a `LockTable` or a `Locks` battery."""
+        if not isinstance(name, str) or len(name) > NAME_MAX:
+            raise UsageError(f"the name of a lock must be a string of at most {NAME_MAX} characters")
+        if type(permits) is not int or not 0 < permits <= OWNERS_MAX:
+            raise UsageError(f"permits must be an integer from 1 to {OWNERS_MAX:,}, not {permits!r}")
+        super().__init__(f"the {'lock' if permits == 1 else 'semaphore'} {name!r}", ttl, timeout)
+        self.name = name
+        self.owner = table._access.new_owner()
+        self._table = table
+        self._kind: Any = LockTable if isinstance(table.machine, LockTable) else Locks
+        self._permits = permits
+
+    async def run(self, job: Callable[[Lock], Awaitable[R]]) -> R:
+        """Run a job while holding the lock, and return its result.
+
+        If the lock is lost, or the job raises `RequestTimeout`, `OutcomeUnknown` or `Busy`, the job is
+        cancelled, and restarted when this process has the lock again. Any other exception propagates.
+
+        Raises:
+            RequestTimeout: The lock's `timeout` has expired during one wait.
+        """
+        while True:
+            lock = self._another()
+            try:
+                async with lock:
+                    return await job(lock)
+            except Exception as error:
+                if not (lock.token and is_interruption(error)):
+                    raise
+            await asyncio.sleep(PAUSE_SECONDS)
+
+    def _another(self) -> Lock:
+        return Lock(self._table, self.name, self._permits, self._ttl, self._timeout)
+
+    async def _acquire(self, deadline: float) -> None:
+        try:
+            self.token = await self._wait_in_queue(deadline)
+        except (RequestTimeout, asyncio.CancelledError):
+            if self._maybe_queued:
+                await self._leave(_ABANDON_SECONDS)
+            raise
+
+    async def _wait_in_queue(self, deadline: float) -> int:
+        table, clock, waits = self._table, self._loop.time, self._timeout != 0
+        options = (waits, self._permits) if self._kind is LockTable else (self._ttl if waits else 0.0,)
+        while True:
+            sent_at, self._maybe_queued = clock(), True
+            try:
+                token = await table.submit(self._kind.acquire, self.name, self.owner, self._ttl, *options)
+            except OUTAGE as error:
+                why = str(error)
+                await asyncio.sleep(PAUSE_SECONDS)
+            else:
+                why, self._renewed_at = f"{self._what} is held by others", sent_at
+                self._maybe_queued = waits or token is not None
+                if token is None and waits:
+                    token = await self._await_turn(min(sent_at + RENEW_AFTER * self._ttl, deadline))
+                if token and self._is_fresh:  # a grant inherits the lease of the place in the wait queue
+                    return int(token)
+            if clock() >= deadline:
+                raise RequestTimeout(self._timeout or 0.0, False, why)
+
+    async def _await_turn(self, deadline: float) -> int | None:
+        """Return the token once the lock is granted, or no token if `acquire` has to be called again."""
+        table, turn = self._table, WAITING
+        call = encode_query(table.machine, self._kind.turn, (self.name, self.owner), {}, prefix=table._prefix)
+        while turn == WAITING and (seconds := deadline - self._loop.time()) > 0:
+            turn = await wait_while_zero(table._access, call, seconds)
+        return turn
+
+    def _renew(self) -> Awaitable[bool]:
+        return self._table.submit(self._kind.renew, self.name, self.owner, self._ttl)
+
+    async def _release(self, kind: type[BaseException] | None) -> None:
+        await self._leave(min(self._table._timeout, self._ttl))
+
+    async def _leave(self, seconds: float) -> None:
+        with suppress(TimeoutError, OarlockError):  # the lease then expires
+            await self._retry(
+                lambda: self._table.submit(self._kind.release, self.name, self.owner),
+                self._loop.time() + seconds,
+            )

@@ -1,0 +1,118 @@
+"""`Methods`: the commands and queries of a state machine, by the names in encoded calls."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from oarlock.batteries.topics import topic_of
+from oarlock.decoders import json_decoder
+from oarlock.errors import DECODE_ERRORS, UsageError
+from oarlock.machine import MachineAdapter, StateMachine
+from oarlock.machine.calls import Spec, decode_call, spec_of
+from oarlock.machine.declare import commands_of, kind_of, queries_of
+from oarlock.machine.extensions import LOCKS
+from oarlock.machine.generics import hints_of
+from oarlock.machine.models import from_fields
+from oarlock.machine.parts import parts_of
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder().decode
+
+
+class _Method(NamedTuple):
+    prefix: str
+    machine: StateMachine
+    function: Callable[..., Any]
+    spec: Spec
+
+
+class PreparedQuery(NamedTuple):
+    """A validated query call."""
+
+    run: Callable[[], bytes]
+    """Runs the query on the local state, and returns the encoded result."""
+    prefix: str
+    topic: Hashable | None
+    """See `oarlock.batteries.topics`."""
+
+
+class Methods:
+    """The commands and queries of a state machine, its parts and its built-in locks.
+
+    Results are encoded and decoded according to their annotations, so they keep their exact types.
+
+    Attributes:
+        machines: The state machine and its parts, by the prefix of their methods.
+    """
+
+    def __init__(self, adapter: MachineAdapter) -> None:
+        parts = {f"{name}.": part for name, part in parts_of(adapter.machine).items()}
+        self.machines = {"": adapter.machine, **parts, LOCKS: adapter.extensions.locks}
+        self._label = adapter.commands.label
+        self._by_name: dict[str, _Method] = {}
+        for prefix, each in self.machines.items():
+            for function in (*queries_of(type(each)), *commands_of(type(each)).values()):
+                spec = spec_of(function, each)
+                for name in (spec.name, *spec.former_names):
+                    self._by_name[prefix + name] = _Method(prefix, each, function, spec)
+
+    def encode_result(self, call: bytes, result: Any) -> bytes:
+        """Encode the result of a call. Raises `UsageError` if it does not match the annotation."""
+        method = self._by_name.get(decode_call(call).name)
+        return _encode(result) if method is None else _encoded(method.spec, result)  # None: a session command
+
+    def decode_result(self, call: bytes, encoded: bytes) -> Any:
+        """Decode the result of a call. Raises `UsageError` if it does not match the annotation."""
+        method = self._by_name.get(decode_call(call).name)
+        return _decode(encoded) if method is None else method.spec.decode_result(encoded)
+
+    def prepare_query(self, call: bytes) -> PreparedQuery:
+        """Validate an encoded query call. Raises `UsageError` for a wrong name or wrong arguments."""
+        try:
+            decoded = decode_call(call)
+        except DECODE_ERRORS as error:
+            raise UsageError(f"not an encoded query: {error}") from None
+        method = self._by_name.get(decoded.name)
+        if method is None or kind_of(method.function) != "query":  # a command would bypass the log
+            raise UsageError(
+                f"the member's {self._label} has no query {decoded.name!r:.100}: it runs another class, or "
+                "an older version of it"
+            )
+        prefix, machine, function, spec = method
+        arguments = spec.check(decoded.arguments)
+        topic = topic_of(machine, spec.name, arguments)
+        return PreparedQuery(lambda: _encoded(spec, function(machine, *arguments)), prefix, topic)
+
+    def call_from_json(
+        self, name: str, args: Sequence[bytes], kwargs: Mapping[str, bytes]
+    ) -> tuple[bool, bytes]:
+        """Encode a call with JSON arguments. Return whether it is a command, and the call.
+
+        Raises:
+            UsageError: There is no such method, or the arguments do not match its annotations.
+        """
+        if name not in self._by_name:
+            known = ", ".join(sorted(each for each in self._by_name if not each.startswith(LOCKS)))
+            raise UsageError(f"{self._label} has no command or query {name!r:.100}; it has {known}")
+        prefix, machine, function, spec = self._by_name[name]
+        hints = hints_of(function, machine)
+        try:
+            given = spec.signature.bind(None, *args, **kwargs).arguments
+        except TypeError as error:
+            raise UsageError(f"{name}: {error}") from None
+        values = {}
+        for parameter, text in list(given.items())[1:]:
+            try:
+                values[parameter] = json_decoder(hints.get(parameter, Any), from_fields).decode(text)
+            except (TypeError, *DECODE_ERRORS) as error:
+                raise UsageError(f"{name}: argument {parameter} does not match: {error}") from None
+        named = {parameter: values.pop(parameter) for parameter in kwargs}
+        return kind_of(function) == "command", spec.encode(prefix, tuple(values.values()), named)
+
+
+def _encoded(spec: Spec, result: Any) -> bytes:
+    encoded = spec.encode_result(result)
+    return spec.exact_result(result, encoded) or encoded

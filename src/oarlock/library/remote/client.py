@@ -1,0 +1,177 @@
+"""`connect`: calls a cluster's state machine from any machine, without being a member."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Self, TypeVar
+
+import msgspec
+
+from oarlock.errors import OarlockError, UsageError
+from oarlock.library.handle import ClusterHandle, check_unused, mark_used
+from oarlock.library.remote.access import LinkAccess
+from oarlock.library.remote.failover import Endpoints, FailoverLink
+from oarlock.library.remote.failures import known_to
+from oarlock.library.remote.messages import EncodeCall, GetConfiguration, Submit, decode_configuration
+from oarlock.library.remote.security import absolute
+from oarlock.library.session import Session
+from oarlock.machine import MachineAdapter, StateMachine, encode_close
+from oarlock.raft import Configuration
+from oarlock.tls import Certificates
+
+M = TypeVar("M", bound=StateMachine)
+
+_CLOSE_SECONDS = 1.0
+"""How long `close` tries to end the client's session. Otherwise, the session expires."""
+
+
+class RemoteAccess(LinkAccess[FailoverLink]):
+    """Whichever member of a cluster is reachable over TCP."""
+
+    def __init__(self, machine: MachineAdapter, endpoints: Endpoints, timeout: float) -> None:
+        super().__init__(machine, timeout)
+        self.endpoints = endpoints
+        self.on_link: Callable[[], None] = lambda: None
+        """Called when a process, or an event loop, makes its first request."""
+        self._find_class = known_to(self.methods.machines.values())
+
+    def _new_link(self, former_session: Session[Any] | None) -> FailoverLink:
+        self.on_link()
+        return FailoverLink(self.endpoints, self._find_class, former_session)
+
+    async def start(self) -> None:
+        await self._connect(self._timeout)
+
+    async def close(self) -> None:
+        link = self._own_link()
+        try:
+            if link is not None and link.own_loop.is_here and link.session is not None and link.is_connected:
+                # Short-lived clients, such as cron jobs, must not use up the cluster's sessions.
+                with suppress(OarlockError):
+                    await link.ask(partial(Submit, encode_close(link.session.id)), _CLOSE_SECONDS)
+        finally:
+            await super().close()
+
+    def applied_index(self) -> int:
+        link = self._here()
+        return link.index if link.was_connected else -1
+
+    async def configuration(self) -> Configuration:
+        return decode_configuration(await self._here().ask(GetConfiguration, self._timeout, repeat=True))
+
+    async def call_with_json(self, name: str, args: list[bytes], kwargs: dict[str, bytes]) -> str:
+        """Call a method whose class this client does not have, and return its result as JSON."""
+        encoded = await self._here().ask(partial(EncodeCall, name, args, kwargs), self._timeout, repeat=True)
+        is_command, call = msgspec.msgpack.decode(encoded, type=tuple[bool, bytes])
+        if is_command:
+            result = await self.submit(call, self._timeout)
+        else:
+            result = await self.query_encoded(call, self._timeout, 0.0)
+        return msgspec.json.encode(_with_text_keys(msgspec.to_builtins(result))).decode()
+
+
+class RemoteClient(ClusterHandle[M]):
+    """A client of a cluster whose members have `serve=…`, with the calls of a `Replica`. See `connect`."""
+
+    _access: RemoteAccess
+
+    def __repr__(self) -> str:
+        return f"<RemoteClient of {type(self.machine).__name__} at {', '.join(self.endpoints)}>"
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """The URLs that the client uses: those that it was given, and those that it has learned."""
+        return tuple(map(str, self._access.endpoints.all))
+
+    @property
+    def endpoint(self) -> str | None:
+        """The URL of the member to which the client is connected, or None."""
+        link = self._access._own_link()
+        return str(link.address) if link is not None and link.is_connected else None
+
+    async def start(self) -> None:
+        """Connect now, instead of with the first request. ``async with`` calls this and `close`.
+
+        Raises:
+            UsageError: The members reject the client's token or certificate, or it does not trust theirs.
+            RequestTimeout: No member with a quorum was reachable. The message has the reason for each.
+        """
+        await self._access.start()
+
+    async def close(self) -> None:
+        """Disconnect. Pending requests fail with `Stopped`, and held locks are lost. Idempotent."""
+        await self._close()
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
+
+def connect(
+    machine: Callable[[], M] | M,
+    endpoints: str | Sequence[str],
+    *,
+    tls: Certificates | None = None,
+    token_file: Path | str | None = None,
+    request_timeout: float = 5.0,
+) -> RemoteClient[M]:
+    """Return a client that calls a cluster's state machine over the network.
+
+    ::
+
+        async with oarlock.connect(Inventory, "https://10.0.0.1:7101", tls=tls, token_file="token") as client:
+            await client.submit(Inventory.add, "oar", 5)
+
+    The client connects with its first request, fails over between members, and runs each command exactly
+    once. It may be created at import time: a forked child gets its own connection.
+
+    Args:
+        machine: The class of the state machine, or a new instance. It only provides the methods' signatures,
+            and may be an older version than the members' class.
+        endpoints: The `serve` URLs of one or more members, as a list or separated by commas. The client
+            learns the other members from them.
+        tls: For https URLs: the `trusted_ca_file` that verifies members and, for mutual TLS, the client's
+            certificate. None: the system's certificate authorities.
+        token_file: A file whose first line is a token that the members accept.
+        request_timeout: The timeout in seconds for each request, including failovers.
+
+    Raises:
+        UsageError: An argument is invalid, or would send unencrypted traffic over the network.
+    """
+    if not request_timeout > 0:
+        raise UsageError(f"request_timeout must be a positive number of seconds, not {request_timeout}")
+    urls = [url.strip() for url in endpoints.split(",")] if isinstance(endpoints, str) else endpoints
+    known = Endpoints([url for url in urls if url], tls or Certificates(), absolute(token_file))
+    instance: Any = machine if isinstance(machine, StateMachine) else _instantiate(machine)
+    check_unused(instance)
+    access = RemoteAccess(MachineAdapter(instance), known, request_timeout)
+    mark_used(instance)
+    return RemoteClient(access, instance, request_timeout)
+
+
+def _instantiate(kind: Any) -> Any:
+    try:
+        return kind()
+    except TypeError as error:
+        raise UsageError(
+            f"connect needs a StateMachine class that takes no arguments, or an instance: {error}"
+        ) from error
+
+
+def _with_text_keys(value: Any) -> Any:
+    """Replace the keys that JSON cannot have, such as tuples, by their JSON text."""
+    if isinstance(value, dict):
+        return {
+            key if isinstance(key, str) else msgspec.json.encode(key).decode(): _with_text_keys(each)
+            for key, each in value.items()
+        }
+    return list(map(_with_text_keys, value)) if isinstance(value, list) else value

@@ -1,0 +1,230 @@
+"""`FailoverLink`: keeps a remote client connected to a member that can reach a quorum.
+
+The client leaves a member that closes the connection, stops sending heartbeats, does not respond, or reports
+that it cannot confirm a read. It learns the other members' endpoints from the heartbeats.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from random import Random
+from typing import Any
+
+from oarlock.errors import Stopped, UsageError, WireError
+from oarlock.library.monitoring import is_loopback
+from oarlock.library.remote.failures import Failure, FindClass
+from oarlock.library.remote.link import Channel, Link
+from oarlock.library.remote.messages import (
+    HEARTBEAT_SECONDS,
+    OLDEST_VERSION,
+    VERSION,
+    Connect,
+    Heartbeat,
+    Response,
+    frame,
+)
+from oarlock.library.remote.security import check_endpoint, read_tokens
+from oarlock.library.remote.service import REQUEST_BYTES_MAX
+from oarlock.library.session import Session
+from oarlock.raft.membership import MEMBERS_MAX
+from oarlock.tls import Certificates, client_context, reason
+from oarlock.transport import Address, parse_peer_url
+
+_log = logging.getLogger("oarlock.library")
+
+SILENCE_SECONDS = 2.5 * HEARTBEAT_SECONDS
+"""A member that has sent nothing for this long is considered down."""
+_HEAD_START_SECONDS = 0.25
+"""How long a connection attempt may take before the next endpoint is tried concurrently."""
+_CONNECT_SECONDS = 5.0
+_PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.02, 0.5
+"""Delay between two rounds over all endpoints. It doubles with each round."""
+_REJECTED_SECONDS = 1.0
+
+Dial = Callable[[Address, Channel], Awaitable[object]]
+"""Connects a channel to an address. The simulator has its own."""
+
+
+class Endpoints:
+    """What a client knows about its cluster. It outlives links, which belong to one process and event loop.
+
+    Raises:
+        UsageError: An endpoint, a certificate or the token file is unusable.
+    """
+
+    def __init__(
+        self,
+        urls: Sequence[str],
+        certificates: Certificates,
+        token_file: str,
+        dial: Dial | None = None,
+        random: Random | None = None,
+    ) -> None:
+        self.given = list(dict.fromkeys(parse_peer_url(url, "endpoint") for url in urls))
+        if not self.given:
+            raise UsageError("endpoints must not be empty: give the URL that a member has as serve=…")
+        for address in self.given:
+            if objection := check_endpoint(address, certificates):
+                raise UsageError(f"endpoint {address}: {objection}")
+        self.learned: list[Address] = []
+        self.cluster_id = 0
+        self.dial = dial or self._dial
+        self.random = random or Random()
+        self._certificates = certificates
+        self._context = client_context(certificates)
+        self._token_file = token_file
+        self.greeting()
+
+    @property
+    def all(self) -> list[Address]:
+        return list(dict.fromkeys((*self.given, *self.learned)))
+
+    def greeting(self) -> bytes:
+        token = read_tokens(self._token_file)[0] if self._token_file else ""
+        return frame(0, Connect(OLDEST_VERSION, VERSION, token))
+
+    def learn(self, source: Address, urls: Sequence[str]) -> None:
+        """Replace the learned endpoints. A member cannot redirect to less security, or to our loopback."""
+        self.learned = []
+        for url in urls[:MEMBERS_MAX]:
+            with suppress(UsageError):
+                address = parse_peer_url(url)
+                reachable = is_loopback(source.host) or not is_loopback(address.host)
+                if (
+                    reachable
+                    and address.tls >= source.tls
+                    and not check_endpoint(address, self._certificates)
+                ):
+                    self.learned.append(address)
+
+    async def _dial(self, address: Address, channel: Channel) -> None:
+        options = address.tls_options(self._context)
+        await asyncio.get_running_loop().create_connection(
+            lambda: channel, address.host, address.port, **options
+        )
+
+
+class FailoverLink(Link):
+    """A remote client's connection to one member at a time.
+
+    Attributes:
+        address: The member in use, or the last one that was.
+    """
+
+    request_bytes_max = REQUEST_BYTES_MAX
+
+    def __init__(
+        self, endpoints: Endpoints, find_class: FindClass, former_session: Session[Any] | None
+    ) -> None:
+        super().__init__(find_class, former_session)
+        self.address: Address | None = None
+        self._endpoints = endpoints
+        self._urls: tuple[str, ...] | None = None
+        self._problems: dict[Address, str] = {}
+        self._rejections: set[Address] = set()
+        self._attempts: dict[Address, asyncio.Task[None]] = {}
+
+    def obstacle(self) -> str:
+        return "; ".join(f"{each}: {self._problems.get(each, 'no response')}" for each in self._endpoints.all)
+
+    def _should_leave(self, error: Exception | None) -> bool:
+        return error is None or isinstance(error, Stopped)
+
+    async def _stay_connected(self) -> None:
+        random, pause = self._endpoints.random, _PAUSE_SECONDS
+        try:
+            while True:
+                addresses = self._endpoints.all
+                random.shuffle(addresses)
+                addresses.sort(key=lambda each: each == self.address)  # the member that failed comes last
+                for address in addresses:
+                    if address not in self._attempts and not self.is_connected:
+                        attempt = self._attempts[address] = self.loop.create_task(self._use(address))
+                        await asyncio.wait([attempt], timeout=_HEAD_START_SECONDS)
+                if self.is_connected:
+                    began = self.loop.time()
+                    await asyncio.wait([self._ready.result().closed])
+                    if self.loop.time() - began > HEARTBEAT_SECONDS:
+                        pause = _PAUSE_SECONDS
+                        continue
+                elif self._rejections.issuperset(addresses):
+                    self._reject(UsageError(f"the members reject this client: {self.obstacle()}"))
+                    await asyncio.sleep(_REJECTED_SECONDS)
+                    if not self.is_connected:
+                        self._resume()
+                await asyncio.sleep(pause * random.uniform(0.5, 1.0))
+                pause = min(2 * pause, _PAUSE_SECONDS_MAX)
+        finally:
+            attempts = list(self._attempts.values())
+            for attempt in attempts:
+                attempt.cancel()
+            if attempts:
+                await asyncio.wait(attempts)
+
+    async def _use(self, address: Address) -> None:
+        """Connect to a member, and watch its heartbeats until the connection ends."""
+        channel, error = None, None
+        try:
+            channel = Channel(self._endpoints.greeting(), partial(self._on_notice, address))
+            async with asyncio.timeout(_CONNECT_SECONDS):
+                await self._endpoints.dial(address, channel)
+            channel.received_at = self.loop.time()
+            while not channel.closed.done():
+                left = channel.received_at + SILENCE_SECONDS - self.loop.time()
+                if left <= 0:
+                    raise TimeoutError
+                await asyncio.wait([channel.closed], timeout=left)
+            error = channel.closed.result() or ConnectionError("it closed the connection")
+        except (OSError, UsageError) as failure:
+            error = failure
+        finally:
+            del self._attempts[address]
+            in_use = self.address == address and self.was_connected and address not in self._problems
+            if channel is not None:
+                self._disconnected(channel)
+        self._problems[address] = _describe(error)
+        interrupted = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
+        if isinstance(error, UsageError | WireError | ssl.SSLError) and not interrupted and not in_use:
+            self._rejections.add(address)
+        else:
+            self._rejections.discard(address)
+        if in_use:
+            _log.info("leaving the member at %s: %s", address, self._problems[address])
+
+    def _on_notice(self, address: Address, channel: Channel, notice: Response) -> None:
+        endpoints = self._endpoints
+        if isinstance(notice, Failure):
+            channel.abort(notice.exception(self._find_class))
+        elif not isinstance(notice, Heartbeat) or not OLDEST_VERSION <= notice.version <= VERSION:
+            channel.abort(WireError("it does not speak the client protocol of this version"))
+        elif endpoints.cluster_id not in (0, notice.cluster_id):
+            # Session IDs, indexes and fencing tokens mean something else there.
+            channel.abort(UsageError("it belongs to another cluster, perhaps a restored one: connect again"))
+        else:
+            if notice.endpoints != self._urls and not (notice.problem and endpoints.learned):
+                self._urls = notice.endpoints
+                endpoints.learn(address, notice.endpoints)
+            if notice.problem:
+                channel.abort(ConnectionError(notice.problem))
+            elif not self.is_connected:
+                endpoints.cluster_id, self.address = notice.cluster_id, address
+                self._problems.pop(address, None)
+                self._rejections.discard(address)
+                self._accept(channel)
+            elif self._ready.result() is not channel:
+                channel.abort(ConnectionError("another member responded first"))
+            if not channel.closed.done():
+                self.index = max(self.index, notice.index)
+
+
+def _describe(error: Exception) -> str:
+    if isinstance(error, ssl.SSLError):
+        return reason(error)
+    if isinstance(error, ConnectionRefusedError):
+        return "connection refused"
+    return "no response" if isinstance(error, TimeoutError) else str(error) or type(error).__name__

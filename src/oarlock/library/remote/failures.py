@@ -1,0 +1,119 @@
+"""`Failure`: transmits an exception from a member to a client.
+
+The member sends the name of the exception's class, the arguments and the attributes. The client rebuilds the
+exception if it accepts the class, and otherwise raises `CommandFailed`. It never imports anything, and never
+calls an `__init__` that is written in Python.
+"""
+
+from __future__ import annotations
+
+import builtins
+import sys
+import types
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from oarlock import errors
+from oarlock.batteries.battery import Full
+from oarlock.errors import ChangeReason, ChangeRefused, CommandFailed
+from oarlock.library.shared.type_reference import module_of
+from oarlock.machine import Refused
+
+_TEXT_MAX = 10_000
+"""Longer texts are truncated, in characters."""
+_INTEGER_MAX = 1 << 63
+
+FindClass = Callable[[str, str], Any]
+"""Returns the exception class with a module name and a qualified name, or None."""
+
+
+def any_imported(module: str, name: str) -> Any:
+    """Find a class in any imported module. Only for a member that runs as the same user."""
+    found: Any = sys.modules.get(module)
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    return found
+
+
+def known_to(machines: Collection[object]) -> FindClass:
+    """Accept Python's and Oarlock's exceptions, and those that the modules of a state machine have."""
+    modules = {kind.__module__ for machine in machines for kind in type(machine).__mro__}
+    scopes: list[Mapping[str, Any]] = [vars(kind) for machine in machines for kind in type(machine).__mro__]
+    scopes += [vars(sys.modules[name]) for name in sorted(modules) if name in sys.modules]
+    candidates = [*vars(builtins).values(), *vars(errors).values(), Full, Refused]
+    candidates += [value for scope in scopes for value in scope.values()]
+    classes = {
+        (module_of(kind), kind.__qualname__): kind
+        for kind in candidates
+        if isinstance(kind, type) and issubclass(kind, Exception)
+        if not isinstance(kind.__new__, types.FunctionType)
+    }
+    # One side may run the state machine's module as its main program.
+    own = {name: kind for (module, name), kind in classes.items() if module in modules - {"builtins"}}
+    return lambda module, name: classes.get((module, name)) or own.get(name)
+
+
+class Failure(msgspec.Struct, frozen=True, tag="failure"):
+    """An exception as data."""
+
+    module: str
+    name: str
+    arguments: list[Any]
+    attributes: dict[str, Any]
+    cause: Failure | None = None
+    """The exception that a command raised."""
+
+    @classmethod
+    def of(cls, error: BaseException) -> Failure:
+        """Describe an exception."""
+        cause = error.__cause__ if isinstance(error, CommandFailed) else None
+        return cls(
+            module_of(type(error)),
+            type(error).__qualname__,
+            [_plain(each) for each in error.args],
+            {name: _plain(value) for name, value in vars(error).items() if not name.startswith("__")},
+            None if cause is None else cls.of(cause),
+        )
+
+    def exception(self, find: FindClass = any_imported) -> Exception:
+        """Rebuild the exception, or return a `CommandFailed` if `find` does not accept its class."""
+        kind = find(self.module, self.name)
+        error: Exception | None = None
+        accepted = isinstance(kind, type) and issubclass(kind, Exception)
+        if accepted and not issubclass(kind, StopIteration | StopAsyncIteration):  # they would end a loop
+            with suppress(Exception):  # an argument has become text, such as the list in an `ExceptionGroup`
+                error = self._build(kind)
+        if error is None:
+            return CommandFailed(f"{self.name}: {', '.join(map(str, self.arguments))}")
+        if self.cause is not None:
+            error.__cause__ = self.cause.exception(find)
+        return error
+
+    def _build(self, kind: Any) -> Exception:
+        error: Exception = kind.__new__(kind, *self.arguments)
+        if not isinstance(kind.__init__, types.FunctionType):
+            with suppress(TypeError):  # an argument has become text
+                kind.__init__(error, *self.arguments)
+        error.args = tuple(self.arguments)
+        vars(error).update((name, each) for name, each in self.attributes.items() if name[:2] != "__")
+        if isinstance(error, ChangeRefused):
+            error.reason = ChangeReason(error.reason)
+        return error
+
+
+def _plain(value: object) -> Any:
+    """Return a value unchanged if it can be sent, and otherwise its text."""
+    if (type(value) is int and abs(value) < _INTEGER_MAX) or type(value) in (float, bool, type(None)):
+        return value
+    if isinstance(value, ChangeReason):
+        return int(value)
+    if type(value) is bytes:
+        return value[:_TEXT_MAX]
+    try:
+        text = str(value)
+    except Exception:  # raised by its `__repr__`
+        text = f"<{type(value).__name__}>"
+    return text[:_TEXT_MAX].encode("utf-8", "replace").decode()

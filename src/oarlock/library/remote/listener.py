@@ -1,0 +1,257 @@
+"""`RemoteService`: accepts remote clients on a member's `serve` address, and sends them heartbeats."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
+
+import msgspec
+
+from oarlock.errors import DECODE_ERRORS, Busy, RequestError, RequestTimeout, UsageError
+from oarlock.host.descriptors import is_in_reserve, raise_limit
+from oarlock.library.access import Access
+from oarlock.library.frontend import Frontend
+from oarlock.library.peer_messages import send, subscribe
+from oarlock.library.remote.failures import Failure
+from oarlock.library.remote.messages import (
+    HEARTBEAT_SECONDS,
+    OLDEST_VERSION,
+    VERSION,
+    Heartbeat,
+    decode_connect,
+    frame,
+)
+from oarlock.library.remote.security import ServeSettings
+from oarlock.library.remote.service import REQUEST_BYTES_MAX, Connection, Service
+from oarlock.machine.calls import decode_call
+from oarlock.machine.sessions import OPEN
+from oarlock.raft import NodeId
+from oarlock.tls import Acceptor, server_context, stop_listening
+from oarlock.transport.tcp import listen_problem
+
+_log = logging.getLogger("oarlock.library")
+
+CONNECTIONS_MAX, CONNECTIONS_PER_HOST_MAX = 10_000, 2_000
+SESSIONS_PER_HOST_MAX, SESSIONS_PER_CONNECTION_MAX = 2_000, 64
+"""Limits on the open sessions that were opened through this member. The cluster has 10,000 in total."""
+GREETINGS_MAX = 1_000
+"""Limit on unauthenticated connections. Beyond it, the oldest one is closed."""
+GREETING_SECONDS = 10.0
+_PROBE_SECONDS, _RETRY_SECONDS = 0.25, 0.02
+"""The intervals of the quorum check, after a success and after a failure."""
+_COMPLAINT_SECONDS = 60.0
+"""Rejected clients retry for ever, so rejections are logged at most once in this period."""
+_URL_MAX = 300
+_BACKLOG = 1024
+
+
+class Serving(msgspec.Struct, frozen=True, tag="serving"):
+    """An out-of-band message with the URL at which a member accepts remote clients."""
+
+    url: str
+
+
+class _Sessions:
+    """The sessions of one client or host: those that are open, and the number that are being opened."""
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self.ids: list[int] = []
+        self.opening = 0
+
+    def prune(self, exists: Callable[[int], bool]) -> int:
+        self.ids = list(filter(exists, self.ids))
+        return len(self.ids) + self.opening
+
+
+class RemoteService(Service):
+    """Serves the remote clients of one member. `run` has to run in the background.
+
+    Args:
+        admin: The member, for clients that may administer it.
+    """
+
+    greeting_bytes_max = 8192
+    frame_bytes_max = REQUEST_BYTES_MAX
+
+    def __init__(self, frontend: Frontend, settings: ServeSettings, admin: Access | None) -> None:
+        super().__init__(frontend)
+        self._settings = settings
+        self._admin = admin
+        self._loop = asyncio.get_running_loop()
+        self._problem = "it has not reached a quorum yet"
+        self._urls: dict[NodeId, str] = {}
+        self._greeting: dict[Connection, asyncio.TimerHandle] = {}
+        self._per_host: Counter[str] = Counter()
+        self._sessions: dict[Connection | str, _Sessions] = {}
+        self._complained_at = -_COMPLAINT_SECONDS
+        subscribe(frontend.runtime, Serving, self._learn)
+
+    async def listen(self, parts: AsyncExitStack) -> None:
+        """Open the port, and add the cleanup callbacks to `parts`. Raises `UsageError`."""
+        address = self._settings.serve
+        factory: Callable[[], asyncio.Protocol] = self.protocol
+        parts.callback(self.close)
+        if address.tls:
+            context = server_context(self._settings.serve_tls)
+            factory = acceptor = Acceptor(context, self.protocol, GREETING_SECONDS, _rejection)
+            parts.push_async_callback(acceptor.close)
+        with suppress(ImportError):  # Windows has no limit
+            raise_limit()
+        try:
+            server = await self._loop.create_server(factory, address.host, address.port, backlog=_BACKLOG)
+        except OSError as error:
+            raise UsageError(f"serve: cannot listen on {address}: {listen_problem(error)}") from None
+        parts.push_async_callback(stop_listening, [server])
+
+    def close(self) -> None:
+        for connection in [*self._greeting, *self.connections]:
+            connection.abort()
+
+    async def run(self) -> None:
+        """Check the quorum, and send heartbeats. Runs until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._check_quorum())
+            while True:
+                self._announce()
+                self.broadcast(self._heartbeat())
+                exists = self.frontend.machine.has_session
+                for host in [each for each in self._sessions if each not in self._per_host]:
+                    if isinstance(host, str) and not self._sessions[host].prune(exists):
+                        del self._sessions[host]
+                await asyncio.sleep(HEARTBEAT_SECONDS)
+
+    # ---- Connections
+
+    def opened(self, connection: Connection) -> None:
+        if len(self._greeting) >= GREETINGS_MAX or (self._greeting and is_in_reserve(connection.transport)):
+            next(iter(self._greeting)).abort()
+        self._greeting[connection] = self._loop.call_later(GREETING_SECONDS, connection.abort)
+
+    def accept(self, connection: Connection, greeting: bytes) -> None:
+        try:
+            hello = decode_connect(greeting)
+        except DECODE_ERRORS:
+            raise UsageError("this port is for clients from oarlock.connect, not for members") from None
+        if hello.oldest_version > VERSION or hello.version < OLDEST_VERSION:
+            raise UsageError(
+                f"it speaks versions {OLDEST_VERSION} to {VERSION} of the protocol, and the client "
+                f"{hello.oldest_version} to {hello.version}: upgrade Oarlock on the older side"
+            )
+        try:
+            is_admin = self._settings.is_admin(hello.token)
+        except PermissionError as error:
+            self._complain(connection, error)
+            raise UsageError(str(error)) from None
+        except UsageError as error:
+            self._complain(connection, error)
+            raise Busy("it cannot read its token file") from None
+        full = len(self.connections) >= CONNECTIONS_MAX or is_in_reserve(connection.transport)
+        if full or self._per_host[connection.host] >= CONNECTIONS_PER_HOST_MAX:
+            raise Busy(f"it has too many connections{'' if full else ' from this host'}")
+        self._greeting.pop(connection).cancel()
+        self.connections[connection] = None
+        self._per_host[connection.host] += 1
+        connection.admin = self._admin if is_admin else None
+        connection.notify(self._heartbeat())
+
+    def closed(self, connection: Connection) -> None:
+        if (timer := self._greeting.pop(connection, None)) is not None:
+            timer.cancel()
+        if connection in self.connections:
+            self._per_host[connection.host] -= 1
+            if not self._per_host[connection.host]:
+                del self._per_host[connection.host]
+        self._sessions.pop(connection, None)
+        super().closed(connection)
+
+    def _complain(self, connection: Connection, error: Exception) -> None:
+        if self._loop.time() >= self._complained_at + _COMPLAINT_SECONDS:
+            self._complained_at = self._loop.time()
+            _log.warning("rejected a client at %s: %s", connection.host, error)
+
+    # ---- Requests
+
+    def check_backup(self) -> None:
+        raise UsageError("a remote client cannot write a backup: run `oarlock replica backup` on a member")
+
+    async def submit(self, connection: Connection, call: bytes, timeout: float) -> object:
+        try:
+            opens = decode_call(call).name == OPEN
+        except DECODE_ERRORS:
+            opens = False  # `send` reports it
+        if not opens:
+            return await self.frontend.send(call, timeout)
+        quotas = (
+            self._sessions.setdefault(connection, _Sessions(SESSIONS_PER_CONNECTION_MAX)),
+            self._sessions.setdefault(connection.host, _Sessions(SESSIONS_PER_HOST_MAX)),
+        )
+        for quota, who in zip(quotas, ("client", "host"), strict=True):
+            full = len(quota.ids) + quota.opening >= quota.limit
+            if full and quota.prune(self.frontend.machine.has_session) >= quota.limit:
+                raise Busy(
+                    f"this {who} has {quota.limit} open sessions: close some, or wait until they expire"
+                )
+        # A separate task, so that the session is counted even if the client cancels or disconnects.
+        opening = self._loop.create_task(self.frontend.send(call, max(timeout, GREETING_SECONDS)))
+        for quota in quotas:
+            quota.opening += 1
+
+        def count(_: object) -> None:
+            for quota in quotas:
+                quota.opening -= 1
+                if not opening.cancelled() and opening.exception() is None:
+                    quota.ids.append(opening.result())
+
+        opening.add_done_callback(count)
+        return await asyncio.shield(opening)
+
+    # ---- Heartbeats
+
+    async def _check_quorum(self) -> None:
+        """Confirm a read periodically, which fails if this member is cut off, lags or is halted."""
+        frontend = self.frontend
+        # Clients stay through an ordinary election, instead of all reconnecting at once.
+        timeout = max(HEARTBEAT_SECONDS, 3 * frontend.runtime.raft.config.election_timeout)
+        while True:
+            try:
+                await frontend.barrier(timeout)
+                frontend.check_readable()
+                problem = ""
+            except RequestError as error:
+                problem = "it cannot reach a quorum" if isinstance(error, RequestTimeout) else str(error)
+            if problem != self._problem:
+                self._problem = problem
+                self._announce()
+                self.broadcast(self._heartbeat())
+            if not problem:
+                with suppress(RequestError):  # now, so that locks still work if a member is down later
+                    await frontend.enable_extensions(timeout)
+            await asyncio.sleep(_RETRY_SECONDS if problem else _PROBE_SECONDS)
+
+    def _announce(self) -> None:
+        runtime = self.frontend.runtime
+        for url in self._settings.advertised:
+            send(runtime, Serving(url), runtime.others)
+
+    def _learn(self, sender: NodeId, message: Serving) -> None:
+        if len(message.url) <= _URL_MAX and self._urls.get(sender) != message.url:
+            self._urls[sender] = message.url
+            self._announce()
+            self.broadcast(self._heartbeat())
+
+    def _heartbeat(self) -> bytes:
+        runtime = self.frontend.runtime
+        self._urls = {
+            member: url for member, url in self._urls.items() if member in runtime.configuration.ids
+        }
+        urls = (*self._settings.advertised, *sorted(self._urls.values()))
+        index = self.frontend.machine.applied_index
+        return frame(0, Heartbeat(VERSION, runtime.cluster_id, index, self._problem, urls))
+
+
+def _rejection(why: str) -> bytes:
+    return frame(0, Failure.of(UsageError(why)))

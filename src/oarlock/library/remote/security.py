@@ -1,0 +1,116 @@
+"""The credentials of remote clients, and the rules that both ends enforce.
+
+Off loopback, traffic is always encrypted, and a client needs a certificate or a token. Token files are read
+for each connection, so tokens can be rotated without a restart.
+"""
+
+from __future__ import annotations
+
+import hmac
+import os
+from pathlib import Path
+
+import msgspec
+
+from oarlock.errors import UsageError
+from oarlock.host import read_text
+from oarlock.library.monitoring import advertised_urls, is_loopback
+from oarlock.tls import Certificates
+from oarlock.transport import Address, parse_peer_url
+
+TOKEN_LENGTHS = range(16, 1025)
+"""The minimum makes guessing infeasible, and the maximum bounds the greeting."""
+
+
+def read_tokens(path: str) -> list[str]:
+    """Return the tokens in a file, one per line. Raises `UsageError`."""
+    tokens = [token for line in read_text(path).splitlines() if (token := line.strip())]
+    if not tokens or any(len(token) not in TOKEN_LENGTHS for token in tokens):
+        raise UsageError(
+            f"{path}: each line must be a token of {TOKEN_LENGTHS[0]} to {TOKEN_LENGTHS[-1]} characters: "
+            "create one with `openssl rand -hex 32`"
+        )
+    return tokens
+
+
+def absolute(path: Path | str | None) -> str:
+    """Return a path that survives `os.chdir`, or "" for None."""
+    return "" if path is None else os.path.abspath(path)
+
+
+class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a member accepts remote clients, and from whom."""
+
+    serve: Address
+    advertised: tuple[str, ...]
+    serve_tls: Certificates
+    token_file: str
+    admin_token_file: str
+
+    @classmethod
+    def of(
+        cls,
+        serve: str | None,
+        peer_url: str,
+        tls: Certificates | None,
+        serve_tls: Certificates | None,
+        token_file: Path | str | None,
+        admin_token_file: Path | str | None,
+    ) -> ServeSettings | None:
+        """Check the arguments of a `Replica`. Raises `UsageError`."""
+        if serve is None:
+            if (serve_tls, token_file, admin_token_file) != (None, None, None):
+                raise UsageError("serve_tls, token_file and admin_token_file need serve, the URL for clients")
+            return None
+        address, certificates = parse_peer_url(serve, "serve"), serve_tls or tls or Certificates()
+        if serve_tls is None and token_file is not None and not certificates.client_cert_auth:
+            # The token replaces the certificate that peers need.
+            certificates = msgspec.structs.replace(
+                certificates, trusted_ca_file="", crl_file="", allowed_cn="", allowed_hostname=""
+            )
+        if address.tls and not certificates.cert_file:
+            raise UsageError(f"serve={serve!r} needs tls=oarlock.Certificates(cert_file=…, key_file=…)")
+        authenticated = token_file is not None or certificates.trusted_ca_file
+        if not is_loopback(address.host) and not (address.tls and authenticated):
+            raise UsageError(
+                f"serve={serve!r} would be open to the network: use an https URL, and require a token with "
+                "token_file=…, or client certificates with Certificates(trusted_ca_file=…)"
+            )
+        settings = cls(
+            serve=address,
+            advertised=advertised_urls(address, peer_url),
+            serve_tls=certificates.absolute(),
+            token_file=absolute(token_file),
+            admin_token_file=absolute(admin_token_file),
+        )
+        tokens = [set(read_tokens(path)) for path in (settings.token_file, settings.admin_token_file) if path]
+        if len(tokens) == 2 and tokens[0] & tokens[1]:
+            raise UsageError("token_file and admin_token_file share a token: every client could administer")
+        return settings
+
+    def is_admin(self, token: str) -> bool:
+        """Authenticate a client, and return whether it may administer. Raises `PermissionError`.
+
+        Raises:
+            UsageError: A token file has become unusable.
+        """
+        if self.token_file and _matches(token, self.token_file):
+            return False
+        if self.admin_token_file and token and _matches(token, self.admin_token_file):
+            return True
+        if self.token_file:
+            raise PermissionError("the token is wrong" if token else "it needs a token: pass token_file=…")
+        return False
+
+
+def _matches(token: str, path: str) -> bool:
+    return any([hmac.compare_digest(token.encode(), each.encode()) for each in read_tokens(path)])  # noqa: C419
+
+
+def check_endpoint(address: Address, certificates: Certificates) -> str:
+    """Return why a client must not connect to an address, or ""."""
+    if is_loopback(address.host):
+        return ""
+    if not address.tls:
+        return "off loopback, members only accept https"
+    return "" if certificates.verify else "off loopback, verify=False would expose requests and the token"

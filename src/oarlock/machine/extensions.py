@@ -1,0 +1,221 @@
+"""`Extensions`: the built-in locks and the TTLs of keys, which are replicated alongside a state machine.
+
+Like client sessions, this state is stored outside the application's `snapshot`. The snapshots and checksums
+of existing classes, including subclasses of batteries, are therefore unaffected.
+
+Oarlock 0.1 has no extensions, and would skip their commands silently. Commands and parameters that are marked
+with `extension` are therefore rejected until the cluster has logged `enable`, which it does only once all
+members run 0.2. From then on, snapshots have a format that 0.1 rejects.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+import weakref
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from oarlock.decoders import msgpack_decoder
+from oarlock.errors import UsageError, WrongVersion
+from oarlock.machine import clock
+from oarlock.machine.declare import StateMachine, command
+from oarlock.machine.generics import hints_of
+from oarlock.machine.lock_table import LockTable, Semaphore
+from oarlock.machine.models import fields_of, from_fields
+from oarlock.machine.parts import parts_of
+
+BUILT_IN = "oarlock/"
+"""The prefix of the built-in commands. No method or part can have such a name."""
+LOCKS = f"{BUILT_IN}locks."
+ENABLE_NAME = f"{BUILT_IN}enable"
+ENABLE = msgspec.msgpack.encode((ENABLE_NAME, ()))
+"""The encoded command that enables the extensions."""
+_OBSOLETE_MAX = 100
+"""Number of obsolete heap entries that never trigger a rebuild."""
+_encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
+
+
+class NotEnabled(WrongVersion):
+    """A call needs the extensions, which the cluster has not enabled yet."""
+
+
+class StoredExtensions(msgspec.Struct, array_like=True, frozen=True):
+    """The extensions, as a snapshot stores them."""
+
+    last_token: int
+    semaphores: dict[str, Semaphore]
+    deadlines: dict[str, tuple[msgspec.Raw, list[float]]]
+    """By the prefix of each battery: its expiring keys, and their deadlines."""
+
+
+class Deadlines:
+    """The expiry times of one battery's keys.
+
+    Args:
+        battery: Returns the battery, or None if it no longer exists.
+    """
+
+    def __init__(self, battery: Callable[[], Any]) -> None:
+        self.battery = battery
+        self.by_key: dict[Any, float] = {}
+        self._heap: list[tuple[float, int, Any]] = []
+        """Has a serial number, because keys need not be comparable. May contain obsolete entries."""
+        self._serial = 0
+
+    @property
+    def earliest(self) -> float:
+        heap = self._heap
+        while heap and self.by_key.get(heap[0][2]) != heap[0][0]:
+            heapq.heappop(heap)
+        return heap[0][0] if heap else math.inf
+
+    def add(self, key: Any, until: float) -> None:
+        self.by_key[key] = until
+        self._serial += 1
+        heapq.heappush(self._heap, (until, self._serial, key))
+        if len(self._heap) > 2 * len(self.by_key) + _OBSOLETE_MAX:
+            current = {entry[2]: entry for entry in self._heap if self.by_key.get(entry[2]) == entry[0]}
+            self._heap = sorted(current.values())
+
+    def expire(self, now: float) -> list[Any]:
+        """Delete the expired keys from the battery, and return them."""
+        keys = []
+        while self.earliest <= now:
+            keys.append(key := heapq.heappop(self._heap)[2])
+            del self.by_key[key]
+            if (battery := self.battery()) is not None:
+                battery.__oarlock_expire__(key)
+        return keys
+
+
+class Extensions(StateMachine):
+    """The extensions of one state machine.
+
+    Attributes:
+        enabled: Whether the state may contain something that Oarlock 0.1 does not understand.
+        deadlines: The TTLs of each battery that has used them, by its prefix, such as "cache.".
+        on_deadline: Called when a key gets a TTL.
+    """
+
+    def __init__(self, machine: StateMachine) -> None:
+        self._machine = machine
+        self.enabled = False
+        self.locks = LockTable()
+        self.deadlines: dict[str, Deadlines] = {}
+        self.on_deadline: Callable[[float], None] = lambda until: None
+
+    @command
+    def enable(self) -> None:
+        self.enabled = True
+
+    @property
+    def next_expiry(self) -> float:
+        """The cluster time at which the next key expires."""
+        return min(each.earliest for each in self.deadlines.values()) if self.deadlines else math.inf
+
+    def add_deadlines(self, battery: StateMachine) -> Deadlines:
+        """Start tracking TTLs for a battery. Raises `UsageError` unless a snapshot could find it again."""
+        for prefix, each in _with_parts(self._machine, ""):
+            if each is battery:
+                self.deadlines[prefix] = Deadlines(partial(self._find, prefix))
+                return self.deadlines[prefix]
+        raise UsageError(
+            f"keys can only expire in a {type(battery).__name__} that is the state machine or one of its "
+            "attributes, not in one inside a container"
+        )
+
+    def encode(self) -> bytes:
+        """Encode the state for a snapshot; b"" while the extensions are not enabled."""
+        deadlines = {
+            prefix: (msgspec.Raw(_encode(list(each.by_key))), list(each.by_key.values()))
+            for prefix, each in sorted(self.deadlines.items())
+            if each.by_key
+        }
+        stored = StoredExtensions(self.locks.last_token, self.locks.semaphores, deadlines)
+        return _encode(stored) if self.enabled else b""
+
+    def install(self, stored: StoredExtensions | None) -> None:
+        """Replace the state, after the state machine itself was restored."""
+        self.enabled = stored is not None
+        stored = stored or StoredExtensions(0, {}, {})
+        self.locks.last_token, self.locks.semaphores = stored.last_token, stored.semaphores
+        self.deadlines.clear()
+        for prefix, (keys, times) in stored.deadlines.items():
+            if (battery := self._find(prefix)) is not None:  # unless the part is retired
+                key_type = hints_of(battery.__oarlock_expire__, battery)["key"]
+                decode = msgpack_decoder(list[key_type], from_fields).decode  # type: ignore[valid-type]
+                deadlines = self.deadlines[prefix] = Deadlines(partial(self._find, prefix))
+                for key, until in zip(decode(keys), times, strict=True):
+                    deadlines.add(key, until)
+
+    def _find(self, prefix: str) -> Any:
+        """Return the battery with a prefix. It is not cached, because `restore` may replace the object."""
+        found: Any = self._machine
+        for name in prefix.split(".")[:-1]:
+            found = getattr(found, "__dict__", {}).get(name)
+        return found if hasattr(found, "__oarlock_expire__") else None
+
+
+def _with_parts(machine: StateMachine, prefix: str) -> Iterator[tuple[str, StateMachine]]:
+    yield prefix, machine
+    for name, part in parts_of(machine).items():
+        yield from _with_parts(part, f"{prefix}{name}.")
+
+
+# ---- For the commands of batteries
+
+_unreplicated: list[Deadlines] = []
+"""The TTLs of batteries that a unit test calls without a replica."""
+
+
+def _expire_unreplicated(now: float) -> None:
+    _unreplicated[:] = [each for each in _unreplicated if each.battery() is not None]
+    for each in _unreplicated:
+        each.expire(now)
+
+
+clock.on_test_time.append(_expire_unreplicated)
+
+
+def use_extensions() -> None:
+    """Record that the running command stores something that Oarlock 0.1 would misread."""
+    if (extensions := clock.running_extensions()) is not None:
+        extensions.enabled = True
+
+
+def deadlines_of(battery: StateMachine) -> dict[Any, float]:
+    """Return the expiry times of a battery's keys. Deleting an entry makes its key permanent."""
+    found = _find_deadlines(battery)
+    return {} if found is None else found.by_key
+
+
+def prepare_expiry(battery: StateMachine, ttl: float) -> Callable[[Any], None]:
+    """Return a function that makes a key expire after `ttl` seconds.
+
+    Raises:
+        UsageError: The TTL is invalid, or the battery cannot have one. So call this before changing anything.
+    """
+    if not 0 < ttl < math.inf:
+        raise UsageError(f"a TTL must be a positive number of seconds, not {ttl}")
+    until, extensions = clock.now() + ttl, clock.running_extensions()
+    deadlines = _find_deadlines(battery)
+    if extensions is not None:
+        deadlines = deadlines or extensions.add_deadlines(battery)
+        extensions.enabled = True
+        extensions.on_deadline(until)
+    elif deadlines is None:
+        _unreplicated.append(deadlines := Deadlines(weakref.ref(battery)))
+    return partial(deadlines.add, until=until)
+
+
+def _find_deadlines(battery: StateMachine) -> Deadlines | None:
+    extensions = clock.running_extensions()
+    each: Deadlines
+    for each in _unreplicated if extensions is None else extensions.deadlines.values():
+        if each.battery() is battery:
+            return each
+    return None

@@ -1,0 +1,156 @@
+"""`LockTable`: the locks and semaphores that every cluster has, whatever its state machine.
+
+A lock is a semaphore with one permit. Each owner has a lease, which it renews while it waits and while it
+holds a permit. A waiter keeps its lease when it is granted a permit, so a handover takes one log entry.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+import msgspec
+
+from oarlock.errors import UsageError
+from oarlock.machine.clock import deadline, has_passed, now
+from oarlock.machine.declare import StateMachine, command, extension, query
+
+LOCKS_MAX = 100_000
+OWNERS_MAX = 10_000
+"""Limit on the permits of one semaphore, and on its waiters."""
+NAME_MAX = 1024
+"""Limit on the characters in the name of a lock or an owner."""
+WAITING = 0
+"""The result of `turn` for an owner that has to keep waiting."""
+
+
+class Grant(msgspec.Struct, frozen=True):
+    """A permit that an owner holds."""
+
+    token: int
+    until: float
+    """The cluster time at which the lease expires."""
+
+
+class Semaphore(msgspec.Struct, array_like=True):
+    """The holders of a semaphore, and its waiters in FIFO order with the expiry times of their leases."""
+
+    permits: int
+    holders: dict[str, Grant]
+    waiters: dict[str, float]
+
+
+class LockTable(StateMachine):
+    """Named semaphores with leases and fencing tokens. All commands are idempotent."""
+
+    def __init__(self) -> None:
+        self.last_token = 0
+        self.semaphores: dict[str, Semaphore] = {}
+
+    @command
+    @extension()
+    def acquire(self, name: str, owner: str, seconds: float, wait: bool, permits: int) -> int | None:
+        """Acquire a permit or join the wait queue, and renew the lease. Return the fencing token, or None."""
+        until = deadline(seconds)
+        if not 0 < permits <= OWNERS_MAX or max(len(name), len(owner)) > NAME_MAX:
+            raise UsageError(f"a lock has 1 to {OWNERS_MAX:,} permits, and a name of {NAME_MAX} characters")
+        semaphore = self._current(name) or self._create(name, permits)
+        if permits != semaphore.permits:
+            raise UsageError(f"{name!r:.50} is in use with {semaphore.permits} permits, not {permits}")
+        if (grant := semaphore.holders.get(owner)) is not None:
+            semaphore.holders[owner] = Grant(grant.token, until)
+            return grant.token
+        if len(semaphore.holders) < permits:
+            return self._grant(semaphore, owner, until)
+        if not wait:
+            semaphore.waiters.pop(owner, None)
+            return None
+        if owner not in semaphore.waiters and len(semaphore.waiters) >= OWNERS_MAX:
+            semaphore.waiters = {each: end for each, end in semaphore.waiters.items() if end > now()}
+            if len(semaphore.waiters) >= OWNERS_MAX:
+                raise UsageError(f"{OWNERS_MAX:,} owners are waiting for {name!r:.50}: try again later")
+        semaphore.waiters[owner] = until
+        return None
+
+    @command
+    @extension()
+    def renew(self, name: str, owner: str, seconds: float) -> bool:
+        """Renew a holder's lease. Return False if the owner has lost its permit."""
+        until = deadline(seconds)
+        semaphore = self._current(name)
+        if semaphore is None or owner not in semaphore.holders:
+            return False
+        semaphore.holders[owner] = Grant(semaphore.holders[owner].token, until)
+        return True
+
+    @command
+    @extension()
+    def release(self, name: str, owner: str) -> bool:
+        """Release a permit, or leave the wait queue. Return whether the owner held a permit."""
+        semaphore = self.semaphores.get(name)
+        if semaphore is None:
+            return False
+        semaphore.waiters.pop(owner, None)
+        grant = semaphore.holders.pop(owner, None)
+        self._current(name)
+        return grant is not None and grant.until > now()
+
+    @query
+    def turn(self, name: str, owner: str) -> int | None:
+        """Return the owner's fencing token, `WAITING`, or None if the owner should call `acquire` again."""
+        semaphore = self.semaphores.get(name)
+        if semaphore is None:
+            return None
+        if (grant := semaphore.holders.get(owner)) is not None:
+            return grant.token
+        if owner not in semaphore.waiters:
+            return None
+        first = next((each for each, end in semaphore.waiters.items() if not has_passed(end)), None)
+        expired = first == owner and any(has_passed(each.until) for each in semaphore.holders.values())
+        return None if expired else WAITING
+
+    @query
+    def holders(self, name: str) -> dict[str, Grant]:
+        """Return the owners that hold a permit."""
+        semaphore = self.semaphores.get(name)
+        holders = {} if semaphore is None else semaphore.holders
+        return {owner: grant for owner, grant in holders.items() if not has_passed(grant.until)}
+
+    def next_in_line(self, name: str) -> list[str]:
+        """Return the owners whose `turn` another owner's command can have changed."""
+        semaphore = self.semaphores.get(name)
+        return [] if semaphore is None else [*semaphore.holders, *islice(semaphore.waiters, 1)]
+
+    def _current(self, name: str) -> Semaphore | None:
+        """Expire holders, grant the free permits in order, and return the semaphore if it is still in use."""
+        semaphore, time = self.semaphores.get(name), now()
+        if semaphore is None:
+            return None
+        for owner in [owner for owner, grant in semaphore.holders.items() if grant.until <= time]:
+            del semaphore.holders[owner]
+        while semaphore.waiters:
+            owner, until = next(iter(semaphore.waiters.items()))
+            if until > time and len(semaphore.holders) >= semaphore.permits:
+                break
+            del semaphore.waiters[owner]
+            if until > time:
+                self._grant(semaphore, owner, until)
+        if not semaphore.holders:
+            del self.semaphores[name]
+        return self.semaphores.get(name)
+
+    def _grant(self, semaphore: Semaphore, owner: str, until: float) -> int:
+        self.last_token += 1
+        semaphore.holders[owner] = Grant(self.last_token, until)
+        return self.last_token
+
+    def _create(self, name: str, permits: int) -> Semaphore:
+        # Check two semaphores for each new one, so that those of crashed owners cannot accumulate.
+        for oldest in list(islice(self.semaphores, 2)):
+            semaphore = self.semaphores.pop(oldest)
+            ends = (*(grant.until for grant in semaphore.holders.values()), *semaphore.waiters.values())
+            if max(ends) > now():
+                self.semaphores[oldest] = semaphore
+        if len(self.semaphores) >= LOCKS_MAX:
+            raise UsageError(f"{LOCKS_MAX:,} locks are in use: try again later")
+        self.semaphores[name] = Semaphore(permits, {}, {})
+        return self.semaphores[name]

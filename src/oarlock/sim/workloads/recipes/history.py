@@ -1,0 +1,107 @@
+"""Checks that the history of the recipes is linearizable.
+
+Every result names its position: a counter's value, or a fencing token. So no search is needed: the checks
+verify that this order is legal for the object, and that it agrees with real time.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Literal
+
+import msgspec
+
+from oarlock.sim.checks.history import LoggedOperation, find_reversed
+
+PERMITS = {"lock": 1, "battery": 1, "semaphore": 2}
+
+
+class Operation(msgspec.Struct, omit_defaults=True):
+    """One call of a client. Times are on a clock that all clients share."""
+
+    id: str
+    """Unique. It is also the item of a `put`."""
+    kind: Literal["add", "read", "lock", "battery", "semaphore", "put", "put_later", "take"]
+    called: float
+    returned: float | None = None
+    failed: bool = False
+    """Whether the call certainly had no effect."""
+    result: int = 0
+    """The counter's value, or the fencing token."""
+    held_until: float = 0.0
+    """The last time before which `check` confirmed the lease."""
+    item: str = ""
+    attempt: int = 0
+    finishing: bool = False
+    """Whether the worker has started to acknowledge its job."""
+    finished: bool = False
+
+
+def problems(history: Sequence[Operation]) -> Iterator[str]:
+    """Yield the violations in a history, which ends after the queue was drained and the counter was read."""
+    completed: dict[str, list[Operation]] = defaultdict(list)
+    for each in history:
+        if each.returned is not None:
+            completed[each.kind].append(each)
+    yield from _counter(completed["add"], completed["read"], [each for each in history if each.kind == "add"])
+    for kind, permits in PERMITS.items():
+        yield from _order(kind, completed[kind])
+        yield from _exclusion(kind, completed[kind], permits)
+    yield from _order("queue", completed["take"])
+    yield from _queue([each for each in history if each.kind.startswith("put")], completed["take"])
+
+
+def _order(name: str, writes: list[Operation], reads: Iterable[Operation] = ()) -> Iterator[str]:
+    if len({each.result for each in writes}) < len(writes):
+        yield f"{name}: two calls have the same result"
+    placed = [
+        LoggedOperation(each.called, each.returned, each.result, each.kind != "read", each.id)
+        for each in (*writes, *reads)
+    ]
+    if found := find_reversed(placed):
+        later, earlier = found
+        yield f"{name}: went back from {earlier.index} ({earlier.what}) to {later.index} ({later.what})"
+
+
+def _counter(adds: list[Operation], reads: list[Operation], attempted: list[Operation]) -> Iterator[str]:
+    yield from _order("counter", adds, reads)
+    # Each value that no acknowledged addition explains needs its own unacknowledged one, called in time.
+    unknown = sorted(each.called for each in attempted if each.returned is None and not each.failed)
+    explained = 0
+    for each in sorted((*adds, *reads), key=lambda each: (each.result, each.kind)):
+        explained += each.kind == "add"
+        missing = each.result - explained
+        if missing > len(unknown) or (missing > 0 and unknown[missing - 1] > (each.returned or 0.0)):
+            yield f"counter: {each.id} saw {each.result}, so an addition was doubled"
+
+
+def _exclusion(name: str, holds: list[Operation], permits: int) -> Iterator[str]:
+    inside: list[Operation] = []
+    for each in sorted((each for each in holds if each.held_until), key=lambda each: each.returned or 0.0):
+        inside = [*(other for other in inside if other.held_until > (each.returned or 0.0)), each]
+        if len(inside) > permits:
+            yield f"{name}: held by {', '.join(other.id for other in inside)} at the same time"
+
+
+def _queue(puts: list[Operation], takes: list[Operation]) -> Iterator[str]:
+    by_item = defaultdict(list)
+    for each in sorted(takes, key=lambda each: each.result):
+        by_item[each.item].append(each)
+    first = []
+    for put in puts:
+        jobs = by_item.pop(put.id, [])
+        attempts = [each.attempt for each in jobs]
+        if put.returned is not None and not any(each.finishing for each in jobs):
+            yield f"queue: {put.id} was acknowledged, and is lost"
+        if jobs and (put.failed or (jobs[0].returned or 0.0) < put.called):
+            yield f"queue: {put.id} was delivered without having been put"
+        if attempts != sorted(set(attempts)) or any(each.finished for each in jobs[:-1]):
+            yield f"queue: {put.id} was doubled, with the attempts {attempts}"
+        yield from _exclusion(f"queue: {put.id}", jobs, 1)
+        if put.kind == "put" and attempts[:1] == [1]:
+            first.append(LoggedOperation(put.called, put.returned, jobs[0].result, True, put.id))
+    if by_item:
+        yield f"queue: nobody has put {min(by_item)}"
+    if found := find_reversed(first):
+        yield f"queue: {found[0].what} has overtaken {found[1].what}"

@@ -1,0 +1,144 @@
+"""What a client of the workload `recipes` does, in a simulation or in a real process."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+from oarlock.batteries import Counter, Dict, Locks, Parts, Queue
+from oarlock.errors import CommandFailed, LockLost, RequestError
+from oarlock.library.handle import ClusterHandle
+from oarlock.library.lease import Lease
+from oarlock.sim.workloads.recipes.history import PERMITS, Operation
+
+_KINDS: tuple[Any, ...] = (*["add", "read", "lock", "semaphore", "take"] * 2, "battery", "put", "put_later")
+_FAILURES = 0.15
+"""The share of jobs whose handler raises."""
+
+
+class Workshop(Parts):
+    """The state machine of the workload."""
+
+    def __init__(self) -> None:
+        self.counter = Counter[str]()
+        self.jobs = Queue[str]()
+        self.locks = Locks()
+        self.cache = Dict[str, int]()
+
+
+class _HandlerFailed(Exception):
+    """The deliberate failure of a job."""
+
+
+class Operations:
+    """Draws and performs one client's operations.
+
+    Args:
+        record: Called with an operation before it starts, and again after each update.
+        ttl: The TTL of locks and jobs, which also bounds each wait.
+        hold: The mean number of seconds for which a lock or a job is held.
+    """
+
+    def __init__(
+        self,
+        handle: ClusterHandle[Workshop],
+        name: str,
+        random: Random,
+        clock: Callable[[], float],
+        record: Callable[[Operation], None],
+        *,
+        ttl: float,
+        hold: float,
+    ) -> None:
+        self._handle = handle
+        self._name = name
+        self._random = random
+        self._clock = clock
+        self._record = record
+        self._ttl = ttl
+        self._hold = hold
+        self._count = 0
+        self._jobs = handle.part(handle.machine.jobs)
+
+    async def perform(self, kind: Any = None) -> bool:
+        """Perform one operation, by default a random one, and return whether it has completed."""
+        self._count += 1
+        operation = Operation(
+            f"{self._name}-{self._count}", kind or self._random.choice(_KINDS), self._clock()
+        )
+        self._record(operation)
+        try:
+            await self._perform(operation)
+        except CommandFailed:
+            raise
+        except RequestError as error:
+            operation.failed = operation.returned is None and not error.outcome_unknown
+        except (LockLost, _HandlerFailed):
+            pass
+        self._record(operation)
+        return operation.returned is not None
+
+    async def finish(self) -> None:
+        """Drain the queue and read the counter, after all other clients have stopped."""
+        while True:
+            with suppress(RequestError):
+                if not await self._jobs.query(Queue.size) and await self.perform("read"):
+                    return
+                await self.perform("take")
+            await asyncio.sleep(0.001)
+
+    async def _perform(self, operation: Operation) -> None:
+        handle, machine, ttl, random = self._handle, self._handle.machine, self._ttl, self._random
+        counter = handle.part(machine.counter)
+        if operation.kind == "add":
+            self._returned(operation, await counter.submit(Counter.add, "total"))
+            if random.random() < 0.3:
+                await handle.part(machine.cache).submit(Dict.set, random.choice("ab"), 1, self._hold * 5)
+        elif operation.kind == "read" and random.random() < 0.5:
+            self._returned(operation, await counter.query(Counter.get, "total"))
+        elif operation.kind == "read":
+            watch = counter.watch(Counter.get, "total")
+            with suppress(TimeoutError):
+                async with asyncio.timeout(ttl):
+                    self._returned(operation, await anext(watch))
+                async with asyncio.timeout(self._hold * 5):
+                    if (value := await anext(watch)) <= operation.result:
+                        raise AssertionError(f"a watch went back from {operation.result} to {value}")
+        elif operation.kind in ("put", "put_later"):
+            await self._jobs.submit(Queue.put, operation.id, self._hold * (operation.kind == "put_later"))
+            self._returned(operation, 0)
+        elif operation.kind == "take":
+            async with self._jobs.take(
+                ttl=ttl, timeout=self._hold * 5, attempts=None, retry_delay=0.01
+            ) as job:
+                operation.item, operation.attempt = job.item, job.attempt
+                await self._use(operation, job)
+                if random.random() < _FAILURES:
+                    raise _HandlerFailed
+                operation.finishing = True
+                self._record(operation)
+            operation.finished = True
+        else:
+            lock = handle.semaphore(operation.kind, PERMITS[operation.kind], ttl=ttl, timeout=2 * ttl)
+            if operation.kind == "battery":
+                lock = handle.part(machine.locks).lock("battery", ttl=ttl, timeout=2 * ttl)
+            async with lock:
+                await self._use(operation, lock)
+
+    def _returned(self, operation: Operation, result: int) -> None:
+        operation.returned, operation.result = self._clock(), result
+        self._record(operation)
+
+    async def _use(self, operation: Operation, lease: Lease) -> None:
+        """Hold a lease, sometimes across renewals, and record until when it was certainly held."""
+        self._returned(operation, lease.token)
+        long = self._random.random() < self._hold / self._ttl
+        for _ in range(12 if long else 1):
+            await asyncio.sleep(self._ttl / 10 if long else self._random.expovariate(1 / self._hold))
+            now = self._clock()
+            lease.check()
+            operation.held_until = now
+            self._record(operation)

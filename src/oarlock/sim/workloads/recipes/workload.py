@@ -1,0 +1,191 @@
+"""Runs the production code of remote clients, of their service and of the recipes in a simulation."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from oarlock.library.frontend import Frontend
+from oarlock.library.remote.client import RemoteAccess, RemoteClient
+from oarlock.library.remote.failover import Endpoints
+from oarlock.library.remote.link import Channel
+from oarlock.library.remote.listener import RemoteService
+from oarlock.library.remote.security import ServeSettings
+from oarlock.machine import Machine, MachineAdapter
+from oarlock.runtime import Runtime
+from oarlock.runtime.rollout import Rollout
+from oarlock.sim.checks.history import HistoryVerdict, Recorder
+from oarlock.sim.checks.machines import unequal
+from oarlock.sim.engine.cluster import Cluster
+from oarlock.sim.engine.member import SimMember
+from oarlock.sim.engine.network import ENDED_PORT
+from oarlock.sim.plan import SAFETY_SECONDS, Plan, draw
+from oarlock.sim.workloads.recipes.history import Operation, problems
+from oarlock.sim.workloads.recipes.operations import Operations, Workshop
+from oarlock.sim.workloads.recipes.streams import Stream
+from oarlock.sim.workloads.workload import CLIENTS, Answer, Client
+from oarlock.tls import Certificates
+from oarlock.transport import Address
+
+_STALLS = 0.03
+"""The share of operations during which a client is cut off, often for longer than its leases last."""
+
+
+def plan_of(seed: int) -> Plan:
+    """Draw a short plan for this workload.
+
+    Clocks run at the right rate, because mutual exclusion depends on that. Only fencing tokens do not.
+    """
+    plan, seconds = draw(seed, workload="recipes"), min(SAFETY_SECONDS)
+    parameters = replace(plan.parameters, safety_seconds=seconds, think_seconds=0.1)
+    faults = tuple(each for each in plan.faults if each.at < seconds and each.kind not in ("jump", "drift"))
+    return replace(plan, parameters=parameters, faults=faults)
+
+
+class _SimulatedAccess(RemoteAccess):
+    """Has deterministic owner names."""
+
+    new_owner: Callable[[], str]
+
+
+class RecipesWorkload:
+    """Simulated remote clients that use the recipes, and the checks of their history.
+
+    Implements `oarlock.sim.workloads.workload.Workload`.
+    """
+
+    def __init__(self) -> None:
+        self.history: dict[str, Operation] = {}
+        self._services: dict[str, RemoteService] = {}
+        self._streams: list[Stream] = []
+        """The members' ends of the connections."""
+        self._stalled_until: dict[int, float] = {}
+
+    # ---- Members
+
+    def make_machine(self, directory: Path) -> Machine:
+        return MachineAdapter(Workshop())
+
+    def member_started(self, member: SimMember) -> None:
+        watched: Any = member.machine
+        if member.runtime is None:
+            return
+        rollout, trusted = Rollout(member.runtime, watched.machine), asyncio.Event()
+        trusted.set()
+        frontend, address = Frontend(member.runtime, watched.machine, rollout, trusted), _address(member.name)
+        settings = ServeSettings(
+            serve=address,
+            advertised=(str(address),),
+            serve_tls=Certificates(),
+            token_file="",
+            admin_token_file="",
+        )
+        self._services[member.name] = service = RemoteService(frontend, settings, None)
+        for task in (rollout.run(), frontend.waits.run(), _serve(service)):
+            member.spawn(task)
+
+    def serve(
+        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
+    ) -> None:
+        answer(Answer(error="clients of this workload connect with streams"))
+
+    # ---- Clients
+
+    async def client(self, client: Client) -> None:
+        handle, operations = self._connect(client)
+        while not client.stopping:
+            await client.think()
+            if client.random.random() < _STALLS and client.now < client.parameters.safety_seconds:
+                stall = partial(self._stall, client, client.random.uniform(0.2, 3.0))
+                client.cluster.world.after(client.random.uniform(0.0, 0.05), stall)
+            call = client.recorder.call(client.number, None, "recipe", (), client.now)
+            if await operations.perform():
+                client.recorder.returned(call, None, client.now)
+        await handle.close()
+
+    async def final(self, client: Client) -> None:
+        handle, operations = self._connect(client)
+        await operations.finish()
+        await handle.close()
+
+    def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
+        return HistoryVerdict(next(problems(list(self.history.values())), None) or unequal(cluster.running()))
+
+    def _stall(self, client: Client, seconds: float) -> None:
+        client.log("fault", f"is cut off for {seconds:.2f} s")
+        self._stalled_until[client.number] = client.now + seconds
+
+    def _connect(self, client: Client) -> tuple[RemoteClient[Workshop], Operations]:
+        client.cluster.network.host(CLIENTS).ports[ENDED_PORT] = self._on_exit
+        urls = [str(_address(name)) for name in client.cluster.members]
+        endpoints = Endpoints(urls, Certificates(), "", partial(self._dial, client), client.random)
+        machine, name, timeout = Workshop(), f"c{client.number}", client.parameters.request_timeout
+        access, numbers = _SimulatedAccess(MachineAdapter(machine), endpoints, timeout), count()
+        access.new_owner = lambda: f"{name}/{next(numbers)}"
+        handle = RemoteClient(access, machine, timeout)
+
+        def record(operation: Operation) -> None:
+            self.history[operation.id] = operation
+            client.log("call" if operation.returned is None else "reply", repr(operation))
+
+        ttl = client.random.choice((1.0, 2.0))
+        return handle, Operations(handle, name, client.random, lambda: client.now, record, ttl=ttl, hold=0.03)
+
+    async def _dial(self, client: Client, address: Address, channel: Channel) -> None:
+        network, member = client.cluster.network, client.cluster.members[address.host]
+
+        def stalled() -> bool:
+            return client.now < self._stalled_until.get(client.number, 0.0)
+
+        await asyncio.sleep(2 * network.quality.latency)
+        while stalled() or not (member.host.powered and network.connected(CLIENTS, member.name)):  # noqa: ASYNC110
+            await asyncio.sleep(1.0)
+        process, service = member.host.process, self._services.get(member.name)
+        if process is None or service is None or service.frontend.runtime is not member.runtime:
+            raise ConnectionRefusedError
+        accepted = _Accepted(service)
+        near = Stream(network, client.random, CLIENTS, channel, stalled)
+        far = Stream(network, client.random, member.name, accepted, stalled)
+        near.peer, far.peer = far, near
+        self._streams = [*(each for each in self._streams if not each.is_closing()), far]
+        process.enter(accepted.connection_made, far)
+        channel.connection_made(near)
+
+    def _on_exit(self, *_: object) -> None:
+        for stream in self._streams:
+            stream.reset()
+
+
+class _Accepted(asyncio.Protocol):
+    """Creates the service's protocol in the member's process, which may be paused when a client connects."""
+
+    def __init__(self, service: RemoteService) -> None:
+        self._service = service
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._protocol = self._service.protocol()
+        self._protocol.connection_made(transport)
+
+    def data_received(self, data: bytes) -> None:
+        self._protocol.data_received(data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._protocol.connection_lost(exc)
+
+
+async def _serve(service: RemoteService) -> None:
+    try:
+        await service.run()
+    except asyncio.CancelledError:
+        service.close()
+        raise
+
+
+def _address(name: str) -> Address:
+    return Address(name, 7101, True)

@@ -1,0 +1,219 @@
+"""The blocking calls that a `Replica` and a `RemoteClient` have in common, and their sessions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+
+from oarlock.batteries.queue import Queue
+from oarlock.library.changes import StateChanges as AsyncStateChanges
+from oarlock.library.handle import ClusterHandle as AsyncHandle
+from oarlock.library.requests import HasQueue, TakesBytes
+from oarlock.library.requests import Requests as AsyncRequests
+from oarlock.library.session import Session as AsyncSession
+from oarlock.library.session import SessionPart as AsyncSessionPart
+from oarlock.machine import Machine, StateMachine
+from oarlock.sync.background import wait, waits
+from oarlock.sync.changes import StateChanges
+from oarlock.sync.held import OnLost
+from oarlock.sync.recipes import INSTEAD, Job, QueryWatch, ReplicaLock
+
+M = TypeVar("M", bound=StateMachine | Machine)
+Part = TypeVar("Part", bound=StateMachine)
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+
+
+class Requests(Generic[M]):
+    """Submits commands and queries to a replicated state machine, and waits for their results."""
+
+    def __init__(self, requests: AsyncRequests[M]) -> None:
+        self._requests = requests
+        self._timeout = requests._timeout
+
+    @property
+    def machine(self) -> M:
+        """The state machine, whose parts `part` accepts."""
+        return self._requests.machine
+
+    def within(self, seconds: float) -> Requests[M]:
+        """Override the timeout: ``replica.within(0.5).submit(Counter.add, 5)``."""
+        return Requests(self._requests.within(seconds))
+
+    def stale(self, max_staleness: float) -> Requests[M]:
+        """Allow reads with bounded staleness: ``replica.stale(0.5).query(Counter.read)``."""
+        return Requests(self._requests.stale(max_staleness))
+
+    def part(self, part: Part) -> Requests[Part]:
+        """Address a part of the state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``."""
+        return Requests(self._requests.part(part))
+
+    @overload
+    def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def submit(self: TakesBytes, command: bytes, /) -> Any: ...
+    def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Replicate a command and return its result: ``replica.submit(Counter.add, 5)``."""
+        return wait(lambda: self._requests.submit(command, *args, **kwargs), INSTEAD, self._timeout)
+
+    def query(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Read the state linearizably: the result includes every command acknowledged before this call."""
+        return wait(lambda: self._requests.query(query, *args, **kwargs), INSTEAD, self._timeout)
+
+    def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Read this member's local state immediately. It may be stale."""
+        return self._requests.peek(query, *args, **kwargs)
+
+    def watch(
+        self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> QueryWatch[R]:
+        """Iterate over the results of a query: the current one, and then each different one."""
+        return QueryWatch(self._requests.watch(query, *args, **kwargs))
+
+    def lock(
+        self, name: str, *, ttl: float = 30.0, timeout: float | None = None, on_lost: OnLost | None = None
+    ) -> ReplicaLock:
+        """Return a lock, to hold in a `with` block or to `run` a job with: see `oarlock.Replica.lock`.
+
+        Args:
+            on_lost: A function to call if the lock is lost. It runs in a separate thread.
+
+        Example::
+
+            with replica.lock("report") as held:
+                held.check()  # raises `LockLost` if another process may hold the lock
+        """
+        return ReplicaLock(self._requests.lock(name, ttl=ttl, timeout=timeout), on_lost)
+
+    def semaphore(
+        self,
+        name: str,
+        permits: int,
+        *,
+        ttl: float = 30.0,
+        timeout: float | None = None,
+        on_lost: OnLost | None = None,
+    ) -> ReplicaLock:
+        """Return a lock that up to `permits` owners can hold at once: see `lock`."""
+        return ReplicaLock(self._requests.semaphore(name, permits, ttl=ttl, timeout=timeout), on_lost)
+
+    def take(
+        self: HasQueue[T],
+        *,
+        ttl: float = 60.0,
+        timeout: float | None = None,
+        attempts: int | None = 5,
+        retry_delay: float = 1.0,
+        on_lost: OnLost | None = None,
+    ) -> Job[T]:
+        """Wait for an item of a `Queue`, in a `with` block or with `run`: see `oarlock.Replica.take`."""
+        requests = cast("Requests[Queue[T]]", self)._requests
+        return Job(
+            requests.take(ttl=ttl, timeout=timeout, attempts=attempts, retry_delay=retry_delay), on_lost
+        )
+
+
+class ClusterHandle(Requests[M]):
+    """Requests, sessions, change events and administration: see `oarlock.Replica` for each method."""
+
+    _instead = INSTEAD
+
+    def __init__(self, handle: AsyncHandle[M]) -> None:
+        super().__init__(handle)
+        self._handle = handle
+
+    def _asynchronous(self) -> AsyncHandle[Any]:
+        return self._handle
+
+    def _connected(self) -> AsyncHandle[M]:
+        """Return the asynchronous handle, after connecting it if the member is in another process."""
+        raise NotImplementedError
+
+    def session(self, timeout: float = 60.0) -> Session[M]:
+        """Open a client session, which executes each command exactly once."""
+        return Session(wait(lambda: self._handle.session(timeout), INSTEAD, self._timeout), self._timeout)
+
+    def resume_session(self, id_: int, next_serial: int, timeout: float = 60.0) -> Session[M]:
+        """Resume a session that was opened by another member or by an earlier process."""
+
+        async def resume() -> AsyncSession[M]:
+            return self._handle.resume_session(id_, next_serial, timeout)
+
+        return Session(wait(resume, INSTEAD, self._timeout), self._timeout)
+
+    def changes(self, *, after: int | None = None) -> StateChanges:
+        """Iterate over the state changes on this member: see `oarlock.Replica.changes`."""
+        replica = self._connected()
+
+        async def ask() -> AsyncStateChanges:
+            return replica.changes(after=after)
+
+        return StateChanges(wait(ask, INSTEAD, self._timeout))
+
+    wait_for_leader = waits(AsyncHandle[Any].wait_for_leader)
+    snapshot = waits(AsyncHandle[Any].snapshot)
+    upgrade = waits(AsyncHandle[Any].upgrade)
+    add_member = waits(AsyncHandle[Any].add_member)
+    promote = waits(AsyncHandle[Any].promote)
+    remove = waits(AsyncHandle[Any].remove)
+    change_members = waits(AsyncHandle[Any].change_members)
+
+
+class SessionPart(Generic[M]):
+    """Runs the commands of a state machine, or of one of its parts, exactly once.
+
+    A part is an attribute that is a state machine itself, such as a `Dict`. `Session.part` selects it.
+    """
+
+    def __init__(self, part: AsyncSession[M] | AsyncSessionPart[M], timeout: float | None = None) -> None:
+        self._part = part
+        self.machine: M = part.machine
+        self._timeout = timeout
+
+    @overload
+    def submit(self, command: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    @overload
+    def submit(self: TakesBytes, command: bytes, /) -> Any: ...
+    def submit(self, command: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Run a command exactly once: ``session.submit(Counter.add, 5)``."""
+        return wait(lambda: self._part.submit(command, *args, **kwargs), INSTEAD, self._timeout)
+
+
+class Session(SessionPart[M]):
+    """A client session: each command runs exactly once, even if it has to be sent repeatedly.
+
+    `Replica.session` opens a session, and `Replica.resume_session` resumes it.
+    """
+
+    def __init__(self, session: AsyncSession[M], timeout: float | None = None) -> None:
+        super().__init__(session, timeout)
+        self._session = session
+
+    @property
+    def id(self) -> int:
+        """The session's ID, for `Replica.resume_session`."""
+        return self._session.id
+
+    @property
+    def next_serial(self) -> int:
+        """The serial number of the next command."""
+        return self._session.next_serial
+
+    def part(self, part: Part) -> SessionPart[Part]:
+        """Address a part of the state machine: see `Replica.part`."""
+        return SessionPart(self._session.part(part), self._timeout)
+
+    def close(self) -> None:
+        """Close the session. Idempotent. Without a leader, the session expires later."""
+        wait(self._session.close, INSTEAD)
+
+    def leave(self) -> None:
+        """Stop using the session but leave it open, so that another member can resume it. Idempotent."""
+        wait(self._session.leave, INSTEAD)
+
+    def __enter__(self) -> Session[M]:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

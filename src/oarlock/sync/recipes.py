@@ -1,0 +1,150 @@
+"""Locks, jobs and watches of a replica or a remote client, for programs without an event loop.
+
+A block cannot be cancelled if its lock or job is lost, so call `check` before each step: see
+`oarlock.sync.held`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Generic, TypeVar
+
+from oarlock.errors import LockLost, RequestTimeout
+from oarlock.library.job import Job as AsyncJob
+from oarlock.library.leadership import is_interruption
+from oarlock.library.lease import Lease as AsyncLease
+from oarlock.library.lock import Lock as AsyncLock
+from oarlock.library.watch import PAUSE_SECONDS
+from oarlock.library.watch import Watch as AsyncWatch
+from oarlock.sync.held import Held, OnLost
+from oarlock.sync.items import Items
+
+L = TypeVar("L", bound=AsyncLease)
+R = TypeVar("R")
+T = TypeVar("T")
+
+INSTEAD = "oarlock.Replica or oarlock.connect"
+
+
+class _HeldLease(Held, Generic[L]):
+    """A lease that the background thread renews during a `with` block."""
+
+    _instead = INSTEAD
+    _Loss = LockLost
+
+    def __init__(self, lease: L, on_lost: OnLost | None) -> None:
+        super().__init__(timeout=None, on_lost=on_lost)  # the lease has the timeout
+        self._lease = lease
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which increases with each grant."""
+        return self._lease.token
+
+    def check(self) -> None:
+        """Raise `LockLost` if the lease is lost or may have expired. This sends no request.
+
+        The lease can still be lost a moment later. The fencing token protects against that.
+        """
+        super().check()
+        self._lease.check()
+
+    @asynccontextmanager
+    async def _holding(self) -> AsyncIterator[None]:
+        await self._lease.__aenter__()
+        try:
+            yield
+        except BaseException as error:
+            await self._lease.__aexit__(type(error), error, None)
+            raise
+        await self._lease.__aexit__(self._raised, None, None)
+
+
+class ReplicaLock(_HeldLease[AsyncLock]):
+    """A lock, or one permit of a semaphore, for one `with` block or a job. See `Replica.lock`."""
+
+    @property
+    def name(self) -> str:
+        return self._lease.name
+
+    @property
+    def owner(self) -> str:
+        """Identifies this holder: its host name, its process ID and a random suffix."""
+        return self._lease.owner
+
+    def run(self, job: Callable[[ReplicaLock], R]) -> R:
+        """Run a job while holding the lock, and return its result.
+
+        This is `oarlock.Lock.run`, except that a function cannot be cancelled: the job has to call `check` on
+        its argument before each step. If the lock is lost before the job returns, its result is discarded,
+        and the job is restarted when this process has the lock again.
+        """
+        while True:
+            lock = ReplicaLock(self._lease._another(), self._on_lost)
+            try:
+                with lock:
+                    return job(lock)
+            except Exception as error:
+                if not (lock.token and is_interruption(error)):
+                    raise
+            time.sleep(PAUSE_SECONDS)
+
+
+class Job(_HeldLease[AsyncJob[T]], Generic[T]):
+    """An item of a queue, for one `with` block. See `Replica.take`."""
+
+    @property
+    def item(self) -> T:
+        return self._lease.item
+
+    @property
+    def attempt(self) -> int:
+        """How often the item has been handed out, including this time."""
+        return self._lease.attempt
+
+    def run(self, handle: Callable[[Job[T]], object]) -> None:
+        """Process one item after another: see `oarlock.Job.run`."""
+        while True:
+            job = Job(self._lease._another(), self._on_lost)
+            try:
+                with job:
+                    handle(job)
+            except Exception as error:
+                if not job._lease._survives(error):
+                    return
+
+
+class QueryWatch(Generic[R]):
+    """An endless iterator over the results of a query, returned by `Replica.watch`."""
+
+    def __init__(self, watch: AsyncWatch[R]) -> None:
+        self._items = Items(_Boxed(watch), asyncio.Lock(), INSTEAD)
+
+    def __iter__(self) -> QueryWatch[R]:
+        return self
+
+    def __next__(self) -> R:
+        return self._items.next()[0]
+
+    def next(self, timeout: float) -> R:
+        """Wait up to `timeout` seconds for the next result. Raises `RequestTimeout` if there is none."""
+        boxed = self._items.poll(timeout)
+        if boxed is None:
+            raise RequestTimeout(timeout, False, "the result has not changed")
+        return boxed[0]
+
+
+class _Boxed(Generic[R]):
+    """Wraps results in tuples, because None is a valid result."""
+
+    def __init__(self, watch: AsyncWatch[R]) -> None:
+        self._watch = watch
+
+    def __aiter__(self) -> _Boxed[R]:
+        return self
+
+    async def __anext__(self) -> tuple[R]:
+        return (await anext(self._watch),)

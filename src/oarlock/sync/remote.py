@@ -1,0 +1,104 @@
+"""`connect`: calls a cluster's state machine from a program without an event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Self, TypeVar
+
+from oarlock.errors import RequestError
+from oarlock.library.remote import client as remote
+from oarlock.machine import StateMachine
+from oarlock.sync.background import hold, wait
+from oarlock.sync.handle import ClusterHandle
+from oarlock.sync.recipes import INSTEAD
+from oarlock.tls import Certificates
+
+M = TypeVar("M", bound=StateMachine)
+
+
+class RemoteClient(ClusterHandle[M]):
+    """A client of a cluster, with the methods of `oarlock.RemoteClient`. See `connect`.
+
+    Any number of threads can use it at the same time. A forked child gets its own connection.
+    """
+
+    def __init__(self, client: remote.RemoteClient[M]) -> None:
+        super().__init__(client)
+        self._client = client
+        self._process = os.getpid()
+        self._open: asyncio.Task[None] | None = None
+        client._access.on_link = self._close_at_exit
+
+    def __repr__(self) -> str:
+        return repr(self._client)
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """The URLs that the client uses: those that it was given, and those that it has learned."""
+        return self._client.endpoints
+
+    @property
+    def endpoint(self) -> str | None:
+        """The URL of the member to which the client is connected, or None."""
+        return self._client.endpoint
+
+    def start(self) -> None:
+        """Connect now, instead of with the first request. `with` calls this and `close`."""
+        wait(self._client.start, INSTEAD, self._timeout)
+        self._process = os.getpid()
+
+    def close(self) -> None:
+        """Disconnect. Pending requests fail with `Stopped`, and held locks are lost. Idempotent."""
+        wait(self._close, INSTEAD)
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if os.getpid() == self._process:  # a forked child leaves the block, but the parent is still in it
+            self.close()
+
+    def _connected(self) -> remote.RemoteClient[M]:
+        with suppress(RequestError):
+            wait(self._client.start, INSTEAD, self._timeout)
+        return self._client
+
+    def _close_at_exit(self) -> None:
+        if self._open is None or self._open.get_loop() is not asyncio.get_running_loop():
+            self._open = hold(self._until_closed(), last=True)
+
+    async def _until_closed(self) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await self._client.close()
+
+    async def _close(self) -> None:
+        await self._client.close()
+        if self._open is not None and self._open.get_loop() is asyncio.get_running_loop():
+            self._open.cancel()
+
+
+def connect(
+    machine: Callable[[], M] | M,
+    endpoints: str | Sequence[str],
+    *,
+    tls: Certificates | None = None,
+    token_file: Path | str | None = None,
+    request_timeout: float = 5.0,
+) -> RemoteClient[M]:
+    """Return a client that calls a cluster's state machine over the network: see `oarlock.connect`.
+
+    Example::
+
+        with connect(Inventory, "https://10.0.0.1:7101", tls=tls, token_file="token") as client:
+            client.submit(Inventory.add, "oar", 5)
+    """
+    return RemoteClient(
+        remote.connect(machine, endpoints, tls=tls, token_file=token_file, request_timeout=request_timeout)
+    )

@@ -1,0 +1,82 @@
+"""A state machine with every battery that has a recipe, and in-process members that serve it."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import oarlock
+from oarlock.batteries import Counter, Dict, Locks, Parts, PriorityQueue, Queue
+from oarlock.server.processes import HOST, PortReservation
+from tests.polling import PATIENCE, eventually
+
+
+class Overdrawn(Exception):
+    pass
+
+
+class Office(Parts):
+    def __init__(self) -> None:
+        self.settings = Dict[str, int]()
+        self.hits = Counter[str]()
+        self.jobs = Queue[str]()
+        self.urgent = PriorityQueue[str]()
+        self.locks = Locks()
+
+    @oarlock.command
+    def spend(self, key: str, amount: int) -> int:
+        if self.hits[key] < amount:
+            raise Overdrawn(key)
+        return self.hits.add(key, -amount)
+
+    @oarlock.query
+    def total(self) -> int:
+        return sum(self.settings.copy().values()) + sum(self.hits.copy().values())
+
+
+class Members:
+    """Members in this process, each of which accepts remote clients."""
+
+    def __init__(self, directory: Path, ports: PortReservation) -> None:
+        self.directory = directory
+        self.ports = ports
+        self.peers: dict[str, str] = {}
+        self.urls: dict[str, str] = {}
+        self.running: dict[str, oarlock.Replica[Any]] = {}
+        self._clients: list[oarlock.RemoteClient[Any]] = []
+
+    async def start(self, names: str = "a", kind: Any = Office, scheme: str = "http", **options: Any) -> Any:
+        """Start members, the first time all of them, and return the last one."""
+        if not self.peers:
+            self.peers = {name: f"http://{HOST}:{self.ports.take()}" for name in names}
+            self.urls = {name: f"{scheme}://{HOST}:{self.ports.take()}" for name in names}
+        for name in names:
+            settings = {"serve": self.urls[name], "request_timeout": PATIENCE, **options}
+            self.running[name] = oarlock.Replica(
+                kind(), name=name, data_dir=self.directory / name, initial_cluster=self.peers, **settings
+            )
+        await asyncio.gather(*(self.running[name].start() for name in names))
+        await self.running[names[-1]].wait_for_leader()
+        return self.running[names[-1]]
+
+    async def stop(self, name: str) -> None:
+        await self.running.pop(name).close()
+
+    def connect(self, names: str = "a", kind: Any = Office, **options: Any) -> oarlock.RemoteClient[Any]:
+        urls = [self.urls[name] for name in names]
+        self._clients.append(oarlock.connect(kind, urls, **{"request_timeout": PATIENCE, **options}))
+        return self._clients[-1]
+
+    def waiters(self) -> int:
+        return sum(len(each._access.frontend.waits) for each in self.running.values())
+
+    async def until_waiting(self, count: int) -> None:
+        async def reached() -> bool:
+            return self.waiters() == count
+
+        await eventually(reached)
+
+    async def close(self) -> None:
+        for each in (*self._clients, *self.running.values()):
+            await each.close()
