@@ -8,12 +8,15 @@ import os
 import re
 import signal
 import subprocess
+import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.settings import SEED
+from tests import fork_server
+from tests.settings import NIGHTLY, SEED, TIMED
 
 # The same examples in every run, without a deadline: a change never fails because of a new example or a
 # busy machine. `SEED` or `--hypothesis-profile=new` draws new examples.
@@ -25,7 +28,8 @@ settings.load_profile("same" if SEED is None else "new")
 
 SLOW = ("batteries/test_storm.py", "deployments", "examples", "integration", "lab/browser", "model", "sim")
 """Directories and files that `make quick` leaves out, in addition to the tests marked `processes`."""
-_SLOW_PATHS = {Path(__file__).parent / each for each in SLOW}
+_TESTS = Path(__file__).parent
+_SLOW_PATHS = {_TESTS / each for each in SLOW}
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts background jobs with Ctrl-C ignored, and processes that tests start would inherit it.
@@ -61,6 +65,32 @@ def etcd_release(etcd_binary: str) -> tuple[int, ...]:
 def etcdctl_binary() -> str:
     """The path of etcdctl, of the same release."""
     return _etcd_program("etcdctl")
+
+
+_EXECUTED = {
+    _TESTS / each
+    for each in (
+        "integration/test_life.py",
+        "integration/test_storm.py",
+        "server/test_exit_codes.py",
+        "server/test_processes.py",
+    )
+}
+"""Tests whose members are always new interpreters, with their own imports and hash seeds."""
+_FORK_SERVER = fork_server.ForkServer()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _fork_members(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Fork members instead of executing them, except in nightly and timed runs."""
+    with pytest.MonkeyPatch.context() as patch:
+        if sys.platform == "linux" and not (NIGHTLY or TIMED or request.path in _EXECUTED):
+            fork_server.install(_FORK_SERVER, patch)
+        yield
+
+
+def pytest_unconfigure() -> None:
+    _FORK_SERVER.close()
 
 
 def _is_slow(path: Path) -> bool:
