@@ -259,7 +259,7 @@ async def test_a_member_whose_volume_came_just_after_it_asked_takes_its_seat_bac
         await append_to_log(data_of(member), add_successor)
     cluster.start()
     await cluster.serves(keys)
-    assert "has taken its own seat back" in cluster.members[2].log_file.read_text()
+    assert "has taken its own voter slot back" in cluster.members[2].log_file.read_text()
 
 
 # ── stale copies ─────────────────────────────────────────────────────────────────────────────────────────
