@@ -26,7 +26,18 @@ settings.register_profile(
 settings.register_profile("same", settings.get_profile("new"), derandomize=True)
 settings.load_profile("same" if SEED is None else "new")
 
-SLOW = ("batteries/test_storm.py", "deployments", "examples", "integration", "lab/browser", "model", "sim")
+SLOW = (
+    *("cli", "client", "compat", "deployments", "examples", "host", "integration", "lab", "library", "model"),
+    *("rpc/grpc", "server", "sim", "sync", "tls", "transport"),
+    "batteries/test_storm.py",
+    "raft/test_schedules.py",
+    "rpc/http2/test_hostile.py",
+    "runtime/test_small_disks.py",
+    "runtime/test_snapshots.py",
+    "runtime/test_storms.py",
+    "storage/test_crashes.py",
+    *("test_deploy.py", "test_docs.py", "test_guides.py", "test_other_systems.py", "test_typing.py"),
+)
 """Directories and files that `make quick` leaves out, in addition to the tests marked `processes`."""
 _TESTS = Path(__file__).parent
 _SLOW_PATHS = {_TESTS / each for each in SLOW}
@@ -70,13 +81,15 @@ def etcdctl_binary() -> str:
 _EXECUTED = {
     _TESTS / each
     for each in (
+        "integration/test_flow_control.py",
+        "integration/test_lagging.py",
         "integration/test_life.py",
         "integration/test_storm.py",
         "server/test_exit_codes.py",
         "server/test_processes.py",
     )
 }
-"""Tests whose members are always new interpreters, with their own imports and hash seeds."""
+"""Tests whose members are always new interpreters, with their own imports, memory and hash seeds."""
 _FORK_SERVER = fork_server.ForkServer()
 
 
