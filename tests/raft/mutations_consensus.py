@@ -70,7 +70,7 @@ CONSENSUS = (
     Mutation(
         "candidate_keeps_its_term",
         "F2 candidates: an election begins with a new term",
-        Raft.become_candidate,
+        Raft._start_election,
         "self.term += 1",
         "pass",
     ),
@@ -86,7 +86,7 @@ CONSENSUS = (
     Mutation(
         "candidate_does_not_vote_for_itself",
         "F2 candidates: the own vote is cast first",
-        Raft.become_candidate,
+        Raft._start_election,
         "self.voted_for = self.id",
         "self.voted_for = NOBODY",
     ),
@@ -131,7 +131,7 @@ CONSENSUS = (
     Mutation(
         "election_never_starts_again",
         "F2 candidates: an election timeout starts the next election",
-        pre_vote.campaign,
+        candidate.campaign,
         "if not raft.may_stand():",
         "if raft.role is not Role.FOLLOWER or not raft.may_stand():",
         profile="partitions",
@@ -251,7 +251,7 @@ CONSENSUS = (
     Mutation(
         "next_index_never_falls",
         "F2 leaders: after an inconsistency, retry with an earlier next_index",
-        replication.back_off,
+        replication.backtrack,
         "progress.become_probe(agreement + 1)",
         "pass",
     ),
@@ -265,7 +265,7 @@ CONSENSUS = (
     Mutation(
         "leader_overwrites_its_log",
         "3.5 leader append-only",
-        leader._admit,
+        leader.propose,
         "leading.uncommitted_bytes += size",
         "leading.uncommitted_bytes += size\n    if raft.log.last_index > raft.commit_index + 1:\n        "
         "raft.log.truncate(raft.log.last_index)\n        raft.durable._next_index = raft.log.last_index + 1",

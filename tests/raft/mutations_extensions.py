@@ -5,6 +5,7 @@ from __future__ import annotations
 from oarlock.machine.sessions import Sessions
 from oarlock.raft import (
     buffered_entries,
+    candidate,
     leader,
     log_changes,
     membership,
@@ -152,7 +153,7 @@ EXTENSIONS = (
         "truncated_configuration_stays",
         "4.1: a configuration that is truncated is not in effect any more",
         ConfigurationHistory.truncated,
-        "self._stack.pop()\n        changed = True",
+        "self._stack.pop()",
         "break",
         profile="membership",
     ),
@@ -407,7 +408,7 @@ EXTENSIONS = (
     Mutation(
         "sick_member_stands",
         "who cannot store a vote does not ask for any",
-        pre_vote.campaign,
+        candidate.campaign,
         "elif raft.durable.stalled(raft.now):",
         "elif False:",
         profile="transfers",

@@ -36,7 +36,7 @@ def test_replicating_sends_up_to_the_message_limit() -> None:
     progress.sent(6, 1)
     assert progress.next_index == 7
     assert not progress.may_send(CONFIG)
-    progress.acknowledged(5)
+    progress.release(5)
     assert progress.inflight_messages == 1
     assert progress.may_send(CONFIG)
 
@@ -45,7 +45,7 @@ def test_replicating_sends_up_to_the_byte_limit() -> None:
     progress = replicating()
     progress.sent(5, 100)
     assert not progress.may_send(CONFIG)
-    progress.acknowledged(5)
+    progress.release(5)
     assert progress.inflight_bytes == 0
     assert progress.may_send(CONFIG)
 
@@ -54,6 +54,7 @@ def test_an_acknowledgement_covers_all_previous_messages() -> None:
     progress = replicating()
     progress.sent(5, 10)
     progress.sent(8, 20)
+    progress.release(8)
     assert progress.acknowledged(8)
     assert (progress.match_index, progress.inflight_messages, progress.inflight_bytes) == (8, 0, 0)
 

@@ -12,8 +12,8 @@ The core has no clock, disk, network or randomness of its own. Its caller, the *
 
 Figure 2 of the paper, rule by rule::
 
-    State          currentTerm, votedFor, log are persistent   durability.Durability.next_write
-                   nextIndex, matchIndex                       progress.Progress
+    State          currentTerm, votedFor, log are persistent   types.HardState, raft.Raft.send_after_stored
+                   nextIndex, matchIndex                       leader.start
     AppendEntries  1. reject a stale term                      term_rule.reject_stale
                    2. reject if the previous entry differs     follower.append_entries
                    3. delete conflicts, 4. append new entries  follower._store_entries
@@ -24,14 +24,14 @@ Figure 2 of the paper, rule by rule::
                    adopt a later term                          term_rule.adopt_term
     Followers      restart the election timer on contact       follower.follow
                    campaign when the timer expires             raft.Raft.timeout
-    Candidates     start an election                           raft.Raft.become_candidate
+    Candidates     start an election                           raft.Raft._start_election
                    become leader with a majority               candidate.count_vote
                    yield to a new leader                       follower.follow
     Leaders        send heartbeats                             leader.heartbeat
-                   append commands                             leader.propose
+                   append commands                             leader.append_commands
                    send entries from nextIndex on              replication.replicate
                    on success, advance matchIndex              progress.Progress.acknowledged
-                   on rejection, lower nextIndex               replication.back_off
+                   on rejection, lower nextIndex               progress.Progress.rejected
                    commit what a majority has stored           leader.advance_commit
 
 Each extension has its own module: `pre_vote`, `reads`, `transfer`, `reconfiguration`, `snapshots`,

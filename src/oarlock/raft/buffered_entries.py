@@ -46,7 +46,7 @@ def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
     """Send the entries that a follower can buffer, or a heartbeat whose reply shows whether it lost any."""
     if progress.snapshot_transfer.buffered_index < raft.log.base_index:
         _pause(progress, progress.snapshot_transfer.buffered_index, raft.log.base_index)
-    replication.replicate(raft, peer, progress)
+    replication.pipeline(raft, peer, progress)
 
 
 def handle_rejection(raft: Raft, progress: Progress, message: AppendEntriesReply) -> None:

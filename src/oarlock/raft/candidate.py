@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from oarlock.raft import follower
@@ -35,7 +36,17 @@ def step(raft: Raft, message: Message) -> None:
             follower.reject_request(raft, message)
 
 
-def request_votes(raft: Raft, transfer: bool) -> None:
+def campaign(raft: Raft) -> None:
+    """Start a pre-vote, unless this member is not a voter or cannot persist its own vote."""
+    if not raft.may_stand():
+        raft.timer.deadline = math.inf
+    elif raft.durable.stalled(raft.now):
+        raft.rearm_election()
+    else:
+        raft.become_pre_candidate()
+
+
+def request_votes(raft: Raft, **flags: bool) -> None:
     """Send RequestVote to the other voters once this member's own vote is durable.
 
     Otherwise the member could forget its vote in a crash, and win the same term again with a shorter log.
@@ -48,7 +59,7 @@ def request_votes(raft: Raft, transfer: bool) -> None:
                 to=peer,
                 last_log_index=raft.log.last_index,
                 last_log_term=raft.log.last_term,
-                transfer=transfer,
+                **flags,
             )
         )
 

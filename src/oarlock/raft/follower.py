@@ -15,7 +15,6 @@ from oarlock.raft.messages import (
     InstallSnapshot,
     Message,
     Propose,
-    ProposeReply,
     ReadIndex,
     ReadIndexReply,
     TimeoutNow,
@@ -171,6 +170,6 @@ def reject_request(raft: Raft, message: Propose | ReadIndex | ChangeMembership) 
     if isinstance(message, ChangeMembership):
         raft.send(ChangeMembershipReply(term=term, sender=raft.id, to=to, number=message.number, index=0))
     elif isinstance(message, Propose):
-        raft.send(ProposeReply(term=term, sender=raft.id, to=to, batch=message.batch))
+        raft.reject_batch(message)
     else:
         raft.send(ReadIndexReply(term=term, sender=raft.id, to=to, context=message.context, index=0))

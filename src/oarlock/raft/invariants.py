@@ -85,9 +85,7 @@ def check(raft: Raft) -> None:
         _broken(raft, "the durable term is not later than the current one")
     if raft.durable.term == raft.term and raft.durable.voted_for not in (NOBODY, raft.voted_for):
         _broken(raft, "a durable vote is the vote of the current term")
-    if (raft.role is Role.LEADER) != (raft.leader_id == raft.id) or (raft.role is Role.LEADER) != (
-        raft.leading is not None
-    ):
+    if not (raft.role is Role.LEADER) == (raft.leader_id == raft.id) == (raft.leading is not None):
         _broken(raft, "a member is its own leader exactly while it leads")
     if raft.role is Role.FOLLOWER:
         return

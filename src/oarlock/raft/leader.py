@@ -30,14 +30,13 @@ from oarlock.raft.messages import (
     InstallSnapshotReply,
     Message,
     Propose,
-    ProposeReply,
     ReadIndex,
     SnapshotPermit,
 )
 from oarlock.raft.progress import Progress, ProgressState
 from oarlock.raft.quorum import agreed
 from oarlock.raft.reasons import Reason
-from oarlock.raft.types import NOBODY, Entry, EntryKind, Index, NodeId
+from oarlock.raft.types import NOBODY, Entry, EntryKind, Index, Milliseconds, NodeId
 
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
@@ -61,10 +60,9 @@ def heartbeat(raft: Raft) -> None:
     leading.new_round(raft.now)
 
 
-def propose(raft: Raft, commands: Sequence[bytes]) -> Index:
-    """Append commands to the log, and return the index of the first one. Raise `Busy` at the limit."""
-    _admit(raft, sum(map(len, commands)))
-    first, term, kind, time = raft.log.last_index + 1, raft.term, EntryKind.COMMAND, stamp(raft)
+def append_commands(raft: Raft, commands: Sequence[bytes], time: Milliseconds) -> Index:
+    """Append clients' commands to the log as entries of the current term, and return the first index."""
+    first, term, kind = raft.log.last_index + 1, raft.term, EntryKind.COMMAND
     log_changes.append(
         raft, [Entry(index, term, kind, command, time) for index, command in enumerate(commands, first)]
     )
@@ -116,7 +114,7 @@ def flush(raft: Raft, leading: LeaderState) -> None:
         if progress.next_index <= log.last_index or progress.round_sent < leading.round:
             if policy.delays_entries(raft, leading, progress):
                 continue
-            replication.replicate(raft, peer, progress)
+            replication.pipeline(raft, peer, progress)
         if progress.commit_sent < log.commit_index and not policy.delays_commit(raft, progress):
             replication.send_append(raft, peer, progress, ())
     policy.flushed(raft)
@@ -164,7 +162,7 @@ def _handle_reply(raft: Raft, message: AppendEntriesReply | InstallSnapshotReply
         if message.success:
             _on_match(raft, message.sender, progress, message.match_index)
         elif progress.state is not ProgressState.SNAPSHOT:
-            replication.back_off(raft, progress, message)
+            replication.backtrack(raft, progress, message)
         elif progress.snapshot_transfer.buffer_after:
             buffered_entries.handle_rejection(raft, progress, message)
     elif message.match_index:
@@ -176,6 +174,7 @@ def _handle_reply(raft: Raft, message: AppendEntriesReply | InstallSnapshotReply
 
 
 def _on_match(raft: Raft, peer: NodeId, progress: Progress, match_index: Index) -> None:
+    progress.release(match_index)
     advanced = progress.acknowledged(match_index)
     # The reply may be stale, so a follower only leaves state SNAPSHOT once its log reaches the leader's.
     if progress.state is ProgressState.PROBE or (
@@ -209,9 +208,7 @@ def _handle_forwarded_commands(raft: Raft, message: Propose) -> None:
     try:
         propose(raft, message.commands)
     except Busy:
-        raft.send(
-            ProposeReply(term=raft.term, sender=raft.id, to=message.sender, batch=message.batch, busy=True)
-        )
+        raft.reject_batch(message, busy=True)
     else:
         leading_of(raft).awaited_by(message.sender, raft.log.last_index)
 
@@ -249,9 +246,9 @@ def _append_noop(raft: Raft) -> None:
     advance_commit(raft)
 
 
-def _admit(raft: Raft, size: int) -> None:
-    """Account for `size` more uncommitted bytes, or raise `Busy`."""
-    leading = leading_of(raft)
+def propose(raft: Raft, commands: Sequence[bytes]) -> Index:
+    """Append commands and return the first index, or raise `Busy` if too many bytes are uncommitted."""
+    leading, size = leading_of(raft), sum(map(len, commands))
     # An idle leader admits a batch of any size. Otherwise one above the limit could never be appended.
     if leading.uncommitted_bytes and leading.uncommitted_bytes + size > raft.config.uncommitted_bytes_max:
         raise Busy(
@@ -259,6 +256,7 @@ def _admit(raft: Raft, size: int) -> None:
             f"and the limit is {raft.config.uncommitted_bytes_max}"
         )
     leading.uncommitted_bytes += size
+    return append_commands(raft, commands, stamp(raft))
 
 
 def has_quorum(raft: Raft) -> bool:

@@ -200,9 +200,6 @@ class RaftLog:
         Returns:
             The position in `entries` of the first one that this log does not have, or their number if it has
             all of them; and whether this log has a conflicting entry there.
-
-        Raises:
-            LogForked: a term had two leaders, which is only possible if voters had stale data.
         """
         last = self.last_index
         if entries and entries[0].index == last + 1:
@@ -212,10 +209,17 @@ class RaftLog:
                 return position, False
             if self.entry(entry.index).term != entry.term:
                 return position, True
-            # Initial members may know each other by different addresses, so their first entries may differ.
-            if entry.index > 1 and self.entry(entry.index) != entry:
-                raise LogForked(f"the leader has another entry at index {entry.index}, of the same term")
+            self._check_equal(entry)
         return len(entries), False
+
+    def _check_equal(self, entry: Entry) -> None:
+        """Raise `LogForked` if this log has different content at the same index and term.
+
+        The term then had two leaders, which is only possible if voters had stale data.
+        """
+        # Initial members may know each other by different addresses, so their first entries may differ.
+        if entry.index > 1 and self.entry(entry.index) != entry:
+            raise LogForked(f"the leader has another entry at index {entry.index}, of the same term")
 
     def agreement_hint(self, index: Index, term: Term) -> tuple[Index, Term]:
         """Return the last index at which this log may agree with another one, and this log's term there.

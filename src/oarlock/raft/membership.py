@@ -133,11 +133,8 @@ def planned(
 def after_joint(configuration: Configuration) -> Configuration:
     """Return C_new, which follows C_old,new as soon as that is committed (4.3)."""
     invariant(configuration.joint, "only a joint configuration has a next step")
-    leaving = [
-        node_id
-        for node_id in configuration.outgoing
-        if node_id not in configuration.voters and node_id not in configuration.demoted
-    ]
+    staying = (*configuration.voters, *configuration.demoted)
+    leaving = [node_id for node_id in configuration.outgoing if node_id not in staying]
     return Configuration(
         voters=configuration.voters,
         learners=tuple(sorted((*configuration.learners, *configuration.demoted))),
@@ -269,11 +266,10 @@ class ConfigurationHistory:
 
     def truncated(self, index: Index) -> bool:
         """Forget the configurations from `index` on. Return whether the configuration changed."""
-        changed = False
+        before = self.index
         while len(self._stack) > 1 and self._stack[-1][0] >= index:
             self._stack.pop()
-            changed = True
-        return changed
+        return self.index != before
 
     def compacted(self, index: Index) -> None:
         """Forget the configurations that were replaced before `index`, the new base of the log."""

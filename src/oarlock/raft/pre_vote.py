@@ -6,7 +6,6 @@ are in contact with a leader reject both pre-votes and votes (4.2.3).
 
 from __future__ import annotations
 
-import math
 from typing import TYPE_CHECKING
 
 from oarlock.raft import leader, votes
@@ -18,16 +17,6 @@ from oarlock.raft.types import NOBODY, NodeId
 
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
-
-
-def campaign(raft: Raft) -> None:
-    """Start a pre-vote, unless this member is not a voter or cannot persist its own vote."""
-    if not raft.may_stand():
-        raft.timer.deadline = math.inf
-    elif raft.durable.stalled(raft.now):
-        raft.rearm_election()
-    else:
-        raft.become_pre_candidate()
 
 
 def send_requests(raft: Raft) -> None:

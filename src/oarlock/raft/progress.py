@@ -111,12 +111,15 @@ class Progress:
 
     def acknowledged(self, match_index: Index) -> bool:
         """Record that the follower has stored everything up to `match_index`. Return whether it advanced."""
-        self.release(match_index)
         advanced = match_index > self.match_index
         if advanced:
             self.match_index = match_index
             self.next_index = max(self.next_index, match_index + 1)
         return advanced
+
+    def rejected(self, next_index: Index) -> None:
+        """Lower `next_index` to retry with earlier entries, because the follower's log did not match."""
+        self.next_index = max(next_index, self.match_index + 1)
 
     # ---- Flow control
 
@@ -159,7 +162,8 @@ class Progress:
 
     def become_probe(self, next_index: Index) -> None:
         """Search for the point where the logs match, one message at a time, starting at `next_index`."""
-        self._become(ProgressState.PROBE, max(next_index, self.match_index + 1))
+        self.rejected(next_index)
+        self._become(ProgressState.PROBE, self.next_index)
 
     def become_replicate(self) -> None:
         """Start pipelining entries after `match_index`."""

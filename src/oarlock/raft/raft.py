@@ -280,7 +280,7 @@ class Raft:
         if self.role is Role.LEADER:
             leader.timeout(self)
         else:
-            pre_vote.campaign(self)
+            candidate.campaign(self)
 
     def hold_back(self) -> None:
         """Do not campaign until `begin` is called."""
@@ -347,11 +347,8 @@ class Raft:
             NotLeader: no leader is known, or this member is the leader. Nothing was sent.
         """
         self.now = now
-        if self.leader_id in (NOBODY, self.id):
-            raise NotLeader(self.leader_id)
-        self.send(
-            Propose(term=self.term, sender=self.id, to=self.leader_id, batch=batch, commands=tuple(commands))
-        )
+        to = self._remote_leader()
+        self.send(Propose(term=self.term, sender=self.id, to=to, batch=batch, commands=tuple(commands)))
 
     def change_membership(self, change: Change, now: float) -> Index:
         """Start a membership change (dissertation, chapter 4). Only a leader can do this.
@@ -382,11 +379,13 @@ class Raft:
             NotLeader: no leader is known, or this member is the leader. Nothing was sent.
         """
         self.now = now
+        to = self._remote_leader()
+        self.send(ChangeMembership(term=self.term, sender=self.id, to=to, number=number, change=change))
+
+    def _remote_leader(self) -> NodeId:
         if self.leader_id in (NOBODY, self.id):
             raise NotLeader(self.leader_id)
-        self.send(
-            ChangeMembership(term=self.term, sender=self.id, to=self.leader_id, number=number, change=change)
-        )
+        return self.leader_id
 
     def transfer_leadership(self, target: NodeId, now: float, gone: Collection[NodeId] = ()) -> NodeId:
         """Start a leadership transfer to `target`, or to the most up-to-date voter for `NOBODY` (3.10).
@@ -519,18 +518,22 @@ class Raft:
         pre_vote.send_requests(self)
 
     def become_candidate(self, transfer: bool = False) -> None:
-        """Start an election in a new term: vote for this member, and request the others' votes (3.4).
+        """Become a candidate, after a successful pre-vote or as the target of a leadership transfer.
 
         Args:
             transfer: whether this is a leadership transfer (3.10), which skips the PreVote.
         """
+        self._start_election(Reason.TRANSFER_TARGET if transfer else Reason.PRE_VOTE_WON, transfer=transfer)
+
+    def _start_election(self, reason: Reason, **flags: bool) -> None:
+        """Increment the term, vote for this member, restart the timer, and request the other votes (3.4)."""
         self._leave_for(Role.CANDIDATE)
         self.term += 1
         self.voted_for = self.id
         self._set_leader(NOBODY)
         self.rearm_election()
-        self._trace_role(Reason.TRANSFER_TARGET if transfer else Reason.PRE_VOTE_WON)
-        candidate.request_votes(self, transfer)
+        self._trace_role(reason)
+        candidate.request_votes(self, **flags)
 
     def become_leader(self) -> None:
         """Become the leader of the term in which this member was elected."""
@@ -573,6 +576,11 @@ class Raft:
         self.outbox.messages_after_stored.append(message)
         if self.trace is not None:
             self.trace(trace.MessageQueued(self.id, message, True))
+
+    def reject_batch(self, request: Propose, busy: bool = False) -> None:
+        """Reply that a batch of forwarded commands was not appended."""
+        to, batch = request.sender, request.batch
+        self.send(ProposeReply(term=self.term, sender=self.id, to=to, batch=batch, busy=busy))
 
     def rearm_election(self) -> None:
         """Restart the election timer with a randomized timeout (3.4)."""

@@ -1,4 +1,4 @@
-"""The leader's side of AppendEntries: send entries, and back off after a rejection (dissertation 3.5)."""
+"""The leader's side of AppendEntries: send entries, and backtrack after a rejection (dissertation 3.5)."""
 
 from __future__ import annotations
 
@@ -8,26 +8,30 @@ from oarlock.errors import InvariantViolated
 from oarlock.raft.leader_state import leading_of
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply
 from oarlock.raft.progress import Progress, ProgressState
-from oarlock.raft.types import Entry, NodeId
+from oarlock.raft.types import Entry, Index, NodeId
 
 if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 
-def replicate(raft: Raft, peer: NodeId, progress: Progress) -> None:
-    """Send a follower the entries from its `next_index` on, or an empty message if a heartbeat is due."""
-    log = raft.log
-    while progress.next_index <= log.last_index and progress.may_send(raft.config):
-        entries, size = log.batch(progress.next_index, log.last_index, raft.config.append_bytes_max)
-        send_append(raft, peer, progress, entries)
-        progress.sent(entries[-1].index, size)
+def replicate(raft: Raft, peer: NodeId, progress: Progress) -> tuple[Index, int]:
+    """Send a follower the entries from its `next_index` on. Return their last index and their size."""
+    entries, size = raft.log.batch(progress.next_index, raft.log.last_index, raft.config.append_bytes_max)
+    send_append(raft, peer, progress, entries)
+    return entries[-1].index, size
+
+
+def pipeline(raft: Raft, peer: NodeId, progress: Progress) -> None:
+    """Send as many messages with entries as flow control allows, or else a heartbeat if one is due."""
+    while progress.next_index <= raft.log.last_index and progress.may_send(raft.config):
+        progress.sent(*replicate(raft, peer, progress))
         progress.entries_sent_at = raft.now
     if progress.round_sent < leading_of(raft).round:
         send_append(raft, peer, progress, ())
 
 
-def back_off(raft: Raft, progress: Progress, rejection: AppendEntriesReply) -> None:
-    """Lower `next_index` to where the logs may agree, because the follower lacks the previous entry."""
+def backtrack(raft: Raft, progress: Progress, rejection: AppendEntriesReply) -> None:
+    """Use the hint in a rejection to skip whole terms in the search for a matching entry."""
     rejected = rejection.match_index
     if progress.state is ProgressState.REPLICATE:
         stale = rejected <= progress.match_index  # acknowledged since

@@ -102,14 +102,8 @@ def _seek_for(raft: Raft, peer: NodeId, transfer: SnapshotTransfer) -> None:
         has_quorum = agreed(raft.configuration, dict.fromkeys((raft.id, *others), 1), 0)
         if not timed_out and (expected or (raft.unverified and has_quorum)):
             # Prefer a follower that holds a permit: after a restart, it does not know that it has one.
-            writer = max(
-                others,
-                key=lambda other: (
-                    other in writing,
-                    not others[other].snapshot_transfer.unverified,
-                    others[other].match_index,
-                ),
-            )
+            verified = [other for other in others if not others[other].snapshot_transfer.unverified]
+            writer = max(others, key=lambda id_: (id_ in writing, id_ in verified, others[id_].match_index))
             needed = transfer.continues_after(raft.log.base_index)
             raft.send(
                 SnapshotPermitReply(term=raft.term, sender=raft.id, to=writer, granted=False, needed=needed)

@@ -220,9 +220,8 @@ def _needed_after(raft: Raft) -> Index:
             needed = min(needed, max(transfer.offered.snapshot.index, transfer.buffered_index))
         else:
             # A snapshot is useless without the entries after it, however long a member takes to write it.
-            needed = min(
-                needed, max(raft.snapshots.describing or raft.log.base_index, transfer.buffered_index)
-            )
+            expected = raft.snapshots.describing or raft.log.base_index
+            needed = min(needed, max(expected, transfer.buffered_index))
     return needed
 
 

@@ -79,7 +79,7 @@ def handle_earlier_term(raft: Raft, message: Message) -> bool:
     elif isinstance(message, Propose):
         # Commands are appended in the term in which they were sent, or never. So once the sender applies an
         # entry of a later term, it knows that they are lost and can retry them.
-        raft.send(ProposeReply(term=raft.term, sender=raft.id, to=message.sender, batch=message.batch))
+        raft.reject_batch(message)
     return isinstance(message, _VALID_IN_ANY_TERM)
 
 

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING
 from oarlock.errors import ChangeReason, ChangeRefused
 from oarlock.raft import trace
 from oarlock.raft.leader_state import Transfer, leading_of, responsive
-from oarlock.raft.messages import Propose, ProposeReply, TimeoutNow
+from oarlock.raft.messages import Propose, TimeoutNow
 from oarlock.raft.progress import ProgressState
 from oarlock.raft.reasons import Reason
 from oarlock.raft.types import NOBODY, NodeId
@@ -118,9 +118,7 @@ def hold(raft: Raft, message: Propose) -> None:
     transfer = leading_of(raft).transfer
     size = sum(map(len, message.commands))
     if transfer is None or transfer.held_bytes + size > raft.config.uncommitted_bytes_max:
-        raft.send(
-            ProposeReply(term=raft.term, sender=raft.id, to=message.sender, batch=message.batch, busy=True)
-        )
+        raft.reject_batch(message, busy=True)
         return
     # A rejection would tell the sender that these commands cannot be appended in this term.
     transfer.held.append(message)
@@ -150,7 +148,7 @@ def reject_held(raft: Raft) -> None:
     transfer = leading_of(raft).transfer
     if transfer is not None:
         for message in transfer.held:
-            raft.send(ProposeReply(term=raft.term, sender=raft.id, to=message.sender, batch=message.batch))
+            raft.reject_batch(message)
 
 
 def best_target(raft: Raft, gone: Collection[NodeId] = ()) -> NodeId:
