@@ -93,7 +93,7 @@ class Bench:
             self.snapshot_storage,
             self,
             policy=SnapshotPolicy(),
-            stored=None,
+            newest=None,
             observations=observations,
         )
         fetching = SnapshotFetcher(
@@ -105,9 +105,7 @@ class Bench:
             GROUP,
             on_installed=snapshots.installed,
         )
-        changes = ChangeRequests(
-            self.raft, host, self.conditions, first_number=5, removed=loop.create_future()
-        )
+        changes = ChangeRequests(self.raft, host, self.conditions, number=5, removed=loop.create_future())
 
         def on_configuration() -> None:
             self.configurations.append(self.raft.configuration_index)
@@ -290,7 +288,7 @@ async def test_only_the_answers_of_voters_are_remembered() -> None:
     """Anybody can connect, with a new ID each time, so nothing of a caller may stay in memory."""
     bench = Bench()
     await bench.receive(*(PreVoteReply(1, sender, US, False, "no") for sender in (LEADER, 98, 99)))
-    assert list(bench.ready_loop._observations.votes) == [LEADER]
+    assert list(bench.ready_loop.observations.votes) == [LEADER]
 
 
 async def test_a_promise_without_anything_to_store_waits_for_earlier_writes() -> None:

@@ -162,9 +162,9 @@ async def test_the_log_after_a_snapshot_that_took_long_to_write_is_kept() -> Non
         node.in_thread = slow
         for number in range(20):
             await asyncio.gather(*(node.runtime.submit(b"%d" % number * 1000) for _ in range(20)))
-        covered = snapshots._raft.snapshots.describing
+        covered = snapshots.raft.snapshots.describing
         assert 0 < covered < node.runtime.raft.log.base_index
-        node.runtime._snapshots._policy = SnapshotPolicy()  # no other one follows
+        node.runtime._snapshots.policy = SnapshotPolicy()  # no other one follows
         written.set()
         await until(lambda: node.runtime.status().snapshot.index == covered)
         await asyncio.sleep(ELECTION_TIMEOUT)
@@ -291,7 +291,7 @@ async def test_a_leader_replaces_a_damaged_snapshot_that_a_follower_needs() -> N
             progress.snapshot_transfer.newest = None
         await until(lambda: not leader.runtime.status().snapshot.writing)
         rare = msgspec.structs.replace(SOON, entries=1_000_000)
-        leader.runtime._snapshots._policy = rare  # nothing but the damage makes it write
+        leader.runtime._snapshots.policy = rare  # nothing but the damage makes it write
         (name,) = leader.files.list_dir(SNAPSHOTS)
         data = bytearray(leader.files.contents(SNAPSHOTS / name))
         data[10] ^= 1
@@ -351,7 +351,7 @@ async def test_a_replaced_transfer_that_misses_its_cancellation_fetches_nothing_
                 chunks[-1] += 1
                 yield b"x"
 
-        fetching._transport = SimpleNamespace(fetch_snapshot=fetch_snapshot)
+        fetching.transport = SimpleNamespace(fetch_snapshot=fetch_snapshot)
         await until(lambda: chunks)
         fetching.fetch(msgspec.structs.replace(fetching.offer, checksum=fetching.offer.checksum ^ 1))
         await until(lambda: len(chunks) > 1)
@@ -391,7 +391,7 @@ async def test_a_snapshot_comes_from_another_follower_and_the_leader_writes_and_
         await until(lambda: not leader.runtime.status().snapshot.writing)
         rare = msgspec.structs.replace(SOON, entries=1_000_000)
         for node in cluster.nodes.values():
-            node.runtime._snapshots._policy = rare  # nothing but the follower's need makes them write
+            node.runtime._snapshots.policy = rare  # nothing but the follower's need makes them write
         await write(leader, 40)
         captures = leader.machine.captures
         await follower.start()

@@ -20,7 +20,7 @@ from oarlock.runtime.status import (
     AlarmStatus,
     ConfigurationStatus,
     MemberStatus,
-    PeerReport,
+    PeerProgress,
     Status,
     moment,
 )
@@ -33,6 +33,7 @@ _SLOW_WRITE_SHARE = 0.2
 """A disk counts as slow if one write in a hundred takes more than this fraction of the election timeout."""
 _RECENT_TIMEOUTS = 10.0
 """Age in election timeouts after which a rejected vote is no longer reported."""
+_NO_CONFIGURATION = ConfigurationStatus(index=0, committed=True, joint=False, voters=())
 
 
 class Severity(enum.IntEnum):
@@ -95,9 +96,7 @@ class _ClusterView:
 
     def __init__(self, statuses: Mapping[str, Status | str]) -> None:
         answers = [status for status in statuses.values() if isinstance(status, Status)]
-        self.silent = {
-            endpoint: status for endpoint, status in statuses.items() if not isinstance(status, Status)
-        }
+        self.silent = {endpoint: error for endpoint, error in statuses.items() if isinstance(error, str)}
         self.by_id = {status.id or status.name: status for status in answers}
         """The members that responded."""
         participating = [
@@ -105,37 +104,21 @@ class _ClusterView:
             for status in self.by_id.values()
             if status.state in ("serving", "bootstrapping") and not (status.removed or status.failed)
         ]
-        self.configuration: ConfigurationStatus | None = max(
-            (status.configuration for status in participating if status.configuration.voters),
-            key=lambda configuration: configuration.index,
-            default=None,
-        )
-        members = () if self.configuration is None else self.configuration.members
-        self.members: dict[str, MemberStatus] = {member.id: member for member in members}
+        known = [status.configuration for status in participating if status.configuration.voters]
+        self.configuration = max(known, key=lambda each: each.index, default=_NO_CONFIGURATION)
+        self.halves = [half for half in (self.configuration.voters, self.configuration.outgoing) if half]
+        """The sets of voters that each need a majority: two during joint consensus."""
+        self.members = {member.id: member for member in self.configuration.members}
+        self._of_url = {url: member for member in self.members.values() for url in member.client_urls}
         leaders = [status for status in participating if status.role == "leader"]
         self.leader: Status | None = max(leaders, key=lambda status: status.term, default=None)
         self.participating = participating
         """The statuses of the participating members."""
 
-    @property
-    def voters(self) -> tuple[str, ...]:
-        return () if self.configuration is None else self.configuration.voters
-
-    @property
-    def halves(self) -> list[tuple[str, ...]]:
-        """The sets of voters that each need a majority: two during a membership change."""
-        if self.configuration is None:
-            return []
-        return [half for half in (self.configuration.voters, self.configuration.outgoing) if half]
-
     def member_at(self, endpoint: str) -> MemberStatus | None:
         """Return the member that has this client address."""
         of_url = self._of_url
         return of_url.get(endpoint) or of_url.get(f"http://{endpoint}") or of_url.get(f"https://{endpoint}")
-
-    @cached_property
-    def _of_url(self) -> dict[str, MemberStatus]:
-        return {url: member for member in self.members.values() for url in member.client_urls}
 
     @cached_property
     def not_queried(self) -> list[str]:
@@ -158,11 +141,9 @@ class _ClusterView:
         leader = self.leader
         if leader is None:
             return False
-        heard = {leader.id} | {
-            peer.id
-            for peer in leader.peers
-            if peer.progress is not None and peer.progress.heard_age < 2 * leader.election_timeout
-        }
+        limit = 2 * leader.election_timeout
+        heard = {peer.id for peer in leader.peers if peer.progress and peer.progress.heard_age < limit}
+        heard.add(leader.id)
         return all(2 * sum(voter in heard for voter in half) > len(half) for half in self.halves)
 
 
@@ -395,10 +376,9 @@ def _blocked_commits(view: _ClusterView) -> Iterator[Finding]:
     behind = []
     for peer in leader.peers:
         progress = peer.progress
-        if progress is None or peer.id not in {*view.voters, *leader.configuration.outgoing}:
+        if progress is None or peer.id not in {*view.configuration.voters, *leader.configuration.outgoing}:
             continue
-        silent = progress.heard_age >= leader.election_timeout
-        if silent:
+        if progress.heard_age >= leader.election_timeout:
             behind.append(f"{view.name(peer.id)} (silent for {progress.heard_age:.1f} s)")
         elif progress.match_index < leader.last_index and leader.commit_index < leader.last_index:
             missing = leader.last_index - progress.match_index
@@ -485,8 +465,6 @@ def _membership(view: _ClusterView) -> Iterator[Finding]:
                 status.id,
             )
     configuration = view.configuration
-    if configuration is None:
-        return
     if configuration.joint:
         yield Finding(
             Severity.INFO if view.progressing() else Severity.CRITICAL,
@@ -499,18 +477,16 @@ def _membership(view: _ClusterView) -> Iterator[Finding]:
             f"the membership change at index {configuration.index} is not committed yet: no other can begin",
             "wait. If this does not change, the leader does not reach a quorum of the new voters",
         )
-    if not view.silent and view.progressing():
-        voters = len(configuration.voters)
-        if voters % 2 == 0:
-            yield info(
-                f"{voters} voters tolerate no more failures than {voters - 1}",
-                "add a voter, or remove one",
-            )
+    voters = len(configuration.voters)
+    if voters and voters % 2 == 0 and not view.silent and view.progressing():
+        yield info(
+            f"{voters} voters tolerate no more failures than {voters - 1}", "add a voter, or remove one"
+        )
 
 
 def _lagging(view: _ClusterView) -> Iterator[Finding]:
     leader = view.leader
-    if leader is None or view.configuration is None:
+    if leader is None or not view.halves:
         return
     for peer in leader.peers:
         progress = peer.progress
@@ -526,7 +502,7 @@ def _lagging(view: _ClusterView) -> Iterator[Finding]:
         missing = leader.commit_index - progress.match_index
         if progress.state == "snapshot":
             yield info(
-                f"the {kind} {view.name(peer.id)} receives a snapshot: {_share(peer)}",
+                f"the {kind} {view.name(peer.id)} receives a snapshot: {_share(progress)}",
                 "wait. If there is no progress, read that member's log messages",
                 peer.id,
             )
@@ -538,9 +514,8 @@ def _lagging(view: _ClusterView) -> Iterator[Finding]:
             )
 
 
-def _share(peer: PeerReport) -> str:
-    progress = peer.progress
-    if progress is None or not progress.snapshot_size:
+def _share(progress: PeerProgress) -> str:
+    if not progress.snapshot_size:
         return "another member still has to write it"
     if progress.snapshot_received == progress.snapshot_size:
         return f"it has all {progress.snapshot_size} bytes, and installs them and the later entries"

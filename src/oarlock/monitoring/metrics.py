@@ -71,25 +71,15 @@ def member_metrics(status: Status) -> Iterator[Metric]:
         ["To"],
         {(peer,): histogram for peer, histogram in measured.round_trips.items()},
     )
-    for name, text, histogram in (
-        (
-            "etcd_disk_wal_fsync_duration_seconds",
-            "Time to write a batch to the log durably.",
-            measured.writes,
-        ),
-        (
-            "etcd_disk_wal_write_duration_seconds",
-            "Equals the fsync duration: one system call writes and syncs.",
-            measured.writes,
-        ),
-        (
-            "etcd_disk_backend_commit_duration_seconds",
-            "Time to apply a batch, in one transaction.",
-            measured.applies,
-        ),
-        ("etcd_debugging_snap_save_total_duration_seconds", "Time to write a snapshot.", measured.snapshots),
+    for name, text in (
+        ("fsync", "Time to write a batch to the log durably."),
+        ("write", "Equals the fsync duration: one system call writes and syncs."),
     ):
-        yield histogram_family(name, text, [], {(): histogram})
+        yield histogram_family(f"etcd_disk_wal_{name}_duration_seconds", text, [], {(): measured.writes})
+    name = "etcd_disk_backend_commit_duration_seconds"
+    yield histogram_family(name, "Time to apply a batch, in one transaction.", [], {(): measured.applies})
+    name = "etcd_debugging_snap_save_total_duration_seconds"
+    yield histogram_family(name, "Time to write a snapshot.", [], {(): measured.snapshots})
 
 
 def _machine(status: Status) -> Iterator[Metric]:

@@ -88,13 +88,11 @@ class Addresses:
         self._set_members(self._known.values())
 
     def _set_members(self, members: Iterable[Member]) -> None:
-        """Pass the list to the transport, for the Raft group and its out-of-band group."""
-        usable = self._set_usable(members)
-        self._transport.set_members(out_of_band_group(self._group), usable)
+        """Pass the members with usable addresses to the transport, for the Raft and out-of-band groups."""
+        self._transport.set_members(out_of_band_group(self._group), self._set_usable(list(members)))
 
-    def _set_usable(self, members: Iterable[Member]) -> list[Member]:
+    def _set_usable(self, members: list[Member]) -> list[Member]:
         """Pass the members with usable addresses to the transport, and return them."""
-        members = list(members)
         try:
             self._transport.set_members(self._group, members)
             return members

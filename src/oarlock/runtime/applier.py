@@ -16,6 +16,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -53,6 +54,7 @@ _ENTRY_BYTES = 200
 """Approximate memory overhead of an entry."""
 
 
+@dataclass(eq=False)
 class Applier:
     """Applies committed entries and snapshots to one member's state machine.
 
@@ -64,35 +66,21 @@ class Applier:
         halted: the error that halted the member, or None.
     """
 
-    def __init__(
-        self,
-        raft: Raft,
-        host: Host,
-        machine: Machine,
-        *,
-        proposals: Proposals,
-        reads: Reads,
-        changes: ChangeRequests,
-        snapshots: SnapshotWriter,
-        fetching: SnapshotFetcher,
-        observations: RuntimeMetrics,
-        events: ClusterEvents,
-        on_configuration: Callable[[], None],
-        on_term: Callable[[], None] = lambda: None,
-    ) -> None:
-        self._raft = raft
-        self._host = host
-        self._clock = host.clock
-        self._machine = machine
-        self._proposals = proposals
-        self._reads = reads
-        self._changes = changes
-        self._snapshots = snapshots
-        self._fetching = fetching
-        self._observations = observations
-        self._events = events
-        self._on_configuration = on_configuration
-        self._on_term = on_term
+    raft: Raft
+    host: Host
+    machine: Machine
+    proposals: Proposals
+    reads: Reads
+    changes: ChangeRequests
+    snapshots: SnapshotWriter
+    fetching: SnapshotFetcher
+    observations: RuntimeMetrics
+    events: ClusterEvents
+    on_configuration: Callable[[], None]
+    on_term: Callable[[], None] = lambda: None
+
+    def __post_init__(self) -> None:
+        self._clock = self.host.clock
         self._term = 0
         self._task: asyncio.Task[None] | None = None
         """Applies a slow batch."""
@@ -116,8 +104,8 @@ class Applier:
         if str(error) != str(self.halted):
             _log.error("this member has stopped applying entries: %s", error)
         self.halted = error
-        self._proposals.fail_all(self.refusal)
-        self._reads.fail_all(self.refusal)
+        self.proposals.fail_all(self.refusal)
+        self.reads.fail_all(self.refusal)
 
     def refusal(self, sent: bool = False) -> RequestError:
         """Return the exception for a request to a halted member. It is `Stopped` if new code is needed."""
@@ -128,13 +116,10 @@ class Applier:
 
     def replace_state(self, source: NodeId, stored: StoredSnapshot) -> bool:
         """Start fetching a peer's snapshot for this halted member. Return False if it cannot be used now."""
-        raft = self._raft
-        busy = raft.snapshots.fetching is not None or raft.snapshots.installing or self._fetching.offer
-        if (
-            busy
-            or self.halted is None
-            or not raft.applied_index < stored.snapshot.index < raft.log.next_to_apply
-        ):
+        raft = self.raft
+        busy = raft.snapshots.fetching is not None or raft.snapshots.installing or self.fetching.offer
+        usable = raft.applied_index < stored.snapshot.index < raft.log.next_to_apply
+        if busy or self.halted is None or not usable:
             return False
         offer = InstallSnapshot(
             term=raft.term,
@@ -144,12 +129,12 @@ class Applier:
             size=stored.size,
             checksum=stored.checksum,
         )
-        self._fetching.fetch(offer, then=self._resume)
+        self.fetching.fetch(offer, then=self._resume)
         return True
 
     def _resume(self, snapshot: Snapshot) -> None:
         """Install a snapshot that the log already covers, and apply the held entries after it."""
-        if self.halted is None or self._stopped or self._raft.snapshots.installing:
+        if self.halted is None or self._stopped or self.raft.snapshots.installing:
             return
         held = self._held
         self._install(snapshot)
@@ -180,18 +165,18 @@ class Applier:
         if ready.committed:
             if ready.committed[-1].term != self._term:
                 self._term = ready.committed[-1].term
-                self._on_term()
+                self.on_term()
             (self._apply if self.halted is None else self._hold)(ready)
         if ready.fetch is not None:
-            self._fetching.fetch(ready.fetch)
+            self.fetching.fetch(ready.fetch)
         if ready.take_snapshot:
-            self._snapshots.take()
+            self.snapshots.take()
 
     def _apply(self, ready: Ready) -> None:
-        commands, ours = self._proposals.commands(ready.committed)
+        commands, ours = self.proposals.commands(ready.committed)
         began = self._clock()
         try:
-            results = self._machine.apply(commands, ready.committed[-1].index)
+            results = self.machine.apply(commands, ready.committed[-1].index)
         except (TakesLong, DiskFull) as obstacle:
             task = self._apply_later(ready, commands, ours, began, obstacle)
             self._task = asyncio.get_running_loop().create_task(task)
@@ -205,16 +190,16 @@ class Applier:
         self, ready: Ready, commands: list[Command], ours: Ours, began: float, results: list[Any]
     ) -> None:
         entries = ready.committed
-        self._observations.applied(self._clock() - began)
+        self.observations.applied(self._clock() - began)
         invariant(len(results) == len(commands), "a state machine returns one result per command")
-        self._raft.applied(entries[-1].index)
-        self._proposals.applied(ours, results, entries[-1].term)
-        self._snapshots.applied(len(entries), ready.committed_bytes)
+        self.raft.applied(entries[-1].index)
+        self.proposals.applied(ours, results, entries[-1].term)
+        self.snapshots.applied(len(entries), ready.committed_bytes)
         if len(commands) < len(entries):
             for entry in entries:
                 if entry.kind is EntryKind.CONFIGURATION:
-                    self._changes.configuration_applied(entry.index, entry.term)
-                    self._on_configuration()
+                    self.changes.configuration_applied(entry.index, entry.term)
+                    self.on_configuration()
 
     async def _apply_later(
         self, ready: Ready, commands: list[Command], ours: Ours, began: float, obstacle: TakesLong | DiskFull
@@ -228,45 +213,45 @@ class Applier:
             self._applied(ready, commands, ours, began, results)
             while self._waiting and self._task is None:
                 self._process(self._waiting.popleft())
-            self._reads.applied(self._raft.applied_index)
+            self.reads.applied(self.raft.applied_index)
         except Exception as error:
             self._task = None
-            self._host.fail(error)
-        self._host.wake()
+            self.host.fail(error)
+        self.host.wake()
 
     async def _apply_blocked(
         self, obstacle: TakesLong | DiskFull, commands: list[Command], index: Index
     ) -> list[Any]:
         """Apply the commands in a worker thread, or retry until the disk has space."""
-        durable = self._raft.durable
+        durable = self.raft.durable
         while not self._stopped:
             try:
                 if isinstance(obstacle, TakesLong):
-                    results = await obstacle.beside(self._host.in_thread)
+                    results = await obstacle.beside(self.host.in_thread)
                 else:
                     if not durable.disk_full:
                         _log.error("disk full: pausing until space is freed: %s", obstacle)
-                        self._events.add("disk", "paused because its disk is full")
-                        self._raft.set_disk_full(True)
+                        self.events.add("disk", "paused because its disk is full")
+                        self.raft.set_disk_full(True)
                     await asyncio.sleep(_SPACE_SECONDS)
-                    results = self._machine.apply(commands, index)
+                    results = self.machine.apply(commands, index)
             except (TakesLong, DiskFull) as another:
                 obstacle = another
                 continue
             if durable.disk_full:
-                self._raft.set_disk_full(False)
+                self.raft.set_disk_full(False)
                 _log.warning("disk space is available again: resuming")
-                self._events.add("disk", "resumed after disk space was freed")
+                self.events.add("disk", "resumed after disk space was freed")
             return results
         return []
 
     def _install(self, snapshot: Snapshot) -> None:
         """Install a snapshot. The results of the commands that it covers are unknown."""
-        self._fetching.install(snapshot)
+        self.fetching.install(snapshot)
         if self.halted is not None:
             _log.warning("a snapshot has replaced this member's state: resuming")
         self.halted, self._held, self._held_bytes = None, [], 0
-        self._raft.applied(snapshot.index)
-        self._proposals.skipped(snapshot.term)
-        self._reads.applied(snapshot.index)
-        self._on_configuration()
+        self.raft.applied(snapshot.index)
+        self.proposals.skipped(snapshot.term)
+        self.reads.applied(snapshot.index)
+        self.on_configuration()

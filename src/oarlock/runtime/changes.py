@@ -24,6 +24,7 @@ from oarlock.raft import Configuration, Index, NodeId, Raft, Role, Term
 from oarlock.raft.messages import ChangeMembershipReply
 from oarlock.raft.types import NOBODY, Change, Member
 from oarlock.runtime.conditions import Conditions
+from oarlock.runtime.proposals import settle
 from oarlock.runtime.replacement import complete_replacement
 from oarlock.runtime.settings import Host, MemberAttributes
 
@@ -40,34 +41,29 @@ class _Request:
     """Deadline for retries after `NO_QUORUM`; 0 before the first such rejection."""
 
 
+@dataclass(eq=False)
 class ChangeRequests:
     """Changes membership and leadership on behalf of one member's callers.
 
     Args:
-        first_number: number of the first request. It must be random, so that replies to requests from before
-            a restart do not match new ones.
+        number: the counter that numbers the requests. Its initial value must be random, so that replies to
+            requests from before a restart do not match new ones.
         removed: a future that completes when this member is removed from the cluster.
         peers: the members with their addresses from the startup settings.
     """
 
-    def __init__(
-        self,
-        raft: Raft,
-        host: Host,
-        conditions: Conditions,
-        *,
-        first_number: int,
-        removed: asyncio.Future[str],
-        peers: Sequence[Member] = (),
-    ) -> None:
-        self._raft = raft
-        self._conditions = conditions
-        self._number = first_number
-        self._clock = host.clock
-        self._wake = host.wake
-        self._removed = removed
+    raft: Raft
+    host: Host
+    conditions: Conditions
+    number: int
+    removed: asyncio.Future[str]
+    peers: Sequence[Member] = ()
+
+    def __post_init__(self) -> None:
+        raft = self.raft
+        self._clock = self.host.clock
         # A lost voter has no address in the log, so fall back to the settings.
-        entries = (member for member in (*raft.configuration.members, *peers) if member.id == raft.id)
+        entries = (member for member in (*raft.configuration.members, *self.peers) if member.id == raft.id)
         self._peer_urls = next((member.peer_urls for member in entries if member.peer_urls), ())
         self._requested: dict[int, asyncio.Future[ChangeMembershipReply]] = {}
         self._applied: deque[tuple[Index, Term]] = deque(maxlen=64)
@@ -75,9 +71,8 @@ class ChangeRequests:
 
     def answered(self, reply: ChangeMembershipReply) -> None:
         """Handle the leader's reply to a forwarded change."""
-        future = self._requested.pop(reply.number, None)
-        if future is not None and not future.done():
-            future.set_result(reply)
+        if (future := self._requested.pop(reply.number, None)) is not None:
+            settle(future, reply, None)
 
     def configuration_applied(self, index: Index, term: Term) -> None:
         """Record that a configuration entry was applied."""
@@ -92,21 +87,21 @@ class ChangeRequests:
             while True:
                 place = await self._append(request)
                 if place is not None and await self._made(request, *place):
-                    return self._raft.committed_configuration
+                    return self.raft.committed_configuration
         except TimeoutError:
             raise RequestTimeout(timeout, request.sent) from None
         except _AlreadyApplied:
-            return self._raft.committed_configuration
+            return self.raft.committed_configuration
 
     async def _append(self, request: _Request) -> tuple[Index, Term] | None:
         """Have the leader append the change. Return the entry's index and term, or None to retry."""
-        raft = self._raft
+        raft = self.raft
         await self._until(request, lambda: raft.leader_id != NOBODY and not raft.transferring)
         sent_before = request.sent
         try:
             if raft.leader_id == raft.id:
                 index, term = raft.change_membership(request.change, self._clock()), raft.term
-                self._wake()
+                self.host.wake()
             else:
                 reply = await self._forward(request)
                 if reply is None:
@@ -135,7 +130,7 @@ class ChangeRequests:
         if refusal.reason is not ChangeReason.NO_QUORUM:
             return False
         now = self._clock()
-        seconds = 2 * self._raft.config.election_timeout
+        seconds = 2 * self.raft.config.election_timeout
         request.quorum_until = request.quorum_until or min(now + seconds, (now + request.deadline) / 2)
         return now < request.quorum_until
 
@@ -144,25 +139,25 @@ class ChangeRequests:
 
         This waits briefly, because the leader learns of the commit before this member does.
         """
-        seconds = min(2 * self._raft.config.election_timeout, request.deadline - self._clock())
+        seconds = min(2 * self.raft.config.election_timeout, request.deadline - self._clock())
         try:
-            await self._conditions.until(
-                lambda: is_made(request.change, self._raft.committed_configuration), seconds
+            await self.conditions.until(
+                lambda: is_made(request.change, self.raft.committed_configuration), seconds
             )
         except TimeoutError:
             return False
         return True
 
     async def _forward(self, request: _Request) -> ChangeMembershipReply | None:
-        self._number += 1
-        number = self._number
+        self.number += 1
+        number = self.number
         future: asyncio.Future[ChangeMembershipReply] = asyncio.get_running_loop().create_future()
         self._requested[number] = future
         try:
-            self._raft.forward_change(number, request.change, self._clock())
+            self.raft.forward_change(number, request.change, self._clock())
             request.sent = True
-            self._wake()
-            seconds = min(2 * self._raft.config.election_timeout, request.deadline - self._clock())
+            self.host.wake()
+            seconds = min(2 * self.raft.config.election_timeout, request.deadline - self._clock())
             return await asyncio.wait_for(future, max(seconds, 0.0))
         except TimeoutError:
             if self._clock() >= request.deadline:
@@ -173,27 +168,27 @@ class ChangeRequests:
 
     async def _made(self, request: _Request, index: Index, term: Term) -> bool:
         """Wait until an entry is applied at this index. Return False if another entry has replaced ours."""
-        raft = self._raft
+        raft = self.raft
         leaving = raft.id in request.change.remove
 
         def applied() -> bool:
-            return raft.applied_index >= index or (leaving and self._removed.done())
+            return raft.applied_index >= index or (leaving and self.removed.done())
 
         def settled() -> bool:
-            return not raft.committed_configuration.joint or (leaving and self._removed.done())
+            return not raft.committed_configuration.joint or (leaving and self.removed.done())
 
         await self._until(request, applied)
         ours = (index, term) in self._applied
         await self._until(request, settled)
         made = ours or is_made(request.change, raft.committed_configuration)
-        return made or (leaving and self._removed.done())
+        return made or (leaving and self.removed.done())
 
     async def _until(self, request: _Request, condition: Callable[[], bool]) -> None:
-        await self._conditions.until(condition, request.deadline - self._clock())
+        await self.conditions.until(condition, request.deadline - self._clock())
 
     async def _pause(self, request: _Request) -> None:
         """Back off before the next attempt."""
-        seconds = self._raft.config.heartbeat_interval
+        seconds = self.raft.config.heartbeat_interval
         if self._clock() + seconds >= request.deadline:
             raise TimeoutError
         await asyncio.sleep(seconds)
@@ -206,7 +201,7 @@ class ChangeRequests:
         Args:
             gone: returns the members that are not connected.
         """
-        raft, clock = self._raft, self._clock
+        raft, clock = self.raft, self._clock
         deadline = clock() + timeout
 
         def alone() -> bool:
@@ -238,19 +233,19 @@ class ChangeRequests:
         abort: Callable[[], bool] = lambda: False,
     ) -> NodeId:
         """Transfer leadership: see `Runtime.transfer_leadership`. Stop waiting if `abort` returns True."""
-        raft = self._raft
+        raft = self.raft
         if raft.role is not Role.LEADER:
             raise NotLeader(raft.leader_id)
         term = raft.term
         successor = raft.transfer_leadership(target, self._clock(), gone)
-        self._wake()
+        self.host.wake()
 
         def over() -> bool:
             aborted = raft.role is Role.LEADER and raft.term == term and not raft.transferring
             return aborted or (raft.term > term and raft.leader_id != NOBODY) or abort()
 
         try:
-            await self._conditions.until(over, timeout)
+            await self.conditions.until(over, timeout)
         except TimeoutError:
             raise RequestTimeout(timeout, outcome_unknown=True) from None
         if raft.leader_id in (raft.id, NOBODY):
@@ -264,13 +259,13 @@ class ChangeRequests:
 
     async def publish(self, own: MemberAttributes) -> None:
         """Update this member's entry in the configuration to match its settings, however long that takes."""
-        raft = self._raft
+        raft = self.raft
         delay = 2 * raft.config.election_timeout
         refused = ""
         fields = {field: value for field, value in msgspec.structs.asdict(own).items() if value is not None}
         while True:
             try:
-                await self._conditions.until(self._own_entry_applied, delay)
+                await self.conditions.until(self._own_entry_applied, delay)
                 member = raft.configuration.member(raft.id)
                 if member is not None:
                     changed = msgspec.structs.replace(member, **fields)
@@ -301,29 +296,27 @@ class ChangeRequests:
         The entry is then durable locally. A published name therefore proves that the member has run before,
         and has lost data if it returns without any.
         """
-        raft = self._raft
+        raft = self.raft
         applied = raft.configuration_index <= raft.applied_index
         return applied and raft.configuration.member(raft.id) is not None
 
     def pending_replacement(self) -> Change | None:
         """Return the change that `replace_lost_voters` would make now."""
-        return complete_replacement(self._raft.configuration, self._raft.id, self._peer_urls)
+        return complete_replacement(self.raft.configuration, self.raft.id, self._peer_urls)
 
     async def replace_lost_voters(self) -> None:
         """Once caught up, take over a lost predecessor's voter slot, or reclaim this member's own."""
-        raft = self._raft
+        raft = self.raft
         delay = raft.config.election_timeout
         while True:
             try:
-                await self._conditions.until(self._own_entry_applied, delay)
+                await self.conditions.until(self._own_entry_applied, delay)
                 change = self.pending_replacement()
                 if change is None:
                     return
                 await self.change(change, 2 * delay)
-                took = (
-                    "its own voter slot back" if change.update else "the voter slot of its lost predecessor"
-                )
-                _log.info("this member has taken %s", took)
+                own, other = "its own voter slot back", "the voter slot of its lost predecessor"
+                _log.info("this member has taken %s", own if change.update else other)
             except TimeoutError:
                 continue
             except Stopped:
@@ -339,16 +332,13 @@ class _AlreadyApplied(Exception):
 
 def is_made(change: Change, configuration: Configuration) -> bool:
     """Return whether the configuration is the result of the change."""
-    participating = configuration.ids
+    ids = {*configuration.ids}
+    updated = [member for member in change.update if member.id not in change.remove]
     return (
         (not change.history or configuration.history != 0)
-        and all(member.id in participating for member in change.add)
-        and all(node_id in configuration.voters for node_id in change.promote)
-        and all(node_id in configuration.learners for node_id in change.demote)
-        and all(node_id not in participating for node_id in change.remove)
-        and all(
-            configuration.member(member.id) == member
-            for member in change.update
-            if member.id not in change.remove
-        )
+        and ids.issuperset(member.id for member in change.add)
+        and ids.isdisjoint(change.remove)
+        and {*change.promote} <= {*configuration.voters}
+        and {*change.demote} <= {*configuration.learners}
+        and all(configuration.member(member.id) == member for member in updated)
     )

@@ -129,9 +129,8 @@ class ClusterEvents:
                 because = f": {event.reason}" if event.reason else ""
                 self.add("vote", f"{verb} for {name(candidate)} in term {term}{because}", term, candidate)
             case trace.LogTruncated(index=index):
-                self.add(
-                    "log", f"truncated its log from entry {index} on, because it conflicts with the leader's"
-                )
+                text = f"truncated its log from entry {index} on, because it conflicts with the leader's"
+                self.add("log", text)
             case trace.ConfigurationChanged(index=index, configuration=configuration):
                 members = self._members(configuration)
                 self.add("configuration", f"uses the configuration of entry {index}: {members}")

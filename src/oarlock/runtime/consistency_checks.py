@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 from typing import Protocol
 
 import msgspec
@@ -47,6 +48,7 @@ class _Report(msgspec.Struct, frozen=True, array_like=True):
     value: bytes
 
 
+@dataclass(eq=False)
 class ConsistencyChecks:
     """Compares parts of one member's data with those of the other members.
 
@@ -57,23 +59,18 @@ class ConsistencyChecks:
             is always among them.
     """
 
-    def __init__(
-        self,
-        member: Member,
-        read: Callable[[bytes], Awaitable[bytes | None]],
-        found: Callable[[bytes, Mapping[NodeId, bytes]], None],
-        timeout: float = TIMEOUT,
-    ) -> None:
-        self._member = member
-        self._read = read
-        self._found = found
-        self._timeout = timeout
+    member: Member
+    read: Callable[[bytes], Awaitable[bytes | None]]
+    found: Callable[[bytes, Mapping[NodeId, bytes]], None]
+    timeout: float = TIMEOUT
+
+    def __post_init__(self) -> None:
         self._open: dict[bytes, dict[NodeId, bytes]] = {}
         """Part → the values received so far, for each check in progress."""
         self._finished: deque[bytes] = deque(maxlen=_CHECKS_MAX)
         """Recently finished parts, so that late values do not restart their checks."""
         self._unread: asyncio.Queue[bytes] = asyncio.Queue()
-        member.out_of_band.on_payload = self._on_note
+        self.member.out_of_band.on_payload = self._on_payload
 
     def __len__(self) -> int:
         """Return the number of checks in progress."""
@@ -90,7 +87,7 @@ class ConsistencyChecks:
         if part in self._open or part in self._finished or len(self._open) >= _CHECKS_MAX:
             return False
         self._open[part] = {}
-        asyncio.get_running_loop().call_later(self._timeout, self._end, part)
+        asyncio.get_running_loop().call_later(self.timeout, self._end, part)
         if value is None:
             self._unread.put_nowait(part)
         else:
@@ -105,44 +102,44 @@ class ConsistencyChecks:
                 part = await self._unread.get()
                 if part not in self._open:
                     continue
-                value = await self._read(part)
+                value = await self.read(part)
                 if value is None:
                     loop.call_later(_RETRY_SECONDS, self._unread.put_nowait, part)
                     continue
                 self._broadcast(part, value)
         finally:
-            self._member.out_of_band.on_payload = lambda sender, payload: None
+            self.member.out_of_band.on_payload = lambda sender, payload: None
             self._open.clear()  # turns the pending timers into no-ops
 
     def _broadcast(self, part: bytes, value: bytes) -> None:
         """Broadcast this member's value."""
-        own, members = self._member.node_id, self._member.configuration.ids
+        own, members = self.member.node_id, self.member.configuration.ids
         payload = msgspec.msgpack.encode(_Report(part, value))
-        self._member.out_of_band.send(payload, [member for member in members if member != own])
-        self._state(part, own, value)
+        self.member.out_of_band.send(payload, [member for member in members if member != own])
+        self._record(part, own, value)
 
-    def _on_note(self, sender: NodeId, payload: bytes) -> None:
+    def _on_payload(self, sender: NodeId, payload: bytes) -> None:
         if len(payload) > _PAYLOAD_BYTES_MAX:
             return
         try:
             report = msgspec.msgpack.decode(payload, type=_Report)
         except DECODE_ERRORS:
             return  # a message of another kind, or from a later version
-        if sender in self._member.configuration.ids:
+        if sender in self.member.configuration.ids:
             self.ask(report.part)
-            self._state(report.part, sender, report.value)
+            self._record(report.part, sender, report.value)
 
-    def _state(self, part: bytes, member: NodeId, value: bytes) -> None:
+    def _record(self, part: bytes, member: NodeId, value: bytes) -> None:
         """Add a member's value, and finish the check if all voters have reported."""
         values = self._open.get(part)
         if values is not None:
             values[member] = value
-            if {*self._member.configuration.voters, self._member.node_id} <= values.keys():
+            if {*self.member.configuration.voters, self.member.node_id} <= values.keys():
                 self._end(part)
 
     def _end(self, part: bytes) -> None:
         values = self._open.pop(part, None)
         if values is not None:
             self._finished.append(part)
-            if self._member.node_id in values:
-                self._found(part, values)
+            if self.member.node_id in values:
+                self.found(part, values)

@@ -120,17 +120,12 @@ class Reads:
             self._finish(waiter, error())
 
     def _all(self) -> list[_Read]:
-        groups = [
-            self._queue,
-            *(waiters for _, waiters in self._requested.values()),
-            *(waiters for _, _, waiters in self._confirmed),
-        ]
+        groups = [self._queue, *(waiters for _, waiters in self._requested.values())]
+        groups += [waiters for _, _, waiters in self._confirmed]
         return [waiter for group in groups for waiter in group if not waiter.done]
 
     def _requeue_unanswered(self, now: float) -> None:
-        late = [
-            context for context, (asked, _) in self._requested.items() if now - asked >= self._retry_after
-        ]
+        late = [context for context, (at, _) in self._requested.items() if now - at >= self._retry_after]
         self.late += len(late)
         for context in late:
             self.rejected(context)

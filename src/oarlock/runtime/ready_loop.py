@@ -19,6 +19,7 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from oarlock.errors import LogForked, OarlockError, WireError, invariant
 from oarlock.raft import Message, Raft, Ready
@@ -48,6 +49,7 @@ _ITERATIONS_TO_READ = 4
 socket, which adds up to a leader's largest message. Idle iterations take well under a millisecond."""
 
 
+@dataclass(eq=False)
 class ReadyLoop:
     """Connects one Raft core to storage, transport and state machine, and processes its output.
 
@@ -59,41 +61,26 @@ class ReadyLoop:
             fails.
     """
 
-    def __init__(
-        self,
-        raft: Raft,
-        host: Host,
-        *,
-        storage: LogStorage,
-        send: Callable[[Sequence[Message]], None],
-        applier: Applier,
-        proposals: Proposals,
-        reads: Reads,
-        changes: ChangeRequests,
-        conditions: Conditions,
-        observations: RuntimeMetrics,
-        events: ClusterEvents,
-        on_configuration: Callable[[], None],
-        on_failure: Callable[[BaseException], None],
-        on_fork: Callable[[int, LogForked], None] | None = None,
-    ) -> None:
-        self.raft = raft
-        self._clock = host.clock
-        self._storage = storage
-        self._send = send
-        self._applier = applier
-        self._proposals = proposals
-        self._reads = reads
-        self._changes = changes
-        self._conditions = conditions
-        self._observations = observations
-        self._events = events
-        self._elections = LeaderChangeLog(raft, observations)
-        self._on_configuration = on_configuration
-        self._on_failure = on_failure
-        self._on_fork = on_fork
+    raft: Raft
+    host: Host
+    storage: LogStorage
+    send: Callable[[Sequence[Message]], None]
+    applier: Applier
+    proposals: Proposals
+    reads: Reads
+    changes: ChangeRequests
+    conditions: Conditions
+    observations: RuntimeMetrics
+    events: ClusterEvents
+    on_configuration: Callable[[], None]
+    on_failure: Callable[[BaseException], None]
+    on_fork: Callable[[int, LogForked], None] | None = None
+
+    def __post_init__(self) -> None:
+        self._clock = self.host.clock
+        self._elections = LeaderChangeLog(self.raft, self.observations)
         self._loop = asyncio.get_running_loop()
-        self._configuration_index = raft.configuration_index
+        self._configuration_index = self.raft.configuration_index
         self._now = self._clock()
         """When the current iteration began."""
         self._storing: deque[tuple[int, list[Message], float]] = deque()
@@ -119,16 +106,16 @@ class ReadyLoop:
         try:
             for message in messages:
                 if isinstance(message, _VOTES) and self.raft.configuration.is_voter(message.sender):
-                    self._observations.votes[message.sender] = message, now
+                    self.observations.votes[message.sender] = message, now
                 try:
                     self.raft.step(message, now)
                 except WireError as error:
                     _log.warning("dropped an invalid message: %s", error)
                 except LogForked as error:
-                    if self._on_fork is None:
+                    if self.on_fork is None:
                         raise
                     self.raft.become_follower(self.raft.term, NOBODY, Reason.LOG_FORKED)
-                    self._on_fork(message.sender, error)
+                    self.on_fork(message.sender, error)
                     break
         except Exception as error:
             self.fail(error)
@@ -137,7 +124,7 @@ class ReadyLoop:
     def stop(self) -> None:
         """Stop processing. Idempotent. The state machine may still finish a batch: see `close`."""
         self._stopped = True
-        self._applier.stop()
+        self.applier.stop()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -145,7 +132,7 @@ class ReadyLoop:
     async def close(self) -> None:
         """Stop processing, and wait until the state machine has finished. Idempotent."""
         self.stop()
-        await self._applier.close()
+        await self.applier.close()
 
     @property
     def oldest_write(self) -> float | None:
@@ -163,20 +150,20 @@ class ReadyLoop:
                     return
                 self.raft.timeout(now)
             self._iterations_read = 0
-            if self._proposals.queued:
-                self._proposals.send(self.raft, now)
-            if self._reads.queued:
-                self._reads.ask(self.raft, now)
+            if self.proposals.queued:
+                self.proposals.send(self.raft, now)
+            if self.reads.queued:
+                self.reads.ask(self.raft, now)
             ready = self.raft.ready()
             if ready is not None:
                 self._process(ready)
                 if self.raft.has_more:
                     self.schedule()  # in the next iteration, so that other tasks can run
-            if self.raft.leader_id != self._observations.leader:
-                self._observations.led_by(self.raft.leader_id)
+            if self.raft.leader_id != self.observations.leader:
+                self.observations.led_by(self.raft.leader_id)
                 self._elections.log_change()
-            if self._conditions:
-                self._conditions.check()
+            if self.conditions:
+                self.conditions.check()
             if not self._scheduled:
                 self._set_timer()
         except Exception as error:
@@ -196,30 +183,30 @@ class ReadyLoop:
 
     def _process(self, ready: Ready) -> None:
         if ready.messages:
-            self._send(ready.messages)
+            self.send(ready.messages)
         if ready.must_store:
             self._storing.append((ready.number, list(ready.messages_after_stored), self._now))
             install = ready.install
             base = None if install is None else CompactedPrefix(install.index, install.term)
-            self._storage.append(ready.hard_state, ready.entries, self._stored, base)
+            self.storage.append(ready.hard_state, ready.entries, self._stored, base)
         elif self._storing:
             self._storing[-1][1].extend(ready.messages_after_stored)
         elif ready.messages_after_stored:
-            self._send(ready.messages_after_stored)
-        self._applier.add(ready)
+            self.send(ready.messages_after_stored)
+        self.applier.add(ready)
         for reply in ready.rejected_batches:
-            self._proposals.refused(reply.batch, reply.busy)
+            self.proposals.refused(reply.batch, reply.busy)
         for context in ready.rejected_reads:
-            self._reads.rejected(context)
+            self.reads.rejected(context)
         for state in ready.reads:
-            self._reads.confirmed(state.context, state.index)
+            self.reads.confirmed(state.context, state.index)
         if ready.reads or ready.committed:
-            self._reads.applied(self.raft.applied_index)
+            self.reads.applied(self.raft.applied_index)
         for answer in ready.changes:
-            self._changes.answered(answer)
+            self.changes.answered(answer)
         if self.raft.configuration_index != self._configuration_index:
             self._configuration_index = self.raft.configuration_index
-            self._on_configuration()
+            self.on_configuration()
 
     def _stored(self, error: BaseException | None) -> None:
         """Send the messages that waited until the oldest `Ready` was durable."""
@@ -232,12 +219,12 @@ class ReadyLoop:
         number, messages, since = self._storing.popleft()
         try:
             seconds = self._clock() - since
-            self._observations.written(seconds)
+            self.observations.written(seconds)
             if seconds >= self.raft.config.stall_timeout:
-                self._events.add("disk", f"waited {seconds:.1f} s for its disk")
+                self.events.add("disk", f"waited {seconds:.1f} s for its disk")
             self.raft.stored(number)
             if messages:
-                self._send(messages)
+                self.send(messages)
         except Exception as failure:
             self.fail(failure)
         self.schedule()
@@ -266,4 +253,4 @@ class ReadyLoop:
             _log.error("this member stops: %s", error)
         else:
             _log.error("this member stops: %r", error, exc_info=error)
-        self._on_failure(error)
+        self.on_failure(error)

@@ -23,7 +23,7 @@ import msgspec
 from oarlock.errors import DataLost, StorageError, UsageError
 from oarlock.machine import InThread, Machine
 from oarlock.raft import Configuration, Entry, HardState, Index, bootstrap
-from oarlock.raft.types import NOBODY, CompactedPrefix, Recovered, StoredSnapshot
+from oarlock.raft.types import NOBODY, CompactedPrefix, Recovered, SkippedEntries, StoredSnapshot
 from oarlock.runtime.ports import LogStorage, SnapshotStorage
 from oarlock.runtime.proposals import settle
 
@@ -110,17 +110,9 @@ def _starting_point(
     recovered: Recovered, hard_state: HardState, stored: StoredSnapshot | None
 ) -> InitialState:
     """Start with the log as it is, from the first entry in memory on."""
-    left_out = recovered.left_out
-    if left_out is None:
-        return InitialState(hard_state, recovered.entries, recovered.base, stored)
-    return InitialState(
-        hard_state,
-        recovered.entries,
-        left_out.last,
-        stored,
-        configurations=left_out.configurations,
-        bytes_before=left_out.bytes,
-    )
+    skipped = recovered.left_out or SkippedEntries(recovered.base)
+    start = InitialState(hard_state, recovered.entries, skipped.last, stored)
+    return msgspec.structs.replace(start, configurations=skipped.configurations, bytes_before=skipped.bytes)
 
 
 async def _install(
@@ -159,6 +151,5 @@ async def _append(
     log: LogStorage, hard_state: HardState, entries: Sequence[Entry], base: CompactedPrefix | None
 ) -> None:
     durable: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
     log.append(hard_state, entries, partial(settle, durable, None), base)
     await durable

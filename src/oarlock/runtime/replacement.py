@@ -49,13 +49,8 @@ def replaced_voters(configuration: Configuration, member_id: NodeId) -> tuple[No
 
 def _predecessors(configuration: Configuration, member_id: NodeId) -> list[NodeId]:
     member = configuration.member(member_id)
-    return [
-        voter.id
-        for voter in configuration.members
-        if member is not None
-        and is_lost_voter(voter)
-        and voter.name == _lost_voter_name(member.name, voter.id)
-    ]
+    lost = filter(is_lost_voter, configuration.members)
+    return [voter.id for voter in lost if member and voter.name == _lost_voter_name(member.name, voter.id)]
 
 
 def is_lost_voter(voter: Member) -> bool:
@@ -77,27 +72,16 @@ def complete_replacement(
     """
     own = configuration.member(member_id)
     if own is not None and is_lost_voter(own):
-        replacements = [
-            replacement
-            for replacement in configuration.members
-            if own.name == _lost_voter_name(replacement.name, own.id)
-        ]
-        if (
-            not replacements
-            or configuration.is_voter(replacements[0].id)
-            or replacements[0].peer_urls != peer_urls
-        ):
+        named = (each for each in configuration.members if own.name == _lost_voter_name(each.name, own.id))
+        new = next(named, None)
+        if new is None or configuration.is_voter(new.id) or new.peer_urls != peer_urls:
             return None
-        back = Member(
-            own.id, replacements[0].name, replacements[0].peer_urls, own.client_urls, replacements[0].priority
-        )
-        return Change(remove=(replacements[0].id,), update=(Member(replacements[0].id, ""), back))
+        reclaimed = Member(own.id, new.name, new.peer_urls, own.client_urls, new.priority)
+        return Change(remove=(new.id,), update=(Member(new.id, ""), reclaimed))
     voters = replaced_voters(configuration, member_id)
     if not voters:
         # If the predecessor was demoted meanwhile, it only has to leave, and its replacement stays a learner.
-        demoted = [
-            voter for voter in _predecessors(configuration, member_id) if voter in configuration.learners
-        ]
+        demoted = [old for old in _predecessors(configuration, member_id) if old in configuration.learners]
         return Change(remove=tuple(demoted)) if demoted else None
     return Change(promote=() if member_id in configuration.voters else (member_id,), remove=voters)
 

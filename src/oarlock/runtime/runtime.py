@@ -31,7 +31,7 @@ from oarlock.runtime.recovery import InitialState, recover
 from oarlock.runtime.settings import Host, MemberAttributes, RuntimeLimits, SnapshotPolicy
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
-from oarlock.runtime.status import Difference, MachineStatus, Status, ended, member_status
+from oarlock.runtime.status import Difference, MachineStatus, Status, ended, hexadecimal, member_status
 
 _log = logging.getLogger("oarlock.runtime")
 
@@ -160,11 +160,8 @@ class Runtime:
         ready_loop = self._assemble(start, snapshots)
         del start  # the core has its own copy of the log, and trims it
         log = self.raft.log
-        self._events.add(
-            "start",
-            f"started with its log up to entry {log.last_index}, of which {log.commit_index} are committed",
-            self.raft.term,
-        )
+        text = f"started with its log up to entry {log.last_index}, of which {log.commit_index} are committed"
+        self._events.add("start", text, self.raft.term)
         self._addresses.update()
         await self._begin()
         if snapshots is not None:
@@ -201,14 +198,10 @@ class Runtime:
     def _register(
         self, on_messages: Callable[[list[Message]], None], on_lost: Callable[[NodeId], None]
     ) -> None:
-        self._transport.register(
-            self._group,
-            on_messages,
-            on_lost=on_lost,
-            on_removed=lambda peer: self._was_removed(
-                f"{member_name(self.raft, peer)} rejected its connection"
-            ),
-        )
+        def on_removed(peer: NodeId) -> None:
+            self._was_removed(f"{member_name(self.raft, peer)} rejected its connection")
+
+        self._transport.register(self._group, on_messages, on_lost=on_lost, on_removed=on_removed)
 
     def _assemble(self, start: InitialState, snapshots: SnapshotStorage | None) -> ReadyLoop:
         """Create the core and the parts around it."""
@@ -239,27 +232,15 @@ class Runtime:
             snapshots,
             self._storage,
             policy=self._policy,
-            stored=start.snapshot,
+            newest=start.snapshot,
             observations=self.observations,
         )
         self._snapshots.recovered(start.entries, start.bytes_before, raft.applied_index)
         self._fetching = SnapshotFetcher(
-            raft,
-            host,
-            machine,
-            snapshots,
-            self._transport,
-            group,
-            on_installed=self._snapshots.installed,
+            raft, host, machine, snapshots, self._transport, group, self._snapshots.installed
         )
-        self._changes = ChangeRequests(
-            raft,
-            host,
-            self._conditions,
-            first_number=host.random.getrandbits(48),
-            removed=self.removed,
-            peers=self._peers,
-        )
+        number = host.random.getrandbits(48)
+        self._changes = ChangeRequests(raft, host, self._conditions, number, self.removed, self._peers)
         self._addresses = Addresses(raft, self._transport, group, self._peers)
         self._transport.connection_observers.append(self._events.connection)
         self._applier = applier = Applier(
@@ -558,6 +539,11 @@ class Runtime:
     def _seconds(self, timeout: float | None) -> float:
         return self._limits.request_timeout if timeout is None else timeout
 
+    def _started(self) -> ReadyLoop:
+        if self._ready_loop is None:
+            raise Stopped("the member was not started")
+        return self._ready_loop
+
     def _running(self) -> ReadyLoop:
         if self._ready_loop is None or self._closed:
             raise Stopped("the member is not running")
@@ -585,11 +571,7 @@ class Runtime:
             observer(self.raft.configuration)
         if self.raft.removed:
             self._was_removed("its removal was committed")
-        elif (
-            self._replacing is not None
-            and self._replacing.done()
-            and self._changes.pending_replacement() is not None
-        ):
+        elif self._replacing and self._replacing.done() and self._changes.pending_replacement() is not None:
             self._replacing = self._loop.create_task(self._changes.replace_lost_voters())
 
     def _was_removed(self, how: str) -> None:
@@ -610,20 +592,12 @@ class Runtime:
 
     def status(self) -> Status:
         """Return how this member sees itself and the others. Raises `Stopped` before `start`."""
-        raft = self.raft
         status = member_status(
-            raft,
+            self._started(),
             now=self._clock(),
-            observations=self.observations,
-            snapshots=self._snapshots,
-            fetching=self._fetching,
             connections=self._transport.peer_status(),
-            oldest_write=None if self._ready_loop is None else self._ready_loop.oldest_write,
-            storage=self._storage,
-            proposals=self._proposals,
-            reads=self._reads,
             removed=self.removed.done(),
-            cluster_id=self.cluster_id,
+            cluster_id=hexadecimal(self.cluster_id),
             difference=self.difference,
             machine=None if self.machine_status is None else self.machine_status(),
         )
@@ -647,9 +621,7 @@ class Runtime:
     @property
     def raft(self) -> Raft:
         """The core, for reading only. Raises `Stopped` before `start`."""
-        if self._ready_loop is None:
-            raise Stopped("the member was not started")
-        return self._ready_loop.raft
+        return (self._ready_loop or self._started()).raft
 
     @property
     def node_id(self) -> NodeId:

@@ -18,6 +18,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import aclosing
+from dataclasses import dataclass
 from typing import Any
 
 from oarlock.errors import (
@@ -53,6 +54,7 @@ _NEXT_OFFER_SECONDS_DISK = 5.0
 """How long to wait after a failure of the disk, which may be full, or of the state machine."""
 
 
+@dataclass(eq=False)
 class SnapshotFetcher:
     """Fetches and installs the snapshots that the leader offers to this member.
 
@@ -61,24 +63,15 @@ class SnapshotFetcher:
         on_installed: called with each snapshot that has replaced this member's log and state.
     """
 
-    def __init__(
-        self,
-        raft: Raft,
-        host: Host,
-        machine: Machine,
-        storage: SnapshotStorage | None,
-        transport: Transport,
-        group: int,
-        *,
-        on_installed: Callable[[StoredSnapshot], None],
-    ) -> None:
-        self._raft = raft
-        self._host = host
-        self._machine = machine
-        self._storage = storage
-        self._transport = transport
-        self._group = group
-        self._on_installed = on_installed
+    raft: Raft
+    host: Host
+    machine: Machine
+    storage: SnapshotStorage | None
+    transport: Transport
+    group: int
+    on_installed: Callable[[StoredSnapshot], None]
+
+    def __post_init__(self) -> None:
         self.offer: InstallSnapshot | None = None
         """The offer that is being fetched."""
         self.received = 0
@@ -98,11 +91,11 @@ class SnapshotFetcher:
         """
         if self._closed:
             return
-        if self._storage is None:
+        if self.storage is None:
             _log.error(
                 "%s offers a snapshot up to index %d, but this member cannot install it, and does not "
                 "catch up: its state machine needs both `snapshot` and `restore`",
-                member_name(self._raft, offer.sender),
+                member_name(self.raft, offer.sender),
                 offer.snapshot.index,
             )
             return
@@ -115,7 +108,7 @@ class SnapshotFetcher:
         self.offer, self._then = offer, then
         self.received = 0
         self._prepared = None
-        self._task = asyncio.get_running_loop().create_task(self._run(self._storage, offer, running))
+        self._task = asyncio.get_running_loop().create_task(self._run(self.storage, offer, running))
 
     def install(self, snapshot: Snapshot) -> None:
         """Restore the state machine from the prepared snapshot."""
@@ -126,8 +119,8 @@ class SnapshotFetcher:
             f"the core installs a snapshot up to index {snapshot.index} that was not fetched",
         )
         if prepared is not None and stored is not None:
-            self._machine.install(prepared[1], snapshot.index)
-            self._on_installed(stored)
+            self.machine.install(prepared[1], snapshot.index)
+            self.on_installed(stored)
             _log.info("installed a snapshot of %d bytes up to index %d", stored.size, snapshot.index)
 
     async def close(self) -> None:
@@ -144,7 +137,7 @@ class SnapshotFetcher:
             if previous is not None:
                 await _wait_uncancellably(previous)  # it may still be writing to the file
             problem, delay = await self._fetch_and_prepare(storage, offer)
-            if self.offer is not offer or self._closed:
+            if self._stale(offer):
                 return  # a transport can lose a cancellation: `asyncio.wait_for` does in Python 3.11
             if problem:
                 _log.warning("the snapshot up to index %d was not fetched: %s", offer.snapshot.index, problem)
@@ -152,16 +145,16 @@ class SnapshotFetcher:
             # There is no `await` after this point, so a newer offer cannot interfere.
             self._task = self.offer = None
             if problem:
-                self._raft.snapshots.fetch_failed(self._host.clock())
+                self.raft.snapshots.fetch_failed(self.host.clock())
             elif self._stored is not None:
-                self._raft.snapshots.fetched(self._stored, self._host.clock())
-                if self._raft.snapshots.installing != offer.snapshot.index:
+                self.raft.snapshots.fetched(self._stored, self.host.clock())
+                if self.raft.snapshots.installing != offer.snapshot.index:
                     if self._then is not None:
                         self._then(offer.snapshot)
                     self._prepared = None  # the log has reached this index meanwhile
-            self._host.wake()
+            self.host.wake()
         except Exception as error:
-            self._host.fail(error)
+            self.host.fail(error)
 
     async def _fetch_and_prepare(self, storage: SnapshotStorage, offer: InstallSnapshot) -> tuple[str, float]:
         """Return the problem, or "", and the seconds to wait before the next offer."""
@@ -170,12 +163,10 @@ class SnapshotFetcher:
             fetched = self._stored is not None and _content(self._stored) == _content(offer)
             if not fetched and (problem := await self._fetch(storage, offer)):
                 return problem, _NEXT_OFFER_SECONDS
-            self._prepared = (
-                offer.snapshot,
-                await self._in_thread(
-                    prepare, storage, self._machine, index, lambda: self._closed or self.offer is not offer
-                ),
+            prepared = await self._in_thread(
+                prepare, storage, self.machine, index, lambda: self._stale(offer)
             )
+            self._prepared = offer.snapshot, prepared
             return "", 0.0
         except (InvariantViolated, IncompatibleCode):
             raise
@@ -215,29 +206,33 @@ class SnapshotFetcher:
     async def _receive(self, receiver: SnapshotReceiver, offer: InstallSnapshot) -> None:
         self._progress(receiver.received)
         if receiver.received < offer.size:
-            chunks = self._transport.fetch_snapshot(
-                self._group, offer.holder, offer.snapshot.index, receiver.received
+            chunks = self.transport.fetch_snapshot(
+                self.group, offer.holder, offer.snapshot.index, receiver.received
             )
             async with aclosing(chunks):
                 async for chunk in chunks:
-                    if self.offer is not offer or self._closed:
+                    if self._stale(offer):
                         raise asyncio.CancelledError  # the transport has lost the cancellation
                     await self._in_thread(self._add, receiver, chunk)
                     self._progress(receiver.received)
         if receiver.received < offer.size:
             raise ConnectionError(f"it ended after {receiver.received} of {offer.size} bytes")
 
+    def _stale(self, offer: InstallSnapshot) -> bool:
+        """Whether a newer offer has replaced `offer`, or the member is stopping."""
+        return self.offer is not offer or self._closed
+
     def _add(self, receiver: SnapshotReceiver, chunk: bytes) -> None:
-        with throttled(self._host.clock):  # backpressure throttles the sender too
+        with throttled(self.host.clock):  # backpressure throttles the sender too
             receiver.add(chunk)
 
     def _progress(self, received: int) -> None:
         self.received = received
-        self._raft.snapshots.fetch_progress(received)
+        self.raft.snapshots.fetch_progress(received)
 
     async def _in_thread(self, function: Callable[..., Any], *args: Any) -> Any:
         """Call a function in a worker thread. If cancelled, still wait for it: it uses the file."""
-        call = asyncio.ensure_future(self._host.in_thread(function, *args))
+        call = asyncio.ensure_future(self.host.in_thread(function, *args))
         try:
             return await asyncio.shield(call)
         except asyncio.CancelledError:

@@ -20,6 +20,7 @@ import asyncio
 import logging
 from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
+from dataclasses import dataclass
 
 from oarlock.errors import (
     CorruptSnapshot,
@@ -56,36 +57,26 @@ def is_due(policy: SnapshotPolicy, entries: int, log_bytes: int, previous_size: 
     return enough and log_bytes >= policy.ratio * previous_size
 
 
+@dataclass(eq=False)
 class SnapshotWriter:
     """Decides when one member writes a snapshot, writes it, and then deletes the log that it replaces.
 
     Args:
         storage: stores the snapshots. If None, the member writes none, and keeps the whole log.
-        stored: the newest durable snapshot when the member starts, or None.
+        newest: the newest durable snapshot, written or received, or None.
     """
 
-    def __init__(
-        self,
-        raft: Raft,
-        host: Host,
-        machine: Machine,
-        storage: SnapshotStorage | None,
-        log: LogStorage,
-        *,
-        policy: SnapshotPolicy,
-        stored: StoredSnapshot | None,
-        observations: RuntimeMetrics,
-    ) -> None:
-        self._raft = raft
-        self._host = host
-        self._clock = host.clock
-        self._machine = machine
-        self._storage = storage
-        self._log_storage = log
-        self._policy = policy
-        self._observations = observations
-        self.newest = stored
-        """The newest durable snapshot, written or received."""
+    raft: Raft
+    host: Host
+    machine: Machine
+    storage: SnapshotStorage | None
+    log_storage: LogStorage
+    policy: SnapshotPolicy
+    newest: StoredSnapshot | None
+    observations: RuntimeMetrics
+
+    def __post_init__(self) -> None:
+        self._clock = self.host.clock
         self.taken_at: float | None = None
         """When `newest` was written or installed; None if that was before startup."""
         self._entries = 0
@@ -102,11 +93,11 @@ class SnapshotWriter:
         self._pruning: asyncio.Task[None] | None = None
         self._closed = False
         self._loop = asyncio.get_running_loop()
-        self._served = ServedSnapshots(host.clock, self._on_damage)
+        self._served = ServedSnapshots(self._clock, self._on_damage)
         self._space_timer: asyncio.TimerHandle | None = None
         """When to check the log's space again."""
-        if storage is not None:
-            self._space_timer = self._loop.call_later(policy.retry_after, self._check_space)
+        if self.storage is not None:
+            self._space_timer = self._loop.call_later(self.policy.retry_after, self._check_space)
 
     @property
     def writing(self) -> bool:
@@ -122,7 +113,7 @@ class SnapshotWriter:
             entries: the entries of the log that are in memory.
             bytes_before: size of earlier entries that no snapshot covers.
         """
-        if self._storage is not None:
+        if self.storage is not None:
             since = 0 if self.newest is None else self.newest.snapshot.index
             self._entries += max(applied_index - since, 0)
             applied = [len(entry.data) for entry in entries if since < entry.index <= applied_index]
@@ -130,7 +121,7 @@ class SnapshotWriter:
 
     def applied(self, entries: int, size: int) -> None:
         """Count entries that were applied, and check whether a snapshot is due."""
-        if self._storage is None:
+        if self.storage is None:
             return
         self._entries += entries
         self._bytes += size
@@ -144,48 +135,45 @@ class SnapshotWriter:
             self.take()
         elif (
             self._newest_is_damaged()
-            or is_due(self._policy, self._entries, self._bytes, size)
-            or self._bytes >= self._log_storage.bytes_max / 8
+            or is_due(self.policy, self._entries, self._bytes, size)
+            or self._bytes >= self.log_storage.bytes_max / 8
         ):
-            self._raft.snapshots.request_permit(self._clock())
-            self._set_timer(_PERMIT_RETRY_TIMEOUTS * self._raft.config.election_timeout)
+            self.raft.snapshots.request_permit(self._clock())
+            self._set_timer(_PERMIT_RETRY_TIMEOUTS * self.raft.config.election_timeout)
 
     def _log_needs_space(self) -> bool:
         """Return whether the log must be compacted immediately, and there is something to delete."""
-        log = self._log_storage
+        log = self.log_storage
         if not self._entries:
             return False
         if log.blocked or log.awaits_snapshot or log.size >= log.bytes_max * 3 / 4:
             return True
-        enough = min(self._policy.bytes, log.bytes_max / 4) / _FULL_DISK_DIVISOR
+        enough = min(self.policy.bytes, log.bytes_max / 4) / _FULL_DISK_DIVISOR
         return (log.full or log.lacks_snapshot_space) and self._bytes >= enough
 
     def _check_space(self) -> None:
         """Poll for space: a member whose log is out of space applies nothing, so `applied` is not called."""
-        self._space_timer = self._loop.call_later(self._policy.retry_after, self._check_space)
+        self._space_timer = self._loop.call_later(self.policy.retry_after, self._check_space)
         if self._writing is None and self._log_needs_space():
             self.take()
 
     def _newest_is_damaged(self) -> bool:
         """Return whether the newest snapshot is corrupt, and enough was applied to write another one."""
-        newest = self.newest
-        return (
-            newest is not None
-            and newest.snapshot.index == self._raft.snapshots.damaged < self._raft.applied_index
-        )
+        newest, raft = self.newest, self.raft
+        return newest is not None and newest.snapshot.index == raft.snapshots.damaged < raft.applied_index
 
     def _on_damage(self, index: Index, error: CorruptSnapshot) -> None:
         """Handle corruption found while serving a snapshot. Called in a worker thread."""
         self._loop.call_soon_threadsafe(self._replace_damaged, index, error)
 
     def _replace_damaged(self, index: Index, error: CorruptSnapshot) -> None:
-        if self._closed or index <= self._raft.snapshots.damaged:
+        if self._closed or index <= self.raft.snapshots.damaged:
             return
         _log.error("%s; this member writes a new one as soon as it has applied another command", error)
-        self._raft.snapshots.found_damaged(index)
+        self.raft.snapshots.found_damaged(index)
         if self._timer is None and self._writing is None:
             self._request_if_due()
-        self._host.wake()
+        self.host.wake()
 
     def _set_timer(self, seconds: float) -> None:
         if self._timer is not None:
@@ -197,7 +185,7 @@ class SnapshotWriter:
         self._failed = False
         if self._writing is None:
             self._request_if_due()
-            self._host.wake()
+            self.host.wake()
 
     # ---- Writing
 
@@ -206,31 +194,31 @@ class SnapshotWriter:
         if self._closed or self._writing is not None:
             return  # the one that is being written is enough
         now = self._clock()
-        index = self._raft.applied_index
+        index = self.raft.applied_index
         # After a failure, `_on_timer` tries again. A state that is about to be replaced is outdated.
-        if self._storage is None or self._failed or self._raft.snapshots.installing:
-            self._raft.snapshots.return_permit(now)
+        if self.storage is None or self._failed or self.raft.snapshots.installing:
+            self.raft.snapshots.return_permit(now)
             return
         if self.newest is not None and self.newest.snapshot.index >= index:
-            if self.newest.snapshot.index != self._raft.snapshots.damaged:
-                self._raft.snapshots.taken(self.newest, now)
-            self._raft.snapshots.return_permit(now)
+            if self.newest.snapshot.index != self.raft.snapshots.damaged:
+                self.raft.snapshots.taken(self.newest, now)
+            self.raft.snapshots.return_permit(now)
             return
         try:
-            capture = self._machine.capture()
+            capture = self.machine.capture()
         except Exception as error:
             self._not_written(error)
             return
         try:
             # Check now, because a half-written snapshot would take the space that the log needs.
-            self._storage.check_space(getattr(capture, "disk_bytes", 0))
+            self.storage.check_space(getattr(capture, "disk_bytes", 0))
         except StorageError as error:
             capture.close()
             self._not_written(error)
             return
-        snapshot = self._raft.snapshots.describe(index)
+        snapshot = self.raft.snapshots.describe(index)
         chunks = self._chunks(capture, urgent=self._log_needs_space())
-        self._writing = self._loop.create_task(self._write(self._storage, snapshot, capture, chunks))
+        self._writing = self._loop.create_task(self._write(self.storage, snapshot, capture, chunks))
 
     async def _write(
         self, storage: SnapshotStorage, snapshot: Snapshot, capture: Capture, chunks: Iterator[bytes]
@@ -238,11 +226,11 @@ class SnapshotWriter:
         entries, size, began = self._entries, self._bytes, self._clock()
         try:
             try:
-                stored = await self._host.in_thread(storage.write, snapshot, chunks)
+                stored = await self.host.in_thread(storage.write, snapshot, chunks)
             finally:
                 capture.close()
             if not self._closed:
-                self._observations.snapshots.add(self._clock() - began)
+                self.observations.snapshots.add(self._clock() - began)
                 self._written(stored, entries, size)
                 await self._prune(storage)
         except Exception as error:
@@ -268,20 +256,20 @@ class SnapshotWriter:
             self._entries -= entries
             self._bytes -= size
             self._set_newest(stored)
-            self._raft.snapshots.taken(stored, now)
+            self.raft.snapshots.taken(stored, now)
             _log.info("wrote a snapshot of %d bytes up to index %d", stored.size, stored.snapshot.index)
-            self._log_storage.compact(self._cut(stored.snapshot.index))
-        self._raft.snapshots.return_permit(now)
-        self._host.wake()
+            self.log_storage.compact(self._cut(stored.snapshot.index))
+        self.raft.snapshots.return_permit(now)
+        self.host.wake()
 
     def _cut(self, covered: Index) -> Index:
         """Return the index up to which the log may be deleted, now that a snapshot covers it up to `covered`.
 
         Entries that are no longer in memory are never sent to a follower, so they need not be kept.
         """
-        log = self._raft.log
-        first = min(max(covered - self._policy.trailing_entries, log.base_index, 0), covered)
-        left = min(self._policy.trailing_bytes, self._log_storage.bytes_max / 16)
+        log = self.raft.log
+        first = min(max(covered - self.policy.trailing_entries, log.base_index, 0), covered)
+        left = min(self.policy.trailing_bytes, self.log_storage.bytes_max / 16)
         if log.bytes > left:
             for index in range(min(covered, log.last_index), first, -1):
                 left -= len(log.entry(index).data)
@@ -293,9 +281,9 @@ class SnapshotWriter:
         if isinstance(error, InvariantViolated) or (
             isinstance(error, DiskFailure) and not isinstance(error, DiskFull)
         ):
-            self._host.fail(error)
+            self.host.fail(error)
             return
-        delay = self._policy.retry_after  # also for a full disk, because checking for space costs nothing
+        delay = self.policy.retry_after  # also for a full disk, because checking for space costs nothing
         if isinstance(error, CaptureFailed) and error.__cause__ is None:
             delay /= 5  # nothing is broken: the store aborted the capture in favor of a write
         elif not isinstance(error, DiskFull):
@@ -306,22 +294,22 @@ class SnapshotWriter:
             delay,
             exc_info=None if isinstance(error, OarlockError) else error,
         )
-        self._raft.snapshots.return_permit(self._clock())
+        self.raft.snapshots.return_permit(self._clock())
         self._failed = True
         self._set_timer(delay)
-        self._host.wake()
+        self.host.wake()
 
     async def _prune(self, storage: SnapshotStorage) -> None:
         """Delete the snapshots that neither this member nor a follower needs."""
-        offers = [progress.snapshot_transfer.offered for progress in self._raft.progress.values()]
+        offers = [progress.snapshot_transfer.offered for progress in self.raft.progress.values()]
         wanted = [offered.snapshot.index for offered in offers if offered is not None]
-        if self._raft.snapshots.fetching is not None:
-            wanted.append(self._raft.snapshots.fetching.snapshot.index)
+        if self.raft.snapshots.fetching is not None:
+            wanted.append(self.raft.snapshots.fetching.snapshot.index)
         if self.newest is not None:
             # The storage may have a newer one, which was received but not installed.
             wanted.append(self.newest.snapshot.index)
         try:
-            await self._host.in_thread(storage.keep, [*wanted, *self._served.indexes()])
+            await self.host.in_thread(storage.keep, [*wanted, *self._served.indexes()])
         except StorageError as error:
             _log.warning("cannot delete old snapshots: %s", error)
 
@@ -331,14 +319,14 @@ class SnapshotWriter:
         """Handle a received snapshot that has replaced log and state."""
         self._entries = self._bytes = 0
         self._set_newest(stored)
-        if self._storage is not None and self._pruning is None:
-            self._pruning = self._loop.create_task(self._prune(self._storage))
+        if self.storage is not None and self._pruning is None:
+            self._pruning = self._loop.create_task(self._prune(self.storage))
             self._pruning.add_done_callback(self._pruned)
 
     def _pruned(self, task: asyncio.Task[None]) -> None:
         self._pruning = None
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._host.fail(error)
+            self.host.fail(error)
 
     def _set_newest(self, stored: StoredSnapshot) -> None:
         self.newest = stored
@@ -346,7 +334,7 @@ class SnapshotWriter:
 
     def open(self, index: Index) -> SnapshotReader | None:
         """Open a snapshot for a follower: see `Transport.serve_snapshots`."""
-        reader = None if self._storage is None else self._storage.open(index)
+        reader = None if self.storage is None else self.storage.open(index)
         return None if reader is None else self._served.watch(index, reader)
 
     async def close(self) -> None:

@@ -11,18 +11,17 @@ from datetime import UTC, datetime
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from math import isfinite
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
-from oarlock.raft import Configuration, NodeId, Raft, Role
+from oarlock.raft import NodeId, Raft, Role
 from oarlock.raft.messages import PreVoteReply
 from oarlock.raft.progress import Progress
 from oarlock.raft.types import NOBODY
-from oarlock.runtime.metrics import Histogram, RuntimeMetrics
-from oarlock.runtime.ports import LogStorage, PeerStatus
-from oarlock.runtime.proposals import Proposals
-from oarlock.runtime.reads import Reads
+from oarlock.runtime.metrics import Histogram
+from oarlock.runtime.ports import PeerStatus
+from oarlock.runtime.ready_loop import ReadyLoop
 from oarlock.runtime.snapshot_fetcher import SnapshotFetcher
 from oarlock.runtime.snapshot_writer import SnapshotWriter
 
@@ -350,31 +349,18 @@ def hexadecimal(node_id: int) -> str:
 
 
 def member_status(
-    raft: Raft,
-    *,
-    now: float,
-    observations: RuntimeMetrics,
-    snapshots: SnapshotWriter,
-    fetching: SnapshotFetcher,
-    connections: Mapping[NodeId, PeerStatus],
-    oldest_write: float | None,
-    storage: LogStorage,
-    proposals: Proposals,
-    reads: Reads,
-    removed: bool,
-    cluster_id: int,
-    difference: Difference | None = None,
-    machine: MachineStatus | None = None,
+    loop: ReadyLoop, now: float, connections: Mapping[NodeId, PeerStatus], **known: Any
 ) -> Status:
-    """Collect a member's status. This takes microseconds and changes nothing.
+    """Collect a member's status, which takes microseconds and has no side effects.
 
     Args:
-        oldest_write: when the oldest write that is still in progress began.
+        known: the fields of `Status` that the caller supplies.
     """
+    raft, storage, observations, reads = loop.raft, loop.storage, loop.observations, loop.reads
     configuration = raft.configuration
     own = configuration.member(raft.id)
-    leading = raft.leading
-    age = None if oldest_write is None else now - oldest_write
+    peers = sorted({*configuration.ids, *raft.progress} - {raft.id})
+    age = None if loop.oldest_write is None else now - loop.oldest_write
     return Status(
         id=hexadecimal(raft.id),
         name="" if own is None else own.name,
@@ -384,14 +370,8 @@ def member_status(
         leader=hexadecimal(raft.leader_id),
         voted_for=hexadecimal(raft.voted_for),
         votes=tuple(
-            _copied(
-                VoteStatus,
-                vote,
-                member=hexadecimal(node_id),
-                pre=isinstance(vote, PreVoteReply),
-                age=now - at,
-            )
-            for node_id, (vote, at) in sorted(observations.votes.items())
+            _copied(VoteStatus, vote, member=hexadecimal(peer), pre=type(vote) is PreVoteReply, age=now - at)
+            for peer, (vote, at) in sorted(observations.votes.items())
         ),
         first_index=raft.log.first_index,
         last_index=raft.log.last_index,
@@ -399,13 +379,10 @@ def member_status(
         commit_index=raft.commit_index,
         applied_index=raft.applied_index,
         log_bytes=raft.log.bytes,
-        uncommitted_bytes=0 if leading is None else leading.uncommitted_bytes,
+        uncommitted_bytes=0 if raft.leading is None else raft.leading.uncommitted_bytes,
         configuration=_configuration_status(raft),
-        snapshot=_snapshot_status(snapshots, fetching, now),
-        peers=tuple(
-            _peer_report(node_id, configuration, connections.get(node_id), raft.progress.get(node_id), now)
-            for node_id in sorted({*configuration.ids, *raft.progress} - {raft.id})
-        ),
+        snapshot=_snapshot_status(loop.applier.snapshots, loop.applier.fetching, now),
+        peers=tuple(_peer_report(raft, peer, connections.get(peer), now) for peer in peers),
         disk=DiskStatus(
             full=storage.full or storage.lacks_snapshot_space,
             blocked=storage.blocked or raft.durable.disk_full,
@@ -415,20 +392,16 @@ def member_status(
             oldest_write_age=age,
             stalled=age is not None and age >= raft.config.stall_timeout,
         ),
-        proposals=len(proposals),
-        proposals_failed=proposals.failed,
+        proposals=len(loop.proposals),
+        proposals_failed=loop.proposals.failed,
         reads=len(reads),
         reads_late=reads.late,
         reads_failed=reads.failed,
         transferring_to=hexadecimal(raft.transferring),
-        removed=removed,
         caught_up=isfinite(reads.fresh_at),
         election_timeout=raft.config.election_timeout,
         lease_reads=raft.config.lease_reads,
         version=_version(),
-        cluster_id=hexadecimal(cluster_id),
-        difference=difference,
-        machine=machine,
         measured=Measurements(
             leader_changes=observations.leader_changes,
             writes=observations.writes.copy(),
@@ -437,6 +410,7 @@ def member_status(
             snapshots=observations.snapshots.copy(),
             round_trips={hexadecimal(peer): way.copy() for peer, way in observations.round_trips.items()},
         ),
+        **known,
     )
 
 
@@ -522,26 +496,20 @@ def _snapshot_status(snapshots: SnapshotWriter, fetching: SnapshotFetcher, now: 
     )
 
 
-def _peer_report(
-    node_id: NodeId,
-    configuration: Configuration,
-    connection: PeerStatus | None,
-    progress: Progress | None,
-    now: float,
-) -> PeerReport:
-    member = configuration.member(node_id)
+def _peer_report(raft: Raft, peer: NodeId, connection: PeerStatus | None, now: float) -> PeerReport:
+    member = raft.configuration.member(peer)
     return PeerReport(
-        id=hexadecimal(node_id),
+        id=hexadecimal(peer),
         name="" if member is None else member.name,
         connection=None if connection is None else _copied(ConnectionStatus, connection),
-        progress=None
-        if progress is None
-        else _copied(
-            PeerProgress,
-            progress,
-            state=progress.state.value,
-            heard_age=now - progress.heard_at,
-            snapshot_received=progress.snapshot_transfer.received,
-            snapshot_size=offered.size if (offered := progress.snapshot_transfer.offered) else 0,
-        ),
+        progress=_peer_progress(raft.progress[peer], now) if peer in raft.progress else None,
     )
+
+
+def _peer_progress(progress: Progress, now: float) -> PeerProgress:
+    transfer, age = progress.snapshot_transfer, now - progress.heard_at
+    snapshot = {
+        "snapshot_received": transfer.received,
+        "snapshot_size": transfer.offered.size if transfer.offered else 0,
+    }
+    return _copied(PeerProgress, progress, state=progress.state.value, heard_age=age, **snapshot)

@@ -233,9 +233,8 @@ def decode_handshake(payload: bytes) -> Handshake:
 def _problem(message: Handshake) -> str | None:
     """Return what is wrong with a decoded handshake, or None. Callers check the IDs in a Hello themselves."""
     if isinstance(message, Fetch):
-        return number_problem((message.group, message.index, message.offset), "Fetch") or _problem(
-            message.hello
-        )
+        numbers = message.group, message.index, message.offset
+        return number_problem(numbers, "Fetch") or _problem(message.hello)
     if problem := number_problem(message.history, "history"):
         return problem
     if isinstance(message, Hello):
@@ -247,8 +246,8 @@ def _problem(message: Handshake) -> str | None:
         return number_problem(message.successor, "successor")
     if isinstance(message, JoinResponse):
         ids = [member.id for member in message.members]
-        if problem := number_problem(message, "Invitation"):
+        if problem := number_problem(message, "JoinResponse"):
             return problem
         if message.member_id not in ids or 0 in ids or len(set(ids)) != len(ids):
-            return "its member IDs are not distinct, or the invited member is not among them"
+            return "its member IDs are not distinct, or the joining member is not among them"
     return None
