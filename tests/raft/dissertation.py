@@ -285,7 +285,7 @@ CHAPTER_4 = (
     Rule(
         "4.2.1",
         "new servers catch up without a vote, in rounds, until one takes less than an election timeout",
-        "progress.CatchUp reconfiguration.check_learner",
+        "progress.CatchUpTracker reconfiguration.check_learner",
         raft(
             "catch_up::test_a_round_ends_at_the_entry_that_was_last_when_it_began",
             "catch_up::test_a_fast_round_counts_after_a_slow_one",

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from oarlock.raft.progress import CatchUp
+from oarlock.raft.progress import CatchUpTracker
 
 LIMIT = 1.0
 
 
 def test_a_round_ends_at_the_entry_that_was_last_when_it_began() -> None:
-    rounds = CatchUp(10, 0.0)
+    rounds = CatchUpTracker(10, 0.0)
     rounds.acknowledged(9, 30, 0.5, LIMIT)
     assert not rounds.done
     rounds.acknowledged(10, 30, 0.9, LIMIT)
@@ -17,7 +17,7 @@ def test_a_round_ends_at_the_entry_that_was_last_when_it_began() -> None:
 
 
 def test_a_fast_round_counts_after_a_slow_one() -> None:
-    rounds = CatchUp(10, 0.0)
+    rounds = CatchUpTracker(10, 0.0)
     rounds.acknowledged(10, 30, 5.0, LIMIT)
     assert not rounds.keeps_up(10, 5.0, LIMIT)
     rounds.acknowledged(30, 31, 5.9, LIMIT)
@@ -25,13 +25,13 @@ def test_a_fast_round_counts_after_a_slow_one() -> None:
 
 
 def test_a_learner_that_has_the_whole_log_has_caught_up() -> None:
-    rounds = CatchUp(10, 0.0)
+    rounds = CatchUpTracker(10, 0.0)
     rounds.acknowledged(10, 10, 5.0, LIMIT)
     assert rounds.keeps_up(10, 5.0, LIMIT)
 
 
 def test_a_learner_that_falls_behind_no_longer_keeps_up() -> None:
-    rounds = CatchUp(10, 0.0)
+    rounds = CatchUpTracker(10, 0.0)
     rounds.acknowledged(10, 30, 0.5, LIMIT)
     assert rounds.keeps_up(10, 1.4, LIMIT)
     assert not rounds.keeps_up(10, 1.5, LIMIT), "the current round takes too long"

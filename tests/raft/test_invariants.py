@@ -8,7 +8,7 @@ import pytest
 
 from oarlock.errors import InvariantViolated
 from oarlock.raft import invariants
-from oarlock.raft.leader_state import Transfer
+from oarlock.raft.leader_state import LeadershipTransfer
 from oarlock.raft.progress import ProgressState
 from oarlock.raft.raft import Raft
 from oarlock.raft.roles import Role
@@ -94,7 +94,7 @@ STATES: dict[str, tuple[int, Callable[[Raft], object], str]] = {
     ),
     "a leader that hands over to itself": (
         1,
-        lambda raft: setattr(raft.leading, "transfer", Transfer(1, 0.0, False)),
+        lambda raft: setattr(raft.leading, "transfer", LeadershipTransfer(1, 0.0, False)),
         "transfers leadership to another member",
     ),
     "a snapshot for a follower that needs none": (

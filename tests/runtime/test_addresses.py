@@ -10,7 +10,7 @@ import pytest
 
 from oarlock.errors import UsageError
 from oarlock.raft import Configuration, Member, Raft
-from oarlock.runtime.addresses import Addresses
+from oarlock.runtime.addresses import PeerAddresses
 from oarlock.runtime.out_of_band import out_of_band_group
 from oarlock.runtime.ports import Transport
 
@@ -39,7 +39,7 @@ class World:
         self.told: dict[int, tuple[str, ...]] = {}
         self.removed: list[int] = []
         self.calls = 0
-        self.addresses = Addresses(cast(Raft, self), cast(Transport, self), GROUP, tuple(peers))
+        self.addresses = PeerAddresses(cast(Raft, self), cast(Transport, self), GROUP, tuple(peers))
 
     def set_members(self, group: int, members: Iterable[Member]) -> None:
         members = list(members)

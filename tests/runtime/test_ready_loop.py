@@ -45,7 +45,7 @@ from oarlock.raft.types import CompactedPrefix, Recovered, Snapshot
 from oarlock.runtime.applier import Applier
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
-from oarlock.runtime.conditions import Conditions
+from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.proposals import Proposals
 from oarlock.runtime.reads import Reads
@@ -78,7 +78,7 @@ class Bench:
         """Calls of storage, transport and state machine that concern snapshots."""
         self.ready_loop: ReadyLoop
         self.configurations: list[int] = []
-        self.conditions = Conditions()
+        self.conditions = ConditionWaiters()
         host = Host(
             in_thread=at_once,
             wake=lambda: self.ready_loop.schedule(),

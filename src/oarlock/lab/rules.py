@@ -24,7 +24,7 @@ class Rule(msgspec.Struct, frozen=True):
     """A rule of the Raft algorithm, and the source edit that disables it."""
 
     name: str
-    """The argument of the `without` command, which describes the resulting bug."""
+    """The name that the `without` command takes. The name describes the bug that results."""
     section: str
     """The section of the dissertation that states the rule."""
     sentence: str
@@ -32,7 +32,7 @@ class Rule(msgspec.Struct, frozen=True):
     promise: str
     """The safety property that is violated without the rule."""
     function: str
-    """The function that implements the rule: the module in `oarlock.raft`, and the name there."""
+    """The function that implements the rule, as a dotted name relative to `oarlock.raft`."""
     old: str
     """The part of the function's source code that implements the rule."""
     new: str
@@ -173,7 +173,7 @@ RULES = {rule.name: rule for rule in _RULES}
 
 
 def rule_named(name: str) -> Rule:
-    """Return a rule. Raises `UsageError` if there is none of this name."""
+    """Return the rule with this name, or raise `UsageError`."""
     if name not in RULES:
         raise UsageError(f"there is no rule {name!r}; there are: {', '.join(RULES)}")
     return RULES[name]

@@ -1,9 +1,8 @@
 """Diagnoses a cluster from the statuses of the members that respond.
 
 `oarlock doctor` collects the statuses and prints the findings; this module has no side effects. The checks
-follow the questions of an operator. Which members respond, and are they a quorum? Is there a leader, and if
-not, who rejected the candidates, and why? Are entries committed, and if not, which members do not acknowledge
-them? The last checks are about disks, the membership, and members that lag.
+run in the order in which an operator would investigate: reachability and quorum, leadership and rejected
+votes, uncommitted entries, disks, membership, and lagging members.
 """
 
 from __future__ import annotations
@@ -26,11 +25,11 @@ from oarlock.runtime.status import (
 )
 
 _LAG = 10_000
-"""Number of entries that a follower may lag before it is reported."""
+"""Replication lag, in entries, above which a follower is reported."""
 _APPLY_LAG = 5_000
-"""Number of committed entries that a member may have yet to apply before it is reported."""
+"""Apply lag, in entries, above which a member is reported."""
 _SLOW_WRITE_SHARE = 0.2
-"""A disk counts as slow if one write in a hundred takes more than this fraction of the election timeout."""
+"""A disk counts as slow if its p99 write latency exceeds this fraction of the election timeout."""
 _RECENT_TIMEOUTS = 10.0
 """Age in election timeouts after which a rejected vote is no longer reported."""
 _NO_CONFIGURATION = ConfigurationStatus(index=0, committed=True, joint=False, voters=())
@@ -42,18 +41,18 @@ class Severity(enum.IntEnum):
     WARNING = 2
     """The cluster works, but something needs attention."""
     CRITICAL = 3
-    """Writes or linearizable reads fail until this is repaired."""
+    """Writes or linearizable reads fail until the problem is fixed."""
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """A problem of a cluster that `oarlock doctor` has found, and what to do about it."""
+    """A cluster problem that `oarlock doctor` has found, and what to do about it."""
 
     severity: Severity
     text: str
     """The problem in one sentence."""
     advice: str
     member: str = ""
-    """ID of the member that has the problem; "" if it concerns several."""
+    """ID of the member that has the problem; "" if several members are affected."""
 
 
 critical = partial(Finding, Severity.CRITICAL)
@@ -62,7 +61,7 @@ info = partial(Finding, Severity.INFO)
 
 
 def diagnose(statuses: Mapping[str, Status | str]) -> list[Finding]:
-    """Return what is wrong, the worst first.
+    """Return the findings, most severe first.
 
     Args:
         statuses: each endpoint's status, or the error from querying it.
@@ -192,7 +191,7 @@ _WAITING = {
     "halted": "start the member with a release that can apply the entry: its data is intact",
     "serving": HISTORY_CONFLICT_ADVICE,
 }
-"""State → the advice for a member that waits in it."""
+"""Advice for a waiting member, by life cycle state."""
 
 
 def _waiting(view: _ClusterView) -> Iterator[Finding]:
@@ -523,7 +522,7 @@ def _share(progress: PeerProgress) -> str:
 
 
 def _connections(view: _ClusterView) -> Iterator[Finding]:
-    """Find missing connections between responding members. The others were already reported."""
+    """Find missing connections between members, except to those already reported as unreachable."""
     dead = {finding.member for finding in _unreachable(view)}
     for status in view.participating:
         for peer in status.peers:
@@ -538,6 +537,6 @@ def _connections(view: _ClusterView) -> Iterator[Finding]:
 
 
 def leader_among(statuses: Mapping[str, Status | str]) -> tuple[Status | None, bool]:
-    """Return the status of the member that leads, if any, and whether it is in contact with a quorum."""
+    """Return the status of the leader, if any, and whether it is in contact with a quorum."""
     view = _ClusterView(statuses)
     return view.leader, view.progressing()

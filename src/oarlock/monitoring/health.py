@@ -10,13 +10,13 @@ from oarlock.runtime.status import Status
 
 
 class Health(NamedTuple):
-    """Whether a member can serve requests, and why not: the body of a web page, and its HTTP status.
+    """The result of a member's health check, as an HTTP response body and status code.
 
     The object is truthy if the member can serve requests.
     """
 
     page: dict[str, str]
-    """``health`` is "true" or "false", and ``reason`` says why it is false, as on the page ``/health``."""
+    """The body of ``/health``: ``health`` is "true" or "false", and ``reason`` explains a failure."""
     status: int
     """200 or 503."""
 
@@ -30,12 +30,12 @@ class Health(NamedTuple):
 
 
 def health_because(problem: str) -> Health:
-    """Return the health of a member that has this problem; "" means none."""
+    """Return an unhealthy result with `problem` as its reason, or a healthy one if `problem` is empty."""
     return Health({"health": "false" if problem else "true", "reason": problem}, 503 if problem else 200)
 
 
 def stopped(status: Status) -> str:
-    """Return why a member has stopped although its process runs, or ""."""
+    """Return why a member has stopped while its process is still running, or ""."""
     return f"this member has stopped: {status.failed}" if status.failed else ""
 
 
@@ -65,7 +65,7 @@ class _Replica(Protocol):
 
 
 async def catch_up(replica: _Replica, retry: float) -> None:
-    """Wait until a member has caught up with the cluster, so that its status says so.
+    """Wait until a member has caught up with the cluster, which sets `Status.caught_up`.
 
     Args:
         retry: Seconds between two attempts.

@@ -1,6 +1,6 @@
-"""A small HTTP listener for a program that embeds a member, with the pages that a server has.
+"""A small HTTP listener that serves an embedded member's health, status and metrics endpoints.
 
-The pages are read-only, and expose neither commands nor state machine data.
+The endpoints are read-only, and expose neither commands nor state machine data.
 """
 
 from __future__ import annotations
@@ -8,18 +8,18 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from oarlock.monitoring.pages import Member, StatusPages
+from oarlock.monitoring.pages import StatusPages, StatusSource
 from oarlock.rpc.grpc import Limits, Server
 from oarlock.rpc.http2.exchange import Exchange, Handler
 
 _CONNECTIONS_MAX: Final = 256
 """Only a few scrapers and probes are expected, each with a connection or two."""
 _BODY_BYTES_MAX: Final = 4096
-"""No page needs a body."""
+"""No endpoint takes a request body."""
 
 
-def page_server(replica: Member) -> Server:
-    """Return a server for the pages of a member. It does not listen yet."""
+def page_server(replica: StatusSource) -> Server:
+    """Return an HTTP server for a member's monitoring endpoints. The server is not listening yet."""
     server = Server(limits=Limits(max_connections=_CONNECTIONS_MAX), max_message_bytes=_BODY_BYTES_MAX)
     pages = StatusPages(replica, {"oarlock": replica.status().version})
     server.http = partial(_answer, pages, _metrics_page(replica))
@@ -31,8 +31,8 @@ def _answer(pages: Handler, metrics: Handler, exchange: Exchange) -> None:
     page(exchange)
 
 
-def _metrics_page(replica: Member) -> Handler:
-    """Return the page `/metrics`, or one that names the missing dependency."""
+def _metrics_page(replica: StatusSource) -> Handler:
+    """Return the `/metrics` handler, or an error handler if `prometheus_client` is not installed."""
     try:
         from oarlock.monitoring.metrics import MetricsPage, member_metrics
     except ModuleNotFoundError as error:

@@ -1,8 +1,8 @@
-"""Metrics about a member of a cluster for Prometheus, with etcd's names, so that its dashboards work.
+"""A member's Prometheus metrics, named as in etcd so that etcd's dashboards work.
 
-Servers and embedded members export the same metrics, and a server adds those about its store and clients. All
-are computed at scrape time from existing state. Metrics that etcd does not have begin with ``oarlock_``.
-Labels have member IDs in hexadecimal, as in etcd.
+Servers and embedded members export the same metrics, and a server adds metrics for its store and clients. All
+metrics are computed at scrape time from existing state. Metrics that etcd does not have begin with
+``oarlock_``. Member IDs in labels are hexadecimal, as in etcd.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ gauge, counter = GaugeMetricFamily, CounterMetricFamily
 
 
 class MemberCollector(Collector):
-    """The metrics of a member, for a registry of `prometheus_client`.
+    """A `prometheus_client` collector for a member's metrics.
 
     Args:
         collect: Returns the metrics.
@@ -34,7 +34,7 @@ class MemberCollector(Collector):
         self._collect = collect
 
     def describe(self) -> Iterable[Metric]:
-        """Describe nothing, so that registering does not collect the metrics."""
+        """Return no descriptions, so that registering the collector does not trigger a collection."""
         return ()
 
     def collect(self) -> Iterable[Metric]:
@@ -42,7 +42,7 @@ class MemberCollector(Collector):
 
 
 class MetricsPage:
-    """The page `/metrics` of a member, a handler for HTTP requests. It also has the metrics of the process.
+    """The HTTP handler for `/metrics`, which exports the member's metrics and the process metrics.
 
     Args:
         collect: Returns the metrics of the member.
@@ -83,7 +83,7 @@ def member_metrics(status: Status) -> Iterator[Metric]:
 
 
 def _machine(status: Status) -> Iterator[Metric]:
-    """The metrics of a program's own state machine."""
+    """Yield the metrics of a user-defined state machine."""
     if (machine := status.machine) is None:
         return
     yield gauge("oarlock_machine_version", "The cluster's version of the state machine.", machine.version)
@@ -156,7 +156,7 @@ def _consensus(status: Status) -> Iterator[Metric]:
 
 
 def _files(process: ProcessCollector) -> Iterator[Metric]:
-    """The numbers of open files and of allowed files, under etcd's names."""
+    """Yield the number of open file descriptors and their limit, under etcd's metric names."""
     names = {"process_open_fds": "os_fd_used", "process_max_fds": "os_fd_limit"}
     for family in process.collect():
         if family.name in names:
@@ -203,7 +203,7 @@ def _followers(last_index: int, peers: Iterable[PeerReport]) -> Iterator[Metric]
 
 
 def value_in_label(name: str, label: str, value: str) -> Metric:
-    """A metric whose value is in its label; the number is always 1."""
+    """Return an info-style gauge, which is always 1 and carries `value` in a label."""
     family = gauge(name, f"The value is in the label {label}.", labels=[label])
     family.add_metric([value], 1)
     return family
@@ -212,7 +212,7 @@ def value_in_label(name: str, label: str, value: str) -> Metric:
 def histogram_family(
     name: str, text: str, labels: Sequence[str], histograms: Mapping[tuple[str, ...], Histogram]
 ) -> Metric:
-    """A family with one histogram for each combination of label values."""
+    """Return a metric family with one histogram for each combination of label values."""
     family = HistogramMetricFamily(name, text, labels=labels)
     for values, histogram in histograms.items():
         bounds = [*(f"{bound:g}" for bound in histogram.bounds), "+Inf"]

@@ -1,28 +1,24 @@
-"""The HTTP pages with a member's state: `/health` and others in etcd's format, and `/status`.
+"""A member's HTTP monitoring endpoints: etcd's health checks, `/status` and `/events`.
 
-=========================  ===================================================================================
-page                       200 means
-=========================  ===================================================================================
-/livez                     the process serves requests, and the member in it has not failed. A member that
-                           waits for its peers, its data or an operator is live
-/health                    the member knows a leader, and no alarm is active. ``exclude=NOSPACE`` ignores the
-                           alarm NOSPACE. If a member is cut off from the majority, this page fails within
-                           two election timeouts
-/health?serializable=true  no alarm is active; a leader is not needed. For a liveness probe, add
-                           ``exclude=NOSPACE``, or use /livez
-/readyz                    the member is not a learner, knows a leader, and has caught up with the cluster
-                           since its start, and the alarm CORRUPT is not active. For a learner, add
-                           ``exclude=non_learner``
-=========================  ===================================================================================
+The health checks return 200 under these conditions:
 
-The other pages always return 200, with JSON:
+- /livez: the process serves requests, and its member has not failed. A member that is waiting for its peers,
+  its data or an operator counts as live.
+- /health: the member knows a leader, and no alarm is active. ``exclude=NOSPACE`` ignores the NOSPACE alarm.
+  On a member that is cut off from the majority, /health fails within two election timeouts.
+- /health?serializable=true: no alarm is active, with or without a leader. For a liveness probe, add
+  ``exclude=NOSPACE``, or use /livez.
+- /readyz: the member is not a learner, knows a leader and has caught up since startup, and there is no
+  CORRUPT alarm. To probe a learner, add ``exclude=non_learner``.
+
+The other endpoints always return 200, with JSON:
 
 - /status: what this member knows about itself and the others, for `oarlock doctor`
-- /events: this member's recent cluster events, such as elections, votes and lost peers, for
-  `oarlock lab`. ``?since=MARK`` returns only the events after the response that had this mark
+- /events: this member's recent cluster events, such as elections, votes and lost peers, for `oarlock lab`.
+  ``?since=MARK`` returns only the events since the response that contained the cursor MARK
 - /version: the version
 
-/livez and /readyz consist of checks, as in later releases of etcd 3.5: ``?verbose`` lists them,
+/livez and /readyz consist of named checks, as in later releases of etcd 3.5: ``?verbose`` lists them,
 ``?exclude=NAME`` omits one, and ``/readyz/NAME`` runs only that one.
 """
 
@@ -50,8 +46,8 @@ _CHECKS = {
 """Page → its checks."""
 
 
-class Member(Protocol):
-    """The member that the pages show: a `Runtime`, or a `Node` in any state."""
+class StatusSource(Protocol):
+    """The member that the endpoints report on: a `Runtime`, or a `Node` in any state."""
 
     def status(self) -> Status: ...
 
@@ -59,16 +55,16 @@ class Member(Protocol):
 
 
 class StatusPages:
-    """The health and status pages of a member, a handler for HTTP requests.
+    """The HTTP handler for a member's health and status endpoints.
 
     Args:
-        version: The content of the page `/version`.
+        version: The response body of `/version`.
         alarms: Returns the active alarms.
     """
 
     def __init__(
         self,
-        replica: Member,
+        replica: StatusSource,
         version: Mapping[str, str],
         alarms: Callable[[], tuple[AlarmStatus, ...]] = tuple,
     ) -> None:
@@ -84,7 +80,7 @@ class StatusPages:
             exchange.respond(405, [("Allow", "GET"), *_TEXT], b"Method Not Allowed\n")
 
     def page(self, target: str) -> Response:
-        """The status, headers and body of the page with this path and query."""
+        """Return the status code, headers and body for a request's path and query."""
         try:
             url = urlsplit(target)
         except ValueError:  # as in //[
@@ -105,7 +101,7 @@ class StatusPages:
         return 404, _TEXT, b"404 page not found\n"
 
     def _health(self, query: dict[str, list[str]]) -> Response:
-        """The response for `/health`: JSON, but labelled as text, as in etcd."""
+        """Return the `/health` response, which is JSON with the content type text/plain, as in etcd."""
         excluded = query.get("exclude", ())
         status = self._replica.status()
         serializable = query.get("serializable", [""])[-1] == "true"

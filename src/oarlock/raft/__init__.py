@@ -1,6 +1,7 @@
 """The consensus core: Raft as in Ongaro's dissertation, as a pure state machine.
 
-The core has no clock, disk, network or randomness of its own. Its caller, the *driver*, provides them::
+The core has no clock, disk, network or randomness of its own. The core's caller, called the *driver*,
+provides all four::
 
     hard_state, entries = bootstrap(configuration)        # or what storage recovered
     raft = Raft(config, hard_state, entries, random=Random(seed), now=clock())
@@ -35,7 +36,8 @@ Figure 2 of the paper, rule by rule::
                    commit what a majority has stored           leader.advance_commit
 
 Each extension has its own module: `pre_vote`, `reads`, `transfer`, `reconfiguration`, `snapshots`,
-`buffered_entries` and `send_policy`. The `step` function of each role routes messages between them.
+`buffered_entries` and `send_policy`. The `step` function of each role dispatches each message to the right
+module.
 """
 
 from oarlock.raft.config import Config

@@ -1,7 +1,8 @@
-"""Buffered entries: a follower that waits for a snapshot already receives the entries after it.
+"""Lets a follower that is waiting for a snapshot buffer the entries that follow the snapshot.
 
-Otherwise the leader would have to retain those entries until the snapshot is installed, and then send them on
-top of its normal load. The follower buffers the messages in memory until its log reaches them::
+Without buffering, the leader would have to retain new entries until the snapshot is installed, and then send
+them on top of its normal load. The follower buffers the messages in memory until they can be appended to its
+log::
 
     leader                                                    follower, whose log ends at 20
       AppendEntries(after 70, early_after=70) ──────────────▶ lacks 70
@@ -13,8 +14,8 @@ top of its normal load. The follower buffers the messages in memory until its lo
       ◀────────── matches up to 90
 
 Safety is unaffected: to Raft, a buffered message is one that the network has delayed, and buffered entries
-never count towards a commit. If a restart loses them, the next heartbeat reveals the loss, and the follower
-needs a newer snapshot. Early builds of 0.1 never request buffered entries.
+never count towards a commit. If a restart loses the buffer, the next heartbeat reveals the loss, and the
+follower needs a newer snapshot. Early builds of 0.1 never request buffered entries.
 """
 
 from __future__ import annotations
@@ -84,15 +85,16 @@ def _pause(progress: Progress, index: Index, base_index: Index) -> None:
 
 
 def must_wait(raft: Raft, message: AppendEntries) -> bool:
-    """Whether the log cannot take a message's entries yet: see `drain`."""
+    """Whether a message's entries must be buffered, because they cannot be appended to the log yet."""
     return raft.log.term_at(message.previous_index) != message.previous_term or raft.durable.restarting
 
 
 def drain(raft: Raft) -> Iterator[AppendEntries]:
-    """Yield the buffered messages that the log has reached. The caller appends each one before the next.
+    """Yield the buffered messages that can now be appended to the log.
 
-    Nothing is released until the log's restart is durable, because the disk may be full until the old log is
-    deleted. Each write takes a limited amount, so that it does not stall the member.
+    The caller must append each message before it requests the next. After a snapshot has replaced the log,
+    draining waits until the new log is durable, because the disk may be full until the old log is deleted.
+    Each disk write is limited in size, so that it does not stall the member.
     """
     buffer, log = raft.snapshots.buffer, raft.log
     buffer.forget_before(raft.term)
@@ -117,11 +119,11 @@ class BufferedEntries:
         self.messages: deque[AppendEntries] = deque()
         """Oldest first. They may overlap."""
         self.last_index: Index = 0
-        """The buffer is complete up to this index, or 0 if buffering has not started."""
+        """Index of the last buffered entry, or 0 if buffering has not started."""
         self.bytes = 0
 
     def hold(self, message: AppendEntries, rejection: AppendEntriesReply) -> AppendEntriesReply:
-        """Buffer a message if possible, and return its rejection with the state of the buffer added."""
+        """Buffer a message if possible, and return `rejection` with the buffer's state filled in."""
         wants_more = self.keep(message)
         return msgspec.structs.replace(rejection, early_index=self.last_index, wants_early=wants_more)
 
@@ -140,7 +142,7 @@ class BufferedEntries:
         return True
 
     def forget_before(self, term: Term) -> None:
-        """Drop the messages if they are from an earlier term, as the term rule would on arrival."""
+        """Drop the buffered messages if they are from an earlier term, like any other stale message."""
         if self._term < term:
             self._term = term
             self._begin(0)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def step(raft: Raft, message: Message) -> None:
-    """Route a message that passed the term rule, for a candidate or a pre-candidate."""
+    """Dispatch a message to a candidate or pre-candidate, after its term has been checked."""
     match message:
         case AppendEntries() | InstallSnapshot():
             follower.step(raft, message)  # another member was elected
@@ -49,7 +49,8 @@ def campaign(raft: Raft) -> None:
 def request_votes(raft: Raft, **flags: bool) -> None:
     """Send RequestVote to the other voters once this member's own vote is durable.
 
-    Otherwise the member could forget its vote in a crash, and win the same term again with a shorter log.
+    A member that sent the requests earlier could forget its vote in a crash, and win the same term again with
+    a shorter log.
     """
     for peer in raft.other_voters:
         raft.send_after_stored(
@@ -71,7 +72,7 @@ def count_own_vote(raft: Raft) -> None:
 
 
 def count_vote(raft: Raft, voter: NodeId, granted: bool) -> None:
-    """Count a vote. Become leader with a majority, and follower once a majority is out of reach."""
+    """Count a vote. Become leader on winning a majority, or follower if the election is lost."""
     raft.votes.setdefault(voter, granted)
     result = vote_result(raft.configuration, raft.votes)
     if result is VoteResult.WON and raft.votes.get(raft.id):

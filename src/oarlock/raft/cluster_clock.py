@@ -1,4 +1,4 @@
-"""The cluster clock: the milliseconds during which the cluster has had a leader.
+"""The cluster clock: a replicated time in milliseconds, which only advances while there is a leader.
 
 Client sessions and leases must expire at the same log entry on all members. Local clocks differ, so the
 leader stamps each entry with the cluster time (dissertation 6.3). A new leader continues from the last
@@ -25,11 +25,11 @@ class ClusterClock:
         """Local time at which the cluster last had a known leader."""
 
     def read(self, now: float) -> Milliseconds:
-        """Return the timestamp for a leader's next entry, which is never below one in the log."""
+        """Return the timestamp for a leader's next entry, which is at least the latest in the log."""
         return self.time + max(0, int((now - self._known_at) * 1000))
 
     def resume(self, now: float) -> None:
-        """Resume under a new leader, without counting the time since `led_at`."""
+        """Restart the clock under a new leader, skipping the leaderless time since `led_at`."""
         self._known_at += max(0.0, now - max(self.led_at, self._known_at))
         self.led_at = now
 

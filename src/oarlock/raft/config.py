@@ -19,18 +19,21 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     election_timeout: float = 0.5
     """Seconds without a leader before a member may campaign. Each timeout is drawn at random from
     [election_timeout, 2 × election_timeout) (dissertation 3.4). Voters that had contact with a leader within
-    this time reject other candidates (4.2.3), and a leader that had none with a quorum steps down (6.2)."""
+    this time reject other candidates (4.2.3), and a leader that has lost contact with a quorum for this long
+    steps down (6.2)."""
     heartbeat_interval: float = 0.05
-    """Seconds between a leader's heartbeats. Should be at most a fifth of the election timeout."""
+    """Seconds between a leader's heartbeats. The interval should be at most a fifth of the election
+    timeout."""
     commit_delay: float = 0.0
-    """Seconds that a new commit index may wait to be piggybacked on the next entries. A follower whose
-    own clients are waiting for the commit gets it immediately."""
+    """Seconds that a new commit index may wait to be piggybacked on the next entries. A follower whose own
+    clients are waiting for the commit gets it immediately."""
     spare_interval: float = 0.0
-    """Minimum seconds between two messages with entries for an *off-quorum* follower, which the latest commit
-    did not need. Such a follower stores several batches with one write, unless its own clients are
-    waiting."""
+    """Minimum seconds between two batches of entries to an *off-quorum* follower: one that was not part of
+    the latest commit quorum. An off-quorum follower thus stores several batches with one write, unless its
+    own clients are waiting."""
     append_bytes_max: int = 1024 * 1024
-    """Maximum size of the entries in one AppendEntries (10.2.2). A single larger entry is sent alone."""
+    """Maximum size of the entries in one AppendEntries (10.2.2). An entry that exceeds this limit is sent in
+    a message of its own."""
     inflight_messages_max: int = 256
     """Maximum number of unacknowledged AppendEntries with entries, per follower."""
     inflight_bytes_max: int = 64 * 1024 * 1024
@@ -38,29 +41,33 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     uncommitted_bytes_max: int = 64 * 1024 * 1024
     """Maximum size of uncommitted entries. Above this limit, `Raft.propose` raises `Busy`."""
     committed_bytes_max: int = 4 * 1024 * 1024
-    """Maximum size of the committed entries in one `Ready`, so that they do not block the event loop."""
+    """Maximum size of the committed entries in one `Ready`, so that applying them does not block the event
+    loop."""
     pending_reads_max: int = 4096
     """Maximum number of reads awaiting confirmation, above which `Raft.read` raises `Busy`."""
     log_entries_kept: int | None = None
     """Number of applied entries kept in memory for followers that lag slightly; others get a snapshot (5.1).
-    None keeps all entries, for state machines without snapshots."""
+    With None, all entries are kept, as needed for state machines without snapshots."""
     log_bytes_kept: int = 8 * 1024 * 1024
-    """Size of the applied entries kept in memory. The log is trimmed when it exceeds a limit by a quarter."""
+    """Size of the applied entries kept in memory. The log is trimmed when it exceeds this limit or
+    `log_entries_kept` by 25 %."""
     log_bytes_max: int = 128 * 1024 * 1024
-    """Size up to which a leader retains further entries for responsive followers that still need them.
-    Offering a larger snapshot raises the limit to that snapshot's size, by a factor of four at most."""
+    """Size up to which a leader retains further entries for responsive followers that still need them. If the
+    leader offers a snapshot that is larger than this limit, the limit grows to the snapshot's size, but at
+    most fourfold."""
     early_bytes_max: int = 0
-    """Size of a follower's buffer for the entries after a snapshot that it is still waiting for, so that the
-    leader need not retain them. With 0, this member neither buffers entries nor sends any for buffering."""
+    """Size of the buffer in which a follower keeps new entries while it waits for a snapshot, so that the
+    leader need not retain them. A size of 0 disables buffering on this member, both as follower and as
+    leader."""
     lease_reads: bool = False
     """Whether a leader serves reads without a confirmation round while it holds a lease (6.4.1), during which
-    a quorum rejects other candidates. This relies on the members' clocks, see `clock_drift_bound`. All
-    members must have the same setting and the same `election_timeout`."""
+    a quorum rejects other candidates. Lease reads rely on the members' clocks: see `clock_drift_bound`. All
+    members must have the same `lease_reads` and the same `election_timeout`."""
     clock_drift_bound: float = 0.1
     """Maximum relative drift between the clocks of two members, for `lease_reads`."""
     disk_stall_timeout: float | None = None
-    """Seconds after which a pending write marks the disk as stalled. The member then transfers leadership and
-    does not campaign. None means the election timeout."""
+    """Seconds after which a pending write marks the disk as stalled. A member with a stalled disk transfers
+    leadership and does not campaign. The default is the election timeout."""
     strict_reconfiguration: bool = True
     """Whether to reject a membership change unless a quorum of the new voters is responding to the leader."""
 

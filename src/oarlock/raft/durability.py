@@ -20,7 +20,7 @@ from oarlock.raft.log import RaftLog
 from oarlock.raft.types import Entry, HardState, Index, NodeId, Term
 
 
-class _Write(msgspec.Struct, gc=False):
+class _PendingWrite(msgspec.Struct, gc=False):
     """A write in progress, and what will be durable when it completes."""
 
     number: int
@@ -50,12 +50,12 @@ class Durability:
         self._log = log
         self._stall_timeout = stall_timeout
         self.disk_full = False
-        """Set by `Raft.set_disk_full`. New entries could not be applied, and would pile up in memory."""
+        """Set by `Raft.set_disk_full`. On a full disk, new entries would pile up in memory unapplied."""
         self._handed_out = (self.term, self.voted_for)
         """Term and vote of the latest write."""
         self._next_index: Index = log.last_index + 1
         """The first entry that is not part of any write yet."""
-        self._writes: deque[_Write] = deque()
+        self._writes: deque[_PendingWrite] = deque()
         self._restart_due = False
         """Whether a snapshot has replaced the log since the latest write."""
 
@@ -83,7 +83,7 @@ class Durability:
             return None, ()
         entries = log.slice(self._next_index, log.last_index)
         last_index = log.last_index if entries else 0
-        self._writes.append(_Write(number, term, voted_for, last_index, now, self._restart_due))
+        self._writes.append(_PendingWrite(number, term, voted_for, last_index, now, self._restart_due))
         self._restart_due = False
         self._handed_out = latest
         self._next_index = log.last_index + 1
@@ -103,7 +103,7 @@ class Durability:
     def truncated(self, index: Index) -> None:
         """Record that the log was truncated from `index` on.
 
-        In-flight writes no longer count for these indexes, because a later write replaces them. This holds
+        In-flight writes no longer make the truncated indexes durable, because a later write replaces them,
         even if identical entries are appended again in the meantime.
         """
         self._next_index = min(self._next_index, index)

@@ -1,13 +1,13 @@
-"""The election timer: when a member campaigns or sticks to its leader (dissertation 3.4, 4.2.3).
+"""The election timer, which also implements leader stickiness (dissertation 3.4, 4.2.3).
 
 Each message from the leader restarts two timeouts:
 
-- For one election timeout, the member rejects candidates, except in a leadership transfer. This protects the
-  leader from partitioned members.
+- For one election timeout, the member rejects candidates, except in a leadership transfer. This stickiness
+  protects the leader from partitioned members.
 - After a random time between one and two election timeouts, the member itself campaigns.
 
-The randomized timeout is shorter if the leader is known to be down and, without lease reads, after startup.
-If there is a leader after all, its followers reject the PreVote.
+The randomized timeout is shortened if the leader is known to be down, and after startup unless lease reads
+are enabled. An early campaign is harmless, because the followers of a live leader reject the PreVote.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from oarlock.raft.reasons import Reason
 class ElectionTimer:
     """The election deadline of one member, and its last contact with the leader.
 
-    The timer only stores these times. `Raft` and the roles act on them.
+    The timer is passive: `Raft` and the role modules read it and act.
 
     Args:
         random: randomizes each timeout.
@@ -39,14 +39,14 @@ class ElectionTimer:
         self._leader_lost_at = -math.inf
         """When the driver reported the leader as down."""
         self._retry_soon_until = -math.inf
-        """Until this time, a failed candidate retries quickly, because there is probably no leader. The
-        period is at most one election timeout, in case there is one."""
+        """Until this time, a failed candidate retries quickly, because there is probably no leader. Quick
+        retries last at most one election timeout, in case a leader does exist."""
         self.lease_granted_until = now + config.election_timeout if config.lease_reads else -math.inf
         """Until this time, a leader may rely on this member to reject other candidates (6.4.1). After a
-        restart, the member must assume that it granted a lease just before."""
+        restart, the member must assume that it granted a lease just before it stopped."""
 
     def begin(self, now: float, may_stand: bool) -> None:
-        """Start the first timeout. It is not shortened with lease reads, as a leader may hold a lease."""
+        """Start the first timeout, which is shortened unless a leader may still hold a read lease."""
         shortest = self._config.election_timeout
         if not self._config.lease_reads:
             self._retry_soon_until = now + shortest
@@ -82,8 +82,8 @@ class ElectionTimer:
 
         Args:
             may_stand: whether this member may campaign when the timer expires.
-            stands: whether it is already campaigning. If there is probably no leader, it then retries
-                quickly, because its peers may only just have started or noticed the failure.
+            stands: whether this member is already campaigning. If there is probably no leader, a candidate
+                retries quickly, because its peers may only just have started or noticed the failure.
         """
         shortest = self._config.election_timeout
         if stands and now < self._retry_soon_until:

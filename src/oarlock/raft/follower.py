@@ -38,7 +38,7 @@ def append_entries(raft: Raft, message: AppendEntries) -> None:
 
 
 def accept(raft: Raft, message: AppendEntries) -> None:
-    """Store and acknowledge the entries, and commit up to the leader's commit index or the last of them."""
+    """Store and acknowledge the entries, and commit up to min(leader's commit index, last new entry)."""
     _store_entries(raft, message)
     match_index = message.previous_index + len(message.entries)
     log_changes.commit(raft, min(message.commit_index, match_index))
@@ -69,7 +69,7 @@ def follow(raft: Raft, leader_id: NodeId) -> None:
 
 
 def step(raft: Raft, message: Message) -> None:
-    """Route a message that passed the term rule. Replies to a finished election are dropped."""
+    """Dispatch a message to a follower, after its term has been checked. Late vote replies are dropped."""
     match message:
         case AppendEntries():
             _validate(raft, message)
@@ -125,9 +125,9 @@ def _validate(raft: Raft, message: AppendEntries) -> None:
 def _acknowledge(raft: Raft, message: AppendEntries, match_index: Index) -> None:
     """Report the durable match index to the leader.
 
-    Entries are acknowledged once they are stored. A new round is answered immediately, with the entries that
-    are already durable, so that a slow disk neither looks like a dead member nor delays reads. A message that
-    only advances the commit index needs no reply.
+    Entries are acknowledged once they are stored. A new heartbeat round gets an immediate reply with the
+    index that is already durable, so that a slow disk neither looks like a dead member nor delays reads. A
+    message that only advances the commit index needs no reply.
     """
     term, to, round_ = raft.term, message.sender, message.round
     new_round = round_ > raft.answered_round

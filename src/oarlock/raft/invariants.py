@@ -1,7 +1,7 @@
 """Invariants of a single member: for each state, and for each transition between two states.
 
-Tests and the simulator check them after every step. This finds most bugs at the step that causes them, long
-before two members disagree. The checks are not part of the algorithm: `Raft` never calls them.
+Tests and the simulator check the invariants after every step, which catches most bugs at the step that causes
+them, long before two members disagree. The checks are not part of the algorithm: `Raft` never calls them.
 
 ::
 
@@ -11,9 +11,9 @@ before two members disagree. The checks are not part of the algorithm: `Raft` ne
     after = View(raft)
     check_step(before, after)           # two states
 
-Both raise `InvariantViolated` with the member's ID, the invariant and the state. A check takes a few
-microseconds, because it only inspects the ends of the log. Properties that concern several members (one
-leader per term, log matching, state machine safety) are checked by the simulator and
+`check` and `check_step` raise `InvariantViolated` with the member's ID, the invariant and the state. A check
+takes a few microseconds, because it only inspects the ends of the log. Properties that concern several
+members (one leader per term, log matching, state machine safety) are checked by the simulator and
 `tests/raft/checkers.py`.
 """
 
@@ -32,10 +32,10 @@ if TYPE_CHECKING:
 
 
 class View:
-    """The state of one member before or after a step: `check_step` compares the two.
+    """The state of one member before or after a step, for comparison by `check_step`.
 
-    All fields are copies, except `log`, which is the member's own log and changes with the next step. So
-    `check_step` only uses the log of the later view.
+    All fields are copies, except `log`, which is the member's own log and changes with the next step.
+    `check_step` therefore only uses the log of the later view.
     """
 
     def __init__(self, raft: Raft) -> None:
@@ -64,7 +64,7 @@ class View:
 
 
 def check(raft: Raft) -> None:
-    """Check one state, between two calls of the member's methods.
+    """Check the invariants of a member's current state, between two calls to `Raft`.
 
     Raises:
         InvariantViolated: a property does not hold.
@@ -139,7 +139,7 @@ def check_log(raft: Raft) -> None:
 
 
 def check_step(before: View, after: View) -> None:
-    """Compare two states of a member between which it did not restart.
+    """Check the transition between two states of a member, with no restart in between.
 
     Raises:
         InvariantViolated: a property does not hold.

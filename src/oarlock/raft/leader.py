@@ -1,7 +1,8 @@
 """The leader role: accept commands, replicate and commit them, and step down without a quorum.
 
-Proposals, replies, reads and heartbeats only change state. `flush` runs once per Ready and sends each
-follower what it lacks, so everything since the last Ready is batched into one message per follower.
+Handlers for proposals, replies, reads and heartbeats send no AppendEntries themselves. `flush` runs once per
+Ready and sends each follower what it lacks, so everything since the last Ready is batched into one message
+per follower.
 """
 
 from __future__ import annotations
@@ -85,7 +86,7 @@ def advance_commit(raft: Raft) -> None:
 
 
 def step(raft: Raft, message: Message) -> None:
-    """Route a message that passed the term rule. Votes that arrive after the election are dropped."""
+    """Dispatch a message to the leader, after its term has been checked. Late votes are dropped."""
     match message:
         case AppendEntriesReply() | InstallSnapshotReply():
             _handle_reply(raft, message)

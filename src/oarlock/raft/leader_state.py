@@ -18,18 +18,19 @@ if TYPE_CHECKING:
 
 
 _ROUNDS_MAX = 1024
-"""Maximum number of unconfirmed rounds to track. A leader without followers never gets a confirmation."""
+"""Maximum number of unconfirmed heartbeat rounds to track: without followers, none is ever confirmed."""
 
 
 @dataclass
-class Transfer:
+class LeadershipTransfer:
     """A leadership transfer in progress (dissertation 3.10)."""
 
     target: NodeId
     deadline: float
-    """When the transfer is aborted."""
+    """The time at which the transfer times out."""
     disk_stalled: bool
-    """Whether a stalled disk caused the transfer. If so, the leader steps down even if the transfer fails."""
+    """Whether a stalled disk caused the transfer. A leader with a stalled disk steps down even if the
+    transfer fails."""
     timeout_now_sent: bool = False
     """Whether TimeoutNow was sent since the last heartbeat."""
     held: deque[Propose] = field(default_factory=deque)
@@ -47,22 +48,24 @@ class LeaderState:
         self, progress: dict[NodeId, Progress], first_index: Index, now: float, heartbeat_due: float
     ) -> None:
         self.progress = progress
-        """All other members, sorted by ID. Removed members stay until they have been notified."""
+        """The progress of all other members, sorted by ID. Removed members are tracked until they have
+        learned of their removal."""
         self.first_index = first_index
-        """Index of the no-op entry that opens this term. Reads and membership changes wait until it is
-        committed (6.4, 4.1)."""
+        """Index of the no-op entry that opens this term. Reads and membership changes wait until the no-op
+        entry is committed (6.4, 4.1)."""
         self.heartbeat_due = heartbeat_due
         self.send_policy = SendPolicy()
         self.round = 1
         """The latest confirmation round."""
         self.round_flushed = 0
-        """The latest round that was sent. Reads can only join a round that has not been sent."""
+        """The latest confirmation round that was sent. A new read must wait for a later round."""
         self.rounds_begun: deque[tuple[int, float]] = deque(((1, now),), maxlen=_ROUNDS_MAX)
-        """Unconfirmed rounds, as (number, start time). The oldest ones may have been dropped."""
+        """Unconfirmed rounds, as (number, start time). The oldest rounds may have been dropped."""
         self.lease_from = -math.inf
-        """Start of the latest confirmed round, from which on a quorum rejects other candidates."""
+        """Start of the read lease: the time at which the latest confirmed round began."""
         self.lease_given_up = False
-        """Whether TimeoutNow was sent in this term. Its target may be elected at any time, so leases end."""
+        """Whether TimeoutNow was sent in this term. The transfer's target may then be elected at any time, so
+        the leader stops using read leases."""
         self.reads: deque[tuple[int, int, NodeId, Index]] = deque()
         """Reads awaiting confirmation, as (round, context, requester, commit index on arrival)."""
         self.reads_before_first_commit: list[tuple[int, NodeId]] = []
@@ -70,7 +73,7 @@ class LeaderState:
         self.uncommitted_bytes = 0
         self.reconfiguring = True
         """Whether a membership change is unfinished, or a removed member has not been notified yet."""
-        self.transfer: Transfer | None = None
+        self.transfer: LeadershipTransfer | None = None
         self.preferred_at = now
         """When this leader was elected, or last tried a transfer to a member with a higher priority."""
         self.permits: dict[NodeId, float] = {}

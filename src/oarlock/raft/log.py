@@ -1,4 +1,4 @@
-"""The in-memory log of a member, and how far they are durable and committed.
+"""A member's in-memory log, with its durable and committed indexes.
 
 ::
 
@@ -6,7 +6,8 @@
       removed    │  committed: never changes  │  durable on this member  │  being written │
 
 `stored_index` may also be lower than `commit_index`, if a quorum of other members stored an entry first.
-Compacted entries were applied. A follower that still needs them gets a snapshot (dissertation 5.1).
+Compacted entries were applied. A follower that still needs compacted entries gets a snapshot (dissertation
+5.1).
 """
 
 from __future__ import annotations
@@ -64,17 +65,17 @@ class RaftLog:
         self.next_to_apply: Index = applied_index + 1
         """Index of the next entry for the state machine."""
         self._totals = array("q", [0])
-        """A running total of the entries' sizes: up to the base, and up to each entry in memory."""
+        """Prefix sums of the entry sizes, with one element for the base and one for each entry in memory."""
         self._add_sizes(self._entries)
 
     @property
     def first_index(self) -> Index:
-        """Index of the first entry in memory, or of the next one if there is none."""
+        """Index of the first entry in memory, or of the next entry if the log is empty."""
         return self.base_index + 1
 
     @property
     def bytes(self) -> int:
-        """Size of the data of the entries in memory."""
+        """Total payload size of the entries in memory."""
         return self._totals[-1] - self._totals[0]
 
     @property
@@ -123,7 +124,8 @@ class RaftLog:
     def take_committed(self, bytes_max: int) -> tuple[tuple[Entry, ...], int]:
         """Return the next entries for the state machine, in order and exactly once, and their size.
 
-        They are committed, and also durable on this member, so a state machine is never ahead of its own log.
+        The returned entries are committed, and also durable on this member, so a state machine is never ahead
+        of its own log.
         """
         high = min(self.commit_index, self.stored_index)
         if high < self.next_to_apply:
@@ -167,7 +169,7 @@ class RaftLog:
         self.stored_index = min(self.stored_index, index - 1)
 
     def compact(self, index: Index) -> None:
-        """Remove the entries up to `index` from memory. That entry becomes the base."""
+        """Remove the entries up to `index` from memory, making `index` the new base."""
         if index <= self.base_index:
             return
         invariant(index <= min(self.commit_index, self.stored_index), f"index {index} is still needed")
@@ -186,7 +188,7 @@ class RaftLog:
         self._totals = array("q", [0])
 
     def surplus(self, limit: Index, entries_kept: int, bytes_kept: int) -> Index:
-        """Return the index up to which entries can be removed to keep about this much, at most `limit`."""
+        """Return the index up to which to compact, at most `limit`, to meet the two retention limits."""
         index = max(min(limit, self.last_index - entries_kept), self.base_index)
         size = self.bytes - self.bytes_between(self.first_index, index)
         while size > bytes_kept and index < min(limit, self.last_index):
@@ -198,8 +200,8 @@ class RaftLog:
         """Compare `entries` with this log, which is known to match up to the entry before them.
 
         Returns:
-            The position in `entries` of the first one that this log does not have, or their number if it has
-            all of them; and whether this log has a conflicting entry there.
+            A pair: the position of the first entry that this log lacks (`len(entries)` if it has them all),
+                and whether this log has a conflicting entry at that index.
         """
         last = self.last_index
         if entries and entries[0].index == last + 1:
@@ -215,7 +217,7 @@ class RaftLog:
     def _check_equal(self, entry: Entry) -> None:
         """Raise `LogForked` if this log has different content at the same index and term.
 
-        The term then had two leaders, which is only possible if voters had stale data.
+        Such a mismatch means that the term had two leaders, which is only possible if voters had stale data.
         """
         # Initial members may know each other by different addresses, so their first entries may differ.
         if entry.index > 1 and self.entry(entry.index) != entry:
@@ -224,8 +226,8 @@ class RaftLog:
     def agreement_hint(self, index: Index, term: Term) -> tuple[Index, Term]:
         """Return the last index at which this log may agree with another one, and this log's term there.
 
-        The other log has `term` at `index`. Terms never decrease along a log, so it cannot have an entry of a
-        later term than `term` at or before `index`. This skips whole terms instead of single entries
+        The other log has `term` at `index`. Terms never decrease along a log, so the other log has no later
+        term at or before `index`. The hint therefore skips whole terms instead of single entries
         (dissertation 3.5).
         """
         index = min(index, self.last_index)

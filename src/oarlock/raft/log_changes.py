@@ -1,7 +1,7 @@
 """Modifies a member's log, together with all state that is derived from it.
 
 The log determines the current configuration, the cluster time and the pending writes. All modifications go
-through this module, which keeps them consistent.
+through this module, which keeps the log and its derived state consistent.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def append(raft: Raft, entries: Sequence[Entry]) -> None:
-    """Append entries. A configuration among them takes effect immediately, committed or not (4.1)."""
+    """Append entries. A configuration entry takes effect immediately, committed or not (4.1)."""
     if not entries:
         return
     raft.log.append(entries)

@@ -8,14 +8,14 @@ steps. Each step is a configuration entry, which is appended once the previous o
     a new member                   C_old ──▶ learner ──▶ caught up ──▶ voter         (4.2.1)
 
 If only one voter differs, every majority of the old voters shares a member with every majority of the new
-ones. In the joint phase, agreement needs a majority of the old voters and one of the new voters. A new leader
-can finish the change, because the configuration in its log has everything that the next step needs:
+ones. In the joint phase, agreement needs a majority of the old voters and a majority of the new voters. A new
+leader can finish the change, because the configuration in its log has everything that the next step needs:
 `outgoing`, `demoted` and `joining`.
 
-**The leader first has to commit an entry of its own term** (an erratum to 4.1). Otherwise, two leaders could
-each change the same configuration by one voter, without knowing of the other's change. The two new
-configurations could then have majorities without a common member. An entry committed in the current term
-proves that no other change is pending.
+**Before any change, the leader must commit an entry of its own term** (an erratum to 4.1). Without this rule,
+two leaders could each change the same configuration by one voter, without knowing of the other's change. The
+two new configurations could then have majorities without a common member. An entry committed in the current
+term proves that no other change is pending.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from oarlock.raft.types import (
 )
 
 MEMBERS_MAX = 64
-"""Maximum number of members. Each one slows the leader down, and more than a few voters bring no benefit."""
+"""Maximum number of members. Each member slows the leader down, and a few voters are enough."""
 PRIORITY_MAX = 1_000_000
 """Maximum leader priority of a member."""
 REMOVED_MAX = 64
@@ -58,7 +58,7 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 
 def decode_configuration(data: bytes) -> Configuration:
-    """Decode the data of a configuration entry. Raise `WireError` if it is invalid."""
+    """Decode the data of a configuration entry, or raise `WireError` if the data is invalid."""
     try:
         configuration = _decoder.decode(data)
     except DECODE_ERRORS as error:
@@ -71,8 +71,8 @@ def decode_configuration(data: bytes) -> Configuration:
 def bootstrap(configuration: Configuration) -> tuple[HardState, tuple[Entry, ...]]:
     """Return what each initial member stores before its first start: the configuration as entry 1 of term 1.
 
-    All initial members must pass the same configuration. They then start with identical logs, as if a leader
-    of term 1 had replicated the entry.
+    All initial members must pass the same configuration. The members then start with identical logs, as if a
+    leader of term 1 had replicated the entry.
 
     Raises:
         UsageError: the configuration is invalid or joint.
@@ -131,7 +131,7 @@ def planned(
 
 
 def after_joint(configuration: Configuration) -> Configuration:
-    """Return C_new, which follows C_old,new as soon as that is committed (4.3)."""
+    """Return C_new, which follows C_old,new once C_old,new is committed (4.3)."""
     invariant(configuration.joint, "only a joint configuration has a next step")
     staying = (*configuration.voters, *configuration.demoted)
     leaving = [node_id for node_id in configuration.outgoing if node_id not in staying]
@@ -146,7 +146,7 @@ def after_joint(configuration: Configuration) -> Configuration:
 
 
 def without_others(configuration: Configuration, survivor: NodeId) -> Configuration:
-    """Return the configuration of a new cluster that is forced from a single member."""
+    """Return the configuration for `--force-new-cluster`, in which only `survivor` remains."""
     others = [node_id for node_id in configuration.ids if node_id != survivor]
     removed = [node_id for node_id in configuration.removed if node_id != survivor]
     member = configuration.member(survivor) or Member(survivor, "")
@@ -235,7 +235,7 @@ class ConfigurationHistory:
 
     def __init__(self, snapshot: Snapshot = NO_SNAPSHOT) -> None:
         self._stack: list[tuple[Index, Configuration]]
-        """Index and configuration, oldest first. The first one is in effect at the log's base."""
+        """Pairs of index and configuration, starting with the configuration in effect at the log's base."""
         self.restarted(snapshot)
 
     @property

@@ -25,7 +25,7 @@ class PreVote(_Message, frozen=True, tag=1):
     """Asks whether the receiver would vote for the sender, whose election timer has expired.
 
     The receiver agrees if it has had no recent contact with a leader, and the sender's log is at least as
-    up-to-date as its own. It stores nothing and keeps its term (dissertation 9.6).
+    up-to-date as its own. The receiver stores nothing and keeps its term (dissertation 9.6).
     """
 
     last_log_index: Index
@@ -37,7 +37,7 @@ class PreVoteReply(_Message, frozen=True, tag=2):
 
     granted: bool
     reason: str = ""
-    """Why the vote was rejected, for operators and `oarlock doctor`. The core does not interpret it."""
+    """Why the vote was rejected, for operators and `oarlock doctor`. The core ignores this text."""
 
 
 class RequestVote(_Message, frozen=True, tag=3):
@@ -62,10 +62,10 @@ class RequestVoteReply(_Message, frozen=True, tag=4):
 
 
 class AppendEntries(_Message, frozen=True, tag=5):
-    """Sends the leader's entries to a follower. Without entries, it is a heartbeat or a probe.
+    """Sends the leader's entries to a follower. An empty AppendEntries is a heartbeat or a probe.
 
-    The follower stores the entries if its log contains the entry before them. If one of
-    its own entries conflicts with them, it first removes this entry and all later ones (dissertation 3.5).
+    The follower stores the entries if its log contains the entry before them. If an existing entry conflicts
+    with a new one, the follower first deletes the existing entry and all that follow it (dissertation 3.5).
     """
 
     previous_index: Index
@@ -73,14 +73,14 @@ class AppendEntries(_Message, frozen=True, tag=5):
     commit_index: Index
     entries: tuple[Entry, ...] = ()
     round: int = 0
-    """The leader's latest confirmation round. A quorum that echoes it proves that the sender was still leader
-    when the round started (see `oarlock.raft.reads`)."""
+    """The leader's latest confirmation round. A quorum that echoes the round proves that the sender was still
+    leader when the round started (see `oarlock.raft.reads`)."""
     stored_index: Index = 0
-    """The leader's own log is durable up to this index. This lets peers detect a later restart from a stale
-    data directory: see `oarlock.node.high_water_marks`. 0 in early builds of 0.1."""
+    """The leader's own log is durable up to this index. Peers use this index to detect a later restart from a
+    stale data directory: see `oarlock.node.high_water_marks`. Early builds of 0.1 send 0."""
     early_after: Index = 0
-    """If not 0, the follower needs a snapshot first, and should buffer the entries after this index:
-    see `oarlock.raft.buffered_entries`. Early builds of 0.1 ignore this field."""
+    """If not 0, the follower needs a snapshot first, and should buffer the entries after this index: see
+    `oarlock.raft.buffered_entries`. Early builds of 0.1 ignore this field."""
 
 
 class AppendEntriesReply(_Message, frozen=True, tag=6):
@@ -91,8 +91,9 @@ class AppendEntriesReply(_Message, frozen=True, tag=6):
 
     success: bool
     match_index: Index
-    """On success, the follower's durable log matches the leader's up to this index. On rejection, the
-    rejected `previous_index`, by which the leader recognizes a stale reply, or 0 if its term is stale."""
+    """On success, the follower's durable log matches the leader's up to this index. On rejection, this field
+    echoes the request's `previous_index`, so that the leader can recognize stale replies. The field is 0 if
+    the request's term was stale."""
     round: int = 0
     """Echoes the round of the request."""
     hint_index: Index = 0
@@ -102,7 +103,8 @@ class AppendEntriesReply(_Message, frozen=True, tag=6):
     early_index: Index = 0
     """On rejection, the last entry that the follower has buffered. Buffered entries are not durable."""
     wants_early: bool = False
-    """On rejection, whether the follower can buffer more: the message left no gap, and there was space."""
+    """On rejection, whether the follower can buffer more: the request left no gap, and the buffer is not
+    full."""
 
 
 class ReadIndex(_Message, frozen=True, tag=7):
@@ -121,15 +123,15 @@ class ReadIndexReply(_Message, frozen=True, tag=8):
 
     context: int
     index: Index
-    """The commit index that the read has to wait for. If 0, leadership could not be confirmed, and the read
-    waits for the next leader or is retried after a timeout."""
+    """The commit index that the read has to wait for. An index of 0 means that leadership could not be
+    confirmed, so the read waits for the next leader or is retried after a timeout."""
 
 
 class Propose(_Message, frozen=True, tag=9):
     """Forwards clients' commands to the leader.
 
-    The receiver appends them only if it is the leader of the sender's term. Otherwise, it rejects the whole
-    batch.
+    The receiver appends the commands if it is the leader of the sender's term, and otherwise rejects the
+    whole batch.
     """
 
     batch: int
@@ -152,7 +154,8 @@ class InstallSnapshot(_Message, frozen=True, tag=11):
     """Offers a snapshot to a follower that needs entries which the leader has compacted.
 
     The follower fetches the snapshot over a separate connection, outside the core, and replaces its log and
-    state (dissertation 5.1). Until then, the leader repeats this message as its heartbeat.
+    state (dissertation 5.1). Until the snapshot is installed, the leader repeats this message as its
+    heartbeat.
     """
 
     snapshot: Snapshot
@@ -163,7 +166,8 @@ class InstallSnapshot(_Message, frozen=True, tag=11):
     round: int = 0
     """The leader's latest confirmation round, as in `AppendEntries`."""
     source: NodeId = NOBODY
-    """The follower that holds the snapshot, or `NOBODY` for the leader. Early builds of 0.1 ignore this."""
+    """The follower that holds the snapshot, or `NOBODY` for the leader. Early builds of 0.1 ignore this
+    field."""
 
     @property
     def holder(self) -> NodeId:
@@ -175,7 +179,7 @@ class InstallSnapshotReply(_Message, frozen=True, tag=12):
     """Reports how much of an offered snapshot has arrived, or that it is installed."""
 
     match_index: Index
-    """As in a successful `AppendEntriesReply`; 0 until the snapshot is installed."""
+    """The match index, as in a successful `AppendEntriesReply`; 0 until the snapshot is installed."""
     round: int = 0
     """Echoes the round of the request."""
     received: int = 0
@@ -204,10 +208,10 @@ class ChangeMembershipReply(_Message, frozen=True, tag=15):
 
     number: int
     index: Index
-    """Index of the new configuration. The change succeeds if this entry commits in this term. 0 if the
-    change was rejected."""
+    """Index of the new configuration, or 0 if the change was rejected. The change succeeds if the
+    configuration entry commits in the term of this reply."""
     reason: int = 0
-    """A `ChangeReason`. If this and `index` are 0, the request did not reach a leader."""
+    """A `ChangeReason`. If both `reason` and `index` are 0, the request did not reach a leader."""
     text: str = ""
     """The human-readable reason for a rejection."""
 
@@ -221,9 +225,9 @@ class SnapshotPermit(_Message, frozen=True, tag=16):
     done: bool = False
     """Whether the sender has finished and returns the permit."""
     newest: StoredSnapshot | None = None
-    """The sender's newest snapshot, when it returns the permit. Other followers can fetch it."""
+    """The sender's newest snapshot, which other followers can fetch. Set when the permit is returned."""
     in_doubt: bool = False
-    """Whether the sender's state is unverified, so that it serves no snapshot to others."""
+    """Whether the sender's state machine may be corrupt, in which case it serves no snapshots."""
 
 
 class SnapshotPermitReply(_Message, frozen=True, tag=17):
@@ -234,8 +238,8 @@ class SnapshotPermitReply(_Message, frozen=True, tag=17):
 
     granted: bool
     needed: Index = 0
-    """If not 0, the receiver should provide a snapshot of at least this index: it reports the one that it
-    has, or requests a permit. Early builds of 0.1 ignore this field."""
+    """If not 0, the receiver should provide a snapshot of at least this index, by reporting an existing
+    snapshot or by requesting a permit to write a new one. Early builds of 0.1 ignore this field."""
 
 
 Message = (

@@ -27,7 +27,7 @@ class Outbox:
         self.take_snapshot = False
 
     def empty(self) -> bool:
-        """Whether there is nothing to do."""
+        """Whether the outbox has no work for the driver."""
         return not (
             self.messages
             or self.messages_after_stored

@@ -58,7 +58,7 @@ def _count(raft: Raft, voter: NodeId, granted: bool) -> None:
 
 
 def reason_to_keep_leader(raft: Raft, message: PreVote | RequestVote) -> Reason | None:
-    """Return why this member rejects a candidate regardless of its log and term, or None (4.2.3).
+    """Return why leader stickiness (4.2.3) rejects a candidate whatever its log and term, or None.
 
     With lease reads, a previous leader may still rely on this member, even if that leader was deposed or this
     member has just started (6.4.1). The target of a leadership transfer is exempt.
@@ -71,7 +71,7 @@ def reason_to_keep_leader(raft: Raft, message: PreVote | RequestVote) -> Reason 
 
 
 def has_live_leader(raft: Raft) -> bool:
-    """Whether this member had contact with its leader, or as leader with a quorum, in an election timeout."""
+    """Whether this member heard from its leader within an election timeout, or leads with a quorum."""
     if raft.role is Role.LEADER:
         return leader.has_quorum(raft)
     return raft.now - raft.timer.heard_leader_at < raft.config.election_timeout

@@ -38,17 +38,17 @@ TRANSITIONS: dict[ProgressState, tuple[ProgressState, ...]] = {
     ProgressState.REPLICATE: (ProgressState.PROBE, ProgressState.SNAPSHOT),
     ProgressState.SNAPSHOT: (ProgressState.REPLICATE,),
 }
-"""The states that may follow each state. Only the `become_*` methods of `Progress` change the state, and they
-enforce this table."""
+"""The allowed transitions between progress states. Only the `become_*` methods of `Progress` change the
+state, and they enforce this table."""
 
 
 @dataclass
-class CatchUp:
+class CatchUpTracker:
     """Measures in rounds whether a learner keeps up with the log (dissertation 4.2.1).
 
     A round is the replication of all entries that the leader had when the round began. The learner has caught
-    up when a round takes less than an election timeout: as a voter, it would then delay a commit no longer
-    than that.
+    up when a round takes less than an election timeout. Promoting such a learner delays commits by at most
+    one election timeout.
     """
 
     target: Index
@@ -72,7 +72,7 @@ class CatchUp:
             self.began = now
 
     def keeps_up(self, match_index: Index, now: float, limit: float) -> bool:
-        """Whether the last round was fast enough, and the current one still can be."""
+        """Whether the last round was fast enough, and the current round is not overdue."""
         return self.done and (match_index >= self.target or now - self.began < limit)
 
 
@@ -86,7 +86,7 @@ class Progress:
         self.match_index: Index = 0
         """The follower's durable log matches the leader's up to this index."""
         self.next_index: Index = next_index
-        """The next entry to send. In state PROBE it is a guess."""
+        """Index of the next entry to send, which is only a guess in state PROBE."""
         self.state = ProgressState.PROBE
         self.probe_sent = False
         """Whether a probe is in flight."""
@@ -100,10 +100,10 @@ class Progress:
         self.awaited_index: Index = 0
         """The last index that the follower's own clients are waiting for: see `send_policy`."""
         self.off_quorum = False
-        """Whether the latest commit did not need the follower: see `send_policy`."""
+        """Whether the follower was outside the latest commit quorum: see `send_policy`."""
         self.leaving_until = math.inf
         """When the leader stops trying to notify a removed member of its removal."""
-        self.catch_up = CatchUp(next_index - 1, now)
+        self.catch_up = CatchUpTracker(next_index - 1, now)
         self.snapshot_transfer = SnapshotTransfer()
         self.inflight_bytes = 0
         self._inflight: deque[tuple[Index, int]] = deque()

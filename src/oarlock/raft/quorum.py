@@ -1,7 +1,7 @@
 """Quorum arithmetic: pure functions that determine what a majority of the voters has agreed to.
 
-In joint consensus (dissertation 4.3), agreement needs a majority of the new *and* of the outgoing voters. So
-each function evaluates both groups of voters, and returns only what both have agreed to.
+In joint consensus (dissertation 4.3), agreement needs a majority of the new *and* of the outgoing voters.
+Each function therefore evaluates both groups of voters, and returns only what both have agreed to.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ def majority(size: int) -> int:
 def agreed(configuration: Configuration, values: Mapping[NodeId, Value], default: Value) -> Value:
     """Return the highest value that a quorum has reached. A voter without a value counts as `default`.
 
-    For match indexes, this is the index that can be committed. For confirmation rounds, it is the latest
-    confirmed round. For the voters' last response times, it is the last time at which a quorum was
-    responsive.
+    Given match indexes, the result is the index that can be committed. Given confirmation rounds, the result
+    is the latest confirmed round. Given the voters' last response times, the result is the last time at which
+    a quorum was responsive.
     """
     value = _agreed_half(configuration.voters, values, default)
     if configuration.outgoing:

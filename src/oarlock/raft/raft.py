@@ -1,11 +1,11 @@
 """One member of a Raft group: its state, its public methods and its role transitions.
 
 The driver calls the public methods, which update the state and collect work for `ready` to return. `step`
-applies the term rule to every message, and then routes it: votes to `votes` and `pre_vote`, and the rest to
-the module of the current role (`follower`, `candidate` or `leader`).
+checks the term of every message, and then dispatches the message: votes go to `votes` and `pre_vote`, and the
+rest to the module of the current role (`follower`, `candidate` or `leader`).
 
 Most of the state is in separate objects: `log`, `durable`, `configurations`, `clock`, `snapshots` and
-`timer`. A leader also has `leading`.
+`timer`. The leader's volatile state is in `leading`.
 """
 
 from __future__ import annotations
@@ -77,18 +77,18 @@ class Raft:
     This class is not thread-safe, and never blocks.
 
     After each call that may change something, the driver calls `ready` until it returns None, and processes
-    each result (see `oarlock.raft.ready`). It calls `timeout` when the clock reaches `deadline`.
+    each result (see `oarlock.raft.ready`). The driver calls `timeout` when the clock reaches `deadline`.
 
     Args:
         config: the settings, including this member's ID.
         hard_state: the last stored hard state.
-        entries: the stored log after `base`. For a new cluster, `bootstrap` creates it. A member that joins a
-            running cluster starts without entries, and gets them from the leader.
+        entries: the stored log after `base`. For a new cluster, `bootstrap` creates the log. A member that
+            joins a running cluster starts without entries, and gets them from the leader.
         random: the source of random election timeouts. With the same seed, a run is reproducible.
         now: seconds on any monotonic clock. All later calls must use the same clock.
         applied_index: index of the last entry that the state machine has applied, at least `base.index`.
         base: the last entry before `entries`. Earlier entries are not needed in memory.
-        snapshot: the newest durable snapshot. Required if the beginning of the stored log was removed.
+        snapshot: the newest durable snapshot. A snapshot is required if the stored log was compacted.
         configurations: the stored configuration entries after the snapshot, up to `base`.
         trace: called with every `oarlock.raft.trace.Event`.
         on_turning_point: called only with cluster events, such as elections and membership changes.
@@ -142,13 +142,15 @@ class Raft:
         self.role = Role.FOLLOWER
         self.leader_id: NodeId = NOBODY
         self.leaderless_because = ""
-        """Why this member last lost its leader, for display. Empty if a new leader followed directly."""
+        """Why this member last lost its leader, for display. Empty if a new leader took over without a
+        gap."""
         self.leader_silence = 0.0
-        """Seconds that the lost leader had been silent: 0 if it was this member, infinity if it was down."""
+        """Seconds for which the previous leader had been silent when it was lost. The value is 0 if this
+        member was that leader, and infinity if the leader was reported down."""
         self.answered_round = 0
         """The latest confirmation round of the current leader that this member has echoed."""
         self.forwarded_reads: dict[int, float] = {}
-        """Context → send time of each read that was forwarded to the leader, oldest first."""
+        """The send time of each read that was forwarded to the leader, by context, oldest first."""
         self.votes: dict[NodeId, bool] = {}
         """Replies in this member's current election or pre-vote."""
         self.leading: LeaderState | None = None
@@ -175,7 +177,7 @@ class Raft:
 
     @property
     def removed(self) -> bool:
-        """Whether this member's removal is committed. It can never return with the same ID."""
+        """Whether this member's removal is committed. A removed ID can never rejoin."""
         return self.id in self.committed_configuration.removed
 
     @property
@@ -231,7 +233,8 @@ class Raft:
         """Handle a message from another member.
 
         Raises:
-            WireError: a correct member would not send this message. At most its term was adopted.
+            WireError: a correct member would not send this message. The message had no effect, except that
+                its term may have been adopted.
             LogForked: the leader lacks entries that are committed here. The log is unchanged.
         """
         if message.to != self.id:
@@ -311,8 +314,8 @@ class Raft:
     def gives_up(self, now: float) -> bool:
         """Whether `timeout` would now campaign, step down, or transfer leadership because of a stalled disk.
 
-        If so, the driver should first process the messages that have arrived: after a pause of the process,
-        they may include the expected heartbeat or reply.
+        If this returns True, the driver should process pending messages before it calls `timeout`. After a
+        process pause, pending messages may include the expected heartbeat or reply.
         """
         self.now = now
         if self.role is Role.LEADER:
@@ -320,11 +323,12 @@ class Raft:
         return now >= self.timer.deadline
 
     def propose(self, commands: Sequence[bytes], now: float) -> Index:
-        """Append commands to the log and replicate them. Only a leader can do this.
+        """Append commands to the log and replicate them, if this member is the leader.
 
         Returns:
-            The index of the first command; the others follow. They are committed when a Ready returns them
-            with the current term. If it returns an entry of another term at their index, they are lost.
+            The index of the first command; the others follow. The commands are committed when a Ready returns
+            them with the current term. If a Ready returns an entry of another term at a command's index, the
+            command is lost.
 
         Raises:
             NotLeader: this member is not the leader, or is transferring leadership. Nothing was appended.
@@ -351,7 +355,7 @@ class Raft:
         self.send(Propose(term=self.term, sender=self.id, to=to, batch=batch, commands=tuple(commands)))
 
     def change_membership(self, change: Change, now: float) -> Index:
-        """Start a membership change (dissertation, chapter 4). Only a leader can do this.
+        """Start a membership change (dissertation, chapter 4), if this member is the leader.
 
         The leader takes all further steps automatically: it leaves the joint phase, and promotes new members
         once they have caught up, unless `Change.learners` is set.
@@ -370,7 +374,7 @@ class Raft:
         return reconfiguration.change(self, change)
 
     def forward_change(self, number: int, change: Change, now: float) -> None:
-        """Forward a membership change to the leader. The reply, unless it is lost, is in `Ready.changes`.
+        """Forward a membership change to the leader. Any reply appears in `Ready.changes`.
 
         Args:
             number: a unique number for this request.
@@ -388,7 +392,7 @@ class Raft:
         return self.leader_id
 
     def transfer_leadership(self, target: NodeId, now: float, gone: Collection[NodeId] = ()) -> NodeId:
-        """Start a leadership transfer to `target`, or to the most up-to-date voter for `NOBODY` (3.10).
+        """Start a leadership transfer (3.10) to `target`; `NOBODY` picks the most up-to-date voter.
 
         `transferring` names the target until the transfer ends. The transfer succeeds when another leader is
         known, and is aborted after an election timeout.
@@ -422,7 +426,7 @@ class Raft:
             self.timer.lost_leader(now, self.may_stand())
 
     def set_disk_full(self, full: bool) -> None:
-        """Report whether the disk is too full to apply entries. While it is, the member accepts none."""
+        """Report whether the disk is too full to apply entries, so that the member stops accepting them."""
         self.durable.disk_full = full
 
     def set_unverified(self, unverified: bool) -> None:
@@ -587,7 +591,7 @@ class Raft:
         self.timer.rearm(self.now, may_stand=self.may_stand(), stands=self.role is not Role.FOLLOWER)
 
     def configuration_changed(self) -> None:
-        """React to a new configuration: a leader may have new followers, or this member may be a voter."""
+        """React to a new configuration: a leader may have new followers, or this member may now vote."""
         self.tell(trace.ConfigurationChanged(self.id, self.configurations.index, self.configuration))
         if self.leading is not None:
             reconfiguration.track_new_members(self)

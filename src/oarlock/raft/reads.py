@@ -2,14 +2,14 @@
 
 Each heartbeat or read starts a numbered **confirmation round**. Every AppendEntries carries the latest round,
 and the reply echoes it. Once a quorum has echoed round r or a later one, the leader knows that it was still
-leader when r started. So the leader records its commit index when a read arrives, and replies once a quorum
-has confirmed a round that was sent after that.
+leader when r started. The leader therefore records its commit index when a read arrives, and replies once a
+quorum has confirmed a round that was sent after the read arrived.
 
-A **read lease** (6.4.1), a period in which no other member can be elected, avoids this wait. After contact
-with the leader, and after its own startup, a voter rejects all other candidates for an election timeout on
-its own clock. So a confirmed round grants a lease of one election timeout from the *start* of that round,
-less a margin for clock drift. Only a leadership transfer overrides the voters' rejection, so a leader that
-has sent TimeoutNow uses no leases for the rest of its term.
+A **read lease** (6.4.1), a period in which no other member can be elected, avoids the confirmation round.
+After contact with the leader, and after its own startup, a voter rejects all other candidates for an election
+timeout on its own clock. A confirmed round therefore grants a lease of one election timeout from the *start*
+of that round, less a margin for clock drift. Only a leadership transfer overrides the voters' rejection, so a
+leader that has sent TimeoutNow uses no leases for the rest of its term.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ def _register(raft: Raft, context: int, requester: NodeId) -> None:
 
 
 def has_lease(raft: Raft) -> bool:
-    """Whether no other member can have been elected yet, if the clocks are as accurate as configured."""
+    """Whether the leader holds a read lease, assuming that clock drift stays within the configured bound."""
     leading = leading_of(raft)
     if not raft.config.lease_reads or leading.lease_given_up:
         return False
@@ -113,7 +113,7 @@ def _confirmed(raft: Raft, context: int, index: Index) -> None:
 
 
 def forward(raft: Raft, context: int) -> None:
-    """Request the leader's read index. Raise `NotLeader` without a leader, and `Busy` at the limit."""
+    """Request the leader's read index. Raise `NotLeader` if there is no leader, or `Busy` if overloaded."""
     if raft.leader_id == NOBODY:
         raise NotLeader
     if len(raft.forwarded_reads) >= raft.config.pending_reads_max:

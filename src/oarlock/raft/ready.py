@@ -6,8 +6,8 @@ For each `Ready`, the driver does the following, in this order:
 2. Store `hard_state` and `entries` together. Each Ready is stored atomically, in the order of `number`.
    `entries` replace the stored entries from their first index on. If `install` has a snapshot, `entries`
    replace the whole log, which then starts after the snapshot. The snapshot is already durable.
-3. When this Ready and all previous ones are durable, send `messages_after_stored`. Peers rely on these votes
-   and acknowledgements. Then call `Raft.stored(number)`.
+3. When this Ready and all previous ones are durable, send `messages_after_stored`. These messages are votes
+   and acknowledgements, which peers assume to be durable. Then call `Raft.stored(number)`.
 4. If `install` has a snapshot, restore the state machine from it, and call `Raft.applied` with its index.
    Then apply `committed` in order, and call `Raft.applied` with the last index. These entries are already
    durable on this member, so a state machine is never ahead of its own log.
@@ -21,7 +21,7 @@ For each `Ready`, the driver does the following, in this order:
 8. If `take_snapshot` is set, write a snapshot of the applied state, then call `Raft.snapshots.taken`.
 
 Steps 4 to 8 need not wait for step 3, and several Readys may be in progress. After a restart, replies to
-earlier requests may still arrive. So the driver must not reuse the number of an earlier read, batch or
+earlier requests may still arrive. The driver must therefore not reuse the number of an earlier read, batch or
 change.
 """
 
@@ -42,7 +42,7 @@ class Ready(msgspec.Struct, frozen=True, gc=False):
     number: int
     """Counts up from 1."""
     hard_state: HardState | None
-    """None if step 2 has nothing to store."""
+    """The hard state to store, or None if this Ready has nothing to store."""
     entries: tuple[Entry, ...]
     messages: tuple[Message, ...]
     messages_after_stored: tuple[Message, ...]
@@ -61,5 +61,5 @@ class Ready(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def must_store(self) -> bool:
-        """Whether step 2 has something to do."""
+        """Whether this Ready has anything to write to disk."""
         return self.hard_state is not None or bool(self.entries) or self.install is not None

@@ -1,4 +1,4 @@
-"""The reasons that trace events give, and the sentence for each."""
+"""The reasons in trace events, each with its human-readable text."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import enum
 class Reason(enum.StrEnum):
     """Why a member changed its role, rejected a vote or aborted a leadership transfer.
 
-    Code compares members of this enum, never their text. The values are templates for `str.format`. Those of
-    rejected votes are sent to peers and decoded by `of_rejection`, so they must not change.
+    Code compares members of this enum, never their text. The values are templates for `str.format`. The texts
+    for rejected votes are sent to peers and decoded by `of_rejection`, so they must not change.
     """
 
     # ---- Role changes

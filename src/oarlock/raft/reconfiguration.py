@@ -48,7 +48,7 @@ def change(raft: Raft, requested: Change) -> Index:
 
 
 def track_new_members(raft: Raft) -> None:
-    """Start replicating to new members. Removed members are kept until they have been notified."""
+    """Start replicating to new members. Keep tracking removed members until they learn of their removal."""
     leading = leading_of(raft)
     leading.reconfiguring = True
     next_index = raft.log.last_index + 1
@@ -101,7 +101,7 @@ def check_learner(raft: Raft, peer: NodeId, progress: Progress) -> None:
 
 
 def forget_removed(raft: Raft) -> None:
-    """Stop sending to removed members that have received the removal and its commit (4.2.2)."""
+    """Stop sending to removed members that know their removal is committed (4.2.2)."""
     progress = leading_of(raft).progress
     for peer in [peer for peer, each in progress.items() if _removal_known(raft, each)]:
         del progress[peer]

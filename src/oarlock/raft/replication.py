@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def replicate(raft: Raft, peer: NodeId, progress: Progress) -> tuple[Index, int]:
-    """Send a follower the entries from its `next_index` on. Return their last index and their size."""
+    """Send a follower the entries from its `next_index` on. Return the batch's last index and size."""
     entries, size = raft.log.batch(progress.next_index, raft.log.last_index, raft.config.append_bytes_max)
     send_append(raft, peer, progress, entries)
     return entries[-1].index, size

@@ -20,5 +20,5 @@ TRANSITIONS: dict[Role, tuple[Role, ...]] = {
     Role.CANDIDATE: (Role.FOLLOWER, Role.PRE_CANDIDATE, Role.LEADER),
     Role.LEADER: (Role.FOLLOWER,),
 }
-"""The roles that may follow each role. Only the `become_*` methods of `Raft` change the role, and they
-enforce this table. A follower becomes a candidate directly only in a leadership transfer."""
+"""The allowed transitions between roles. Only the `become_*` methods of `Raft` change the role, and they
+enforce this table. A follower skips the pre-candidate role only in a leadership transfer."""

@@ -1,10 +1,10 @@
 """Decides which AppendEntries a leader may delay, to save messages and writes under load.
 
 - A new commit index can wait to be piggybacked on the next entries (`Config.commit_delay`).
-- An *off-quorum* follower, one that the latest commit did not need, can get several batches of entries in one
+- An *off-quorum* follower, one outside the latest commit quorum, can get several batches of entries in one
   message (`Config.spare_interval`).
 
-Neither is delayed while the follower's own clients are waiting. Safety does not depend on this module.
+Nothing is delayed while a follower's own clients are waiting. Safety does not depend on this module.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ leader instead of delaying their next acknowledgement."""
 
 
 class SendPolicy:
-    """One leader's delayed sends. `leader.flush` consults it for each follower, and then calls `flushed`."""
+    """One leader's delayed sends. `leader.flush` checks the policy for each follower."""
 
     def __init__(self) -> None:
         self.deadline = math.inf
@@ -36,7 +36,7 @@ class SendPolicy:
         """When the entries that the current flush has delayed are due."""
 
     def delays_entries(self, raft: Raft, leading: LeaderState, progress: Progress) -> bool:
-        """Whether to skip a follower in this flush, because nothing is waiting for it."""
+        """Whether to delay the entries for an off-quorum follower, because no request depends on them."""
         if not progress.off_quorum or progress.next_index > raft.log.last_index:
             return False
         due = progress.entries_sent_at + raft.config.spare_interval
@@ -66,7 +66,7 @@ class SendPolicy:
         return delays
 
     def flushed(self, raft: Raft) -> None:
-        """Set `deadline` from what the flush has delayed."""
+        """Set `deadline` to the time at which the earliest delayed message is due."""
         if not self._commit_delayed:
             self._commit_due = math.inf
         elif self._commit_due == math.inf:

@@ -1,9 +1,9 @@
-"""Permits to write a snapshot, for at most a minority of the voters at the same time (dissertation 5.1.2).
+"""Snapshot permits, which let only a minority of the voters write snapshots at a time (dissertation 5.1.2).
 
 Writing a snapshot slows a member down. If only a minority is slow, the other members can commit without
 waiting for it. Fetching a snapshot is slow too, and also takes a permit. The leader keeps the permits only in
-memory: they expire, and a new leader starts without any. This is harmless, because safety does not depend on
-them.
+memory: they expire, and a new leader starts without any. Losing permits is harmless, because safety does not
+depend on them.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ PERMIT_SECONDS = 120.0
 
 
 def request(raft: Raft, done: bool) -> None:
-    """Request a permit from the leader, or return one. Without a leader this is a no-op: retry later."""
+    """Request a permit from the leader, or release it if `done`. Does nothing if no leader is known."""
     if raft.leading is not None:
         if decide(raft, SnapshotPermit(term=raft.term, sender=raft.id, to=raft.id, done=done)):
             raft.outbox.take_snapshot = True
@@ -42,7 +42,7 @@ def request(raft: Raft, done: bool) -> None:
 
 
 def step(raft: Raft, message: SnapshotPermit) -> None:
-    """Handle another member's request for a permit, or its return."""
+    """Handle a follower's message that requests or releases a permit."""
     progress = leading_of(raft).progress.get(message.sender)
     if progress is not None:
         progress.snapshot_transfer.unverified = message.in_doubt
@@ -71,7 +71,7 @@ def decide(raft: Raft, message: SnapshotPermit) -> bool:
 
 
 def _follower_needs_snapshot(raft: Raft) -> bool:
-    """Whether a responsive follower has needed a snapshot for less time than a permit lasts."""
+    """Whether a responsive follower needs a snapshot, and has waited for less than `PERMIT_SECONDS`."""
     return any(
         progress.state is ProgressState.SNAPSHOT
         and responsive(raft, progress)

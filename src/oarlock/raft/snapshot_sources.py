@@ -1,7 +1,7 @@
 """Finds and offers a snapshot for each follower that needs one, offloading the leader (dissertation 5.1).
 
-All clients wait for the leader, so preferably another follower serves the snapshot, after writing one if
-necessary::
+A busy leader slows down all clients, so the snapshot preferably comes from another follower, which writes one
+first if necessary::
 
     leader                       follower 2                   follower 3, which needs a snapshot
       SnapshotPermitReply(needed) ──▶ gets a permit, and writes one
@@ -9,13 +9,15 @@ necessary::
       InstallSnapshot(source=2) ────────────────────────────────▶ fetches it from follower 2
 
 The leader falls back to its own snapshot if no follower provides one in time, or if the recipient cannot
-fetch it from there. The same happens with early builds of 0.1, which ignore these fields.
+fetch it from there. The fallback also covers early builds of 0.1, which ignore `needed` and `source`.
 
-A snapshot covers only committed entries, and the leader offers it only if its own log contains the last of
-them, or did until compaction. So both logs match up to there (3.5), whichever member wrote the snapshot.
+A snapshot covers only committed entries, and the leader only offers a snapshot whose last entry is in its own
+log, or was before compaction. The follower's log then matches the leader's up to the snapshot's index (3.5),
+whichever member wrote the snapshot.
 
-A corrupt state machine, however, could spread to a majority this way. So an unverified member provides no
-snapshot, and an unverified leader waits longer for another member's.
+Snapshots could spread a corrupt state to a majority. A member whose state may be corrupt (an *unverified*
+member) therefore provides no snapshot. An unverified leader waits longer for a follower's snapshot before it
+sends its own.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ if TYPE_CHECKING:
 
 
 def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
-    """Send a follower that needs a snapshot this round's messages: entries to buffer, and the offer."""
+    """Once per heartbeat round, send a follower its snapshot offer and the entries to buffer."""
     if progress.state is not ProgressState.SNAPSHOT:
         progress.become_snapshot()
     round_, transfer = leading_of(raft).round, progress.snapshot_transfer
@@ -116,7 +118,7 @@ def _seek_for(raft: Raft, peer: NodeId, transfer: SnapshotTransfer) -> None:
 
 
 def _offer(raft: Raft, peer: NodeId, stored: StoredSnapshot | None, source: NodeId) -> None:
-    """Offer a snapshot. The follower holds a permit while it fetches, as if it were writing one."""
+    """Offer a snapshot. The recipient holds a snapshot permit for the duration of the fetch."""
     leading = leading_of(raft)
     leading.progress[peer].snapshot_transfer.offer(stored, source)
     leading.permits[peer] = raft.now + snapshot_permits.PERMIT_SECONDS

@@ -16,13 +16,14 @@ class SnapshotTransfer:
 
     def __init__(self) -> None:
         self.newest: StoredSnapshot | None = None
-        """The follower's own newest snapshot, as last reported. Other followers can fetch it."""
+        """The follower's own newest snapshot, as last reported, which other followers can fetch."""
         self.unverified = False
         """Whether the follower has reported that its state machine may be corrupt."""
         self.last_size = 0
-        """Size of the last snapshot that was offered, even after it is installed."""
+        """Size of the last snapshot that was offered. The value is kept after the transfer ends."""
         self.buffered_round = 0
-        """The leader's round when `buffered_index` last rose. Only a reply to a later round can lower it."""
+        """The confirmation round in which `buffered_index` last increased. Only a reply to a later round may
+        decrease `buffered_index`."""
         self.reset()
 
     def reset(self) -> None:
@@ -31,7 +32,7 @@ class SnapshotTransfer:
         self.needs_leader = False
         """Whether the follower cannot fetch a snapshot from another follower."""
         self.waiting_since = math.inf
-        """Since when the follower has been responsive and waiting for a snapshot."""
+        """When the follower started waiting for a snapshot, or infinity if it is silent or not waiting."""
         self.writer_seen_at = -math.inf
         """When another member last held a permit to write a snapshot for the follower."""
         self.buffer_after: Index = 0
@@ -42,7 +43,7 @@ class SnapshotTransfer:
         """Whether the follower has reported that it can buffer more."""
 
     def offer(self, snapshot: StoredSnapshot | None, source: NodeId = NOBODY) -> None:
-        """Offer this snapshot from now on, or none until a suitable one is found."""
+        """Set the snapshot to offer. None withdraws the offer until a suitable snapshot is found."""
         self.offered = snapshot
         self.source = source
         """The follower that holds the snapshot, or `NOBODY` for the leader."""

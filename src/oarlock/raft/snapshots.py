@@ -1,17 +1,17 @@
-"""Decides when to write, offer and install snapshots, without ever seeing their bytes (dissertation 5.1).
+"""Decides when to write, offer and install snapshots, without handling their data (dissertation 5.1).
 
-The driver writes, sends and fetches the bytes. The core tells the driver when to do so, and keeps the log
+The driver writes, sends and fetches the snapshot data. The core schedules this work, and keeps the log
 consistent with the snapshots:
 
 - *Trimming.* Applied entries are removed from memory, except for the last ones, which slow followers may
-  need. This needs no snapshot, because the entries stay on the disk until a snapshot covers them.
+  need. Trimming needs no snapshot, because the entries stay on the disk until a snapshot covers them.
 - *Writing.* The core asks the driver for a snapshot if a follower needs one. The driver may also write
   snapshots for its own reasons, such as a long log.
 - *Offering.* A leader repeats InstallSnapshot with each heartbeat, until the follower has the snapshot.
   `snapshot_sources` finds the snapshot that is offered, usually that of another follower. Meanwhile, the
-  follower buffers the entries after it: see `buffered_entries`.
+  follower buffers the entries after the snapshot: see `buffered_entries`.
 - *Installing.* If a follower's log lacks the last entry that the snapshot covers, the snapshot replaces the
-  log. Otherwise the log also contains everything before that entry, and is kept.
+  log. A log that has the snapshot's last entry also has all earlier entries, and is kept.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 _INSTALL_TIMEOUTS = 10
-"""Election timeouts for which a leader retains the entries after a snapshot for a silent follower that has
-started to fetch it. The follower may be busy installing the snapshot, which is useless without them."""
+"""How long, in election timeouts, a leader retains entries for a follower that goes silent during a snapshot
+transfer. The follower may be busy installing the snapshot, and will then need the later entries."""
 _SNAPSHOT_FACTOR = 4
-"""The multiple of `Config.log_bytes_max` that a leader retains at most, given a large snapshot."""
+"""The factor by which a large snapshot may raise `Config.log_bytes_max`."""
 
 
 class SnapshotState:
@@ -49,7 +49,7 @@ class SnapshotState:
     def __init__(self, raft: Raft, newest: StoredSnapshot | None) -> None:
         self._raft = raft
         self.newest = newest
-        """The newest durable snapshot. The log on disk always contains the entries after it."""
+        """The newest durable snapshot. The log on disk always has all entries after this snapshot."""
         self.damaged: Index = 0
         """Index of the last snapshot that was found to be corrupt."""
         self.describing: Index = 0
@@ -65,7 +65,7 @@ class SnapshotState:
         self.installing: Index = 0
         """Index of the snapshot that is replacing the state machine's state, or 0."""
         self.unverified = False
-        """Set by `Raft.set_unverified`, for example until a consistency check has passed."""
+        """Whether the state machine may be corrupt, for example because a consistency check is pending."""
 
     @property
     def intact(self) -> StoredSnapshot | None:
@@ -133,7 +133,7 @@ class SnapshotState:
     def fetch_failed(self, now: float) -> None:
         """Record that the snapshot cannot be fetched. The leader's next offer starts another attempt.
 
-        If another follower has the snapshot, the leader learns that it has to send one itself.
+        If the source was another follower, the leader is notified, and then sends its own snapshot.
         """
         self._raft.now = now
         if self.fetching is not None and self.fetching.source != NOBODY:
@@ -141,7 +141,7 @@ class SnapshotState:
         self.fetching = None
 
     def fetched(self, stored: StoredSnapshot, now: float) -> None:
-        """Record that the fetched snapshot is durable. `Ready.install` has it if it is still needed."""
+        """Record that the fetched snapshot is durable. If still needed, it appears in `Ready.install`."""
         raft, snapshot = self._raft, stored.snapshot
         raft.now = now
         self.fetching = None
@@ -177,7 +177,7 @@ class SnapshotState:
 
 
 def trim(raft: Raft) -> None:
-    """Remove applied entries from memory if a limit is exceeded by a quarter."""
+    """Remove applied entries from memory once the log exceeds a retention limit by 25 %."""
     log, kept = raft.log, raft.config.log_entries_kept
     if kept is None:
         return
@@ -198,8 +198,8 @@ def trim(raft: Raft) -> None:
 def _bytes_max(raft: Raft) -> int:
     """Return the size up to which a leader keeps entries for its followers.
 
-    A large snapshot takes long to fetch. If the entries after it were removed meanwhile, the follower would
-    need another one, and under constant load it might never catch up.
+    A large snapshot takes long to fetch. If the leader compacted the later entries during the fetch, the
+    follower would need another snapshot, and under constant load it might never catch up.
     """
     usual = raft.config.log_bytes_max
     largest = max([each.snapshot_transfer.last_size for each in raft.progress.values()], default=0)
@@ -264,5 +264,5 @@ def _covered(raft: Raft, snapshot: Snapshot) -> bool:
 
 
 def _origin(offer: InstallSnapshot) -> tuple[NodeId, Index, int]:
-    """Identify the snapshot and its holder. If either changes, a new transfer starts."""
+    """Return the key of a transfer, which identifies the snapshot and the member that holds it."""
     return offer.holder, offer.snapshot.index, offer.checksum

@@ -58,7 +58,7 @@ def reject_stale(raft: Raft, message: RequestVote | AppendEntries) -> None:
 
 
 def handle_later_term(raft: Raft, message: Message) -> bool:
-    """Adopt a later term, except where `pre_vote` forbids it. Return whether to process the message."""
+    """Adopt a later term, unless PreVote or stickiness forbids it. Return whether to process the message."""
     if isinstance(message, PreVote) or (isinstance(message, PreVoteReply) and message.granted):
         return True  # the term of an election that has not started
     if isinstance(message, RequestVote) and (reason := pre_vote.reason_to_keep_leader(raft, message)):
@@ -69,7 +69,7 @@ def handle_later_term(raft: Raft, message: Message) -> bool:
 
 
 def handle_earlier_term(raft: Raft, message: Message) -> bool:
-    """Reject a request from an earlier term, or drop a reply. Return whether to process it anyway."""
+    """Reject a request from an earlier term, or drop a reply. Return True if the message is exempt."""
     if isinstance(message, RequestVote | AppendEntries):
         reject_stale(raft, message)
     elif isinstance(message, PreVote):

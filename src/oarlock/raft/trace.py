@@ -14,7 +14,7 @@ from oarlock.raft.types import Configuration, Index, NodeId, Term
 
 
 class Event(msgspec.Struct, frozen=True, tag=True):
-    """Base class of trace events. Each describes something that happened on the member `node`."""
+    """Base class of trace events. Each event describes something that happened on the member `node`."""
 
     node: NodeId
 
@@ -28,7 +28,7 @@ class RoleChanged(Event, frozen=True, tag=True):
     reason: str
     """For display only. Code branches on `cause`."""
     cause: Reason | None = None
-    """None if the driver gave a reason of its own."""
+    """The machine-readable reason, or None if the driver supplied its own text."""
 
 
 class VoteCast(Event, frozen=True, tag=True):
@@ -40,7 +40,7 @@ class VoteCast(Event, frozen=True, tag=True):
     pre: bool
     reason: str
     cause: Reason | None = None
-    """None if the vote was granted."""
+    """Why the vote was rejected, or None if it was granted."""
 
 
 class EntriesAppended(Event, frozen=True, tag=True):

@@ -9,12 +9,12 @@ up.
                           │
                           └─ not finished within an election timeout: aborted, the old leader continues
 
-TimeoutNow makes the target campaign immediately, without PreVote. Its RequestVote is marked as a transfer, so
-voters may grant it even though they have a live leader (4.2.3).
+TimeoutNow makes the target campaign immediately, without PreVote. The target's RequestVote is marked as a
+transfer, so voters may grant it even though they have a live leader (4.2.3).
 
-Commands wait until the transfer ends: local ones in the driver, because `propose` raises `NotLeader`, and
-forwarded ones here. If the transfer is aborted, the leader appends them. Otherwise it rejects them, and their
-senders retry.
+Commands wait until the transfer ends. Local commands wait in the driver, because `propose` raises
+`NotLeader`. The leader holds forwarded commands, and appends them if the transfer is aborted. If the transfer
+succeeds, the leader rejects the held commands, and their senders retry.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 
 from oarlock.errors import ChangeReason, ChangeRefused
 from oarlock.raft import trace
-from oarlock.raft.leader_state import Transfer, leading_of, responsive
+from oarlock.raft.leader_state import LeadershipTransfer, leading_of, responsive
 from oarlock.raft.messages import Propose, TimeoutNow
 from oarlock.raft.progress import ProgressState
 from oarlock.raft.reasons import Reason
@@ -39,7 +39,7 @@ to a member with a higher priority."""
 
 
 def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_stalled: bool = False) -> NodeId:
-    """Start a transfer and return the target. `NOBODY` chooses the best one that is not `gone`.
+    """Start a transfer and return the target. `NOBODY` picks the best voter outside `gone`.
 
     Raises:
         ChangeRefused: no member is suitable, or another transfer is in progress.
@@ -62,7 +62,7 @@ def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_sta
         raise ChangeRefused(ChangeReason.NO_TARGET, f"{target:x} is not a voter")
     elif not responsive(raft, leading.progress[target]):
         raise ChangeRefused(ChangeReason.NO_TARGET, f"{target:x} is not responding to the leader")
-    leading.transfer = Transfer(target, raft.now + raft.config.election_timeout, disk_stalled)
+    leading.transfer = LeadershipTransfer(target, raft.now + raft.config.election_timeout, disk_stalled)
     raft.tell(trace.TransferBegan(raft.id, target))
     advance(raft)
     return target
@@ -152,7 +152,7 @@ def reject_held(raft: Raft) -> None:
 
 
 def best_target(raft: Raft, gone: Collection[NodeId] = ()) -> NodeId:
-    """Return the responsive voter with the longest log, or the highest priority among equals, or `NOBODY`."""
+    """Return the responsive voter with the longest log, breaking ties by priority, or `NOBODY`."""
     candidates = [
         (progress.match_index, _priority(raft, peer), -peer)  # the lowest ID, if all else is equal
         for peer, progress in leading_of(raft).progress.items()

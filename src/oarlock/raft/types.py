@@ -1,6 +1,6 @@
 """The data types of Raft: entries, hard state, members, configurations, snapshots.
 
-All of them are immutable. They are msgspec structs in array form, so `oarlock.wire` and `oarlock.storage`
+All types are immutable. The types are msgspec structs in array form, so `oarlock.wire` and `oarlock.storage`
 encode them without conversion. New fields are only added at the end, with a default, so that a newer program
 can read what an older one wrote.
 """
@@ -17,7 +17,7 @@ from oarlock.errors import DataLost
 NodeId = int
 """A member's 64-bit ID, which does not depend on its addresses. 0 is never the ID of a member."""
 Term = int
-"""Raft's logical clock (dissertation 3.3). 0 is before the first election."""
+"""Raft's logical clock (dissertation 3.3), which is 0 before the first election."""
 Index = int
 """Position in the log. The first entry has index 1; 0 denotes the start of an empty log."""
 Milliseconds = int
@@ -33,7 +33,7 @@ class EntryKind(enum.IntEnum):
     COMMAND = 0
     """The data is a command for the state machine."""
     NOOP = 1
-    """There is no data. A leader appends such an entry at the start of its term (dissertation 6.4)."""
+    """There is no data. A leader appends a no-op entry at the start of its term (dissertation 6.4)."""
     CONFIGURATION = 2
     """The data is an encoded `Configuration`, in effect as soon as it is appended (dissertation 4.1)."""
 
@@ -54,15 +54,15 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     kind: EntryKind = EntryKind.COMMAND
     data: bytes = b""
     time: Milliseconds = 0
-    """Cluster time when a leader appended the entry (6.3). Never decreases along the log."""
+    """Cluster time when a leader appended the entry (6.3). Timestamps never decrease along the log."""
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The state that must be durable before other members learn of it (dissertation 3.8).
 
-    Invariant: `term` never decreases; within a term, `voted_for` changes at most once, from `NOBODY`.
-    The stored `commit_index` may be lower than the member's current one. All entries up to the stored one are
-    committed, so none of them may be missing at the next start.
+    Invariant: `term` never decreases; within a term, `voted_for` changes at most once, from `NOBODY`. The
+    stored `commit_index` may be lower than the member's current one. All entries up to the stored
+    `commit_index` must be present at the next start.
     """
 
     term: Term = 0
@@ -92,8 +92,8 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, gc=False):
     `outgoing` is empty except in joint consensus (dissertation 4.3), where agreement needs a majority of
     `voters` *and* a majority of `outgoing`. Learners receive the log but never count for a majority (4.2.1).
 
-    No learner is a voter. `members` is either empty or describes all voters and learners. `problem()` checks
-    these and other rules for configurations from users, other members and the disk.
+    No learner is a voter. `members` is either empty or describes all voters and learners. `problem()`
+    validates configurations that come from users, peers or the disk.
     """
 
     voters: tuple[NodeId, ...] = ()
@@ -101,14 +101,15 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, gc=False):
     learners: tuple[NodeId, ...] = ()
     members: tuple[Member, ...] = ()
     demoted: tuple[NodeId, ...] = ()
-    """Members of `outgoing` that become learners when the joint phase ends. The others leave the cluster."""
+    """Members of `outgoing` that become learners when the joint phase ends. The other voters that are only in
+    `outgoing` leave the cluster."""
     joining: tuple[NodeId, ...] = ()
     """Learners that the leader promotes automatically once they have caught up (4.2.1)."""
     removed: tuple[NodeId, ...] = ()
-    """The most recently removed members, oldest first. They can never return with the same ID."""
+    """The most recently removed members, oldest first. A removed ID can never rejoin."""
     history: int = 0
     """A random ID that distinguishes this log from those of other clusters with the same members; 0 if there
-    is none yet. It is opaque to the core: see `oarlock.node.history`."""
+    is none yet. The history ID is opaque to the core: see `oarlock.node.history`."""
 
     @property
     def joint(self) -> bool:
@@ -160,23 +161,23 @@ class ReadState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A membership change as an operator requests it: members to add, promote, demote, remove or update.
 
-    One change may combine all of these. The leader derives the new configuration from its current one: see
-    `oarlock.raft.membership.planned`.
+    A single change may combine several operations. The leader derives the new configuration from its current
+    one: see `oarlock.raft.membership.planned`.
     """
 
     add: tuple[Member, ...] = ()
-    """New members. All of them start as learners."""
+    """New members, which always start as learners."""
     learners: bool = False
-    """Whether new members stay learners. Otherwise the leader promotes them once they have caught up."""
+    """Whether new members stay learners, instead of being promoted once they have caught up."""
     promote: tuple[NodeId, ...] = ()
-    """Learners that become voters. They must have caught up."""
+    """Learners to promote to voters, which must have caught up."""
     demote: tuple[NodeId, ...] = ()
     """Voters that become learners."""
     remove: tuple[NodeId, ...] = ()
     update: tuple[Member, ...] = ()
     """Existing members, found by their IDs, with new names, addresses or priorities."""
     expected_index: Index = 0
-    """Index of the configuration that the change is based on, which must be current. 0 means any."""
+    """If not 0, the change is rejected unless the current configuration has this index."""
     history: int = 0
     """The history ID for a configuration that has none yet."""
 
@@ -188,7 +189,7 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
 
     index: Index
-    """Index of the last entry that the snapshot covers. That entry was committed and applied."""
+    """Index of the last entry that the snapshot covers, which is committed and applied."""
     term: Term
     """Term of the last entry that the snapshot covers."""
     configuration: Configuration
@@ -224,7 +225,7 @@ LogBase = CompactedPrefix  # compat: 0.1, for custom storages
 
 
 class SkippedEntries(msgspec.Struct, frozen=True):
-    """Stored entries that a member does not load when it starts: its state or a snapshot includes them."""
+    """Stored entries that are not loaded at startup, because the state machine or a snapshot covers them."""
 
     last: CompactedPrefix
     """Index and term of the last skipped entry."""
@@ -239,12 +240,12 @@ class Recovered(msgspec.Struct, frozen=True):
 
     hard_state: HardState
     entries: Sequence[Entry]
-    """Consecutive entries. The first one follows `base`, or the last skipped entry."""
+    """Consecutive entries, starting after `base` or after the last skipped entry."""
     base: CompactedPrefix = CompactedPrefix()
     left_out: SkippedEntries | None = None
 
     def includes(self, snapshot: Snapshot) -> bool:
-        """Return whether the log has the last entry of a snapshot. If not, the snapshot replaces the log.
+        """Return whether the log has a snapshot's last entry, without which the snapshot replaces the log.
 
         Raises:
             DataLost: the log starts after the snapshot, so that entries between them are missing.

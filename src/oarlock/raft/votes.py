@@ -1,4 +1,4 @@
-"""The receiver of RequestVote, which is the same in every role (dissertation 3.4, 3.6.1)."""
+"""The RequestVote handler, which is the same in every role (dissertation 3.4, 3.6.1)."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 `Runtime` is the entry point, and `oarlock.Replica` builds on it. `ready_loop` drives the core, in an order
 that safety depends on, and `applier` feeds the state machine. `proposals`, `reads` and `changes` track
 pending requests. `recovery` loads the stored state, `snapshot_writer` writes snapshots, and
-`snapshot_fetcher` downloads them from peers. `status` and `cluster_events` serve diagnostics.
+`snapshot_fetcher` downloads them from peers. `status` and `cluster_events` provide diagnostics.
 `consistency_checks` compares the members' data over `out_of_band` messages. `ports` defines the interfaces to
 storage and transport.
 """

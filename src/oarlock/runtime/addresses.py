@@ -3,7 +3,7 @@
 The transport connects to the members of the configuration in effect. While a change of the configuration is
 not committed, the previous members stay connected, too, because the change may be reverted. Removed members
 stay connected for two election timeouts, so that they learn of their removal. The transport also tries the
-addresses from the startup settings, which are all that a member without a log has.
+addresses from the startup settings, because a member with an empty log knows no others.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _GRACE_TIMEOUTS = 2
 """Number of election timeouts for which a removed member stays connected."""
 
 
-class Addresses:
+class PeerAddresses:
     """Keeps the transport's list of members and their addresses up to date, for one Raft group.
 
     Args:
@@ -41,7 +41,8 @@ class Addresses:
         self._known: dict[NodeId, Member] = {}
         """The members in the transport's list."""
         self._initialized = False
-        """Whether the transport has a list. Even an empty one lets it reply to a leader that connects."""
+        """Whether the transport has a member list. The transport needs one, even if empty, to reply to a
+        leader."""
         self._leaving: dict[NodeId, asyncio.TimerHandle] = {}
         self._removed: tuple[NodeId, ...] = ()
 
@@ -75,7 +76,7 @@ class Addresses:
         self._leaving.clear()
 
     def _with_given_urls(self, member: Member) -> Member:
-        """Add the addresses from the startup settings, unless they now belong to a replacement."""
+        """Add the addresses from the startup settings, unless the member is being replaced."""
         given = self._peers.get(member.id)
         if given is None or is_lost_voter(member):
             return member

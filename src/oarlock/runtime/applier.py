@@ -6,8 +6,8 @@ follow and vote.
 If the disk is full, the member pauses until space is freed.
 
 A member is *halted* if its state machine cannot apply an entry, or has diverged. A halted member applies
-nothing and serves no requests until a snapshot replaces its state. It still votes and stores entries, so that
-the other members keep their quorum.
+nothing and serves no requests until a snapshot replaces its state. A halted member still votes and stores
+entries, so that the other members keep their quorum.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _log = logging.getLogger("oarlock.runtime")
 _SPACE_SECONDS = 1.0
 """Retry interval while the disk is full."""
 _HELD_BYTES_MAX = 256 << 20
-"""Memory limit for the unapplied entries of a halted member, which stops if it is exceeded."""
+"""Memory limit for a halted member's unapplied entries. The member stops when it exceeds this limit."""
 _ENTRY_BYTES = 200
 """Approximate memory overhead of an entry."""
 
@@ -108,14 +108,14 @@ class Applier:
         self.reads.fail_all(self.refusal)
 
     def refusal(self, sent: bool = False) -> RequestError:
-        """Return the exception for a request to a halted member. It is `Stopped` if new code is needed."""
+        """Return the exception for a request to a halted member: `Stopped` if the member needs new code."""
         why = f"this member applies nothing: {self.halted}"
         if isinstance(self.halted, IncompatibleCode):
             return Stopped(why, outcome_unknown=sent)
         return OutcomeUnknown(why) if sent else Busy(why)
 
     def replace_state(self, source: NodeId, stored: StoredSnapshot) -> bool:
-        """Start fetching a peer's snapshot for this halted member. Return False if it cannot be used now."""
+        """Start fetching a peer's snapshot for this halted member. Return whether the fetch started."""
         raft = self.raft
         busy = raft.snapshots.fetching is not None or raft.snapshots.installing or self.fetching.offer
         usable = raft.applied_index < stored.snapshot.index < raft.log.next_to_apply
@@ -246,7 +246,7 @@ class Applier:
         return []
 
     def _install(self, snapshot: Snapshot) -> None:
-        """Install a snapshot. The results of the commands that it covers are unknown."""
+        """Install a snapshot. Pending commands that the snapshot may cover fail with an unknown outcome."""
         self.fetching.install(snapshot)
         if self.halted is not None:
             _log.warning("a snapshot has replaced this member's state: resuming")

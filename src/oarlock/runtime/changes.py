@@ -1,9 +1,9 @@
 """Requests membership changes and leadership transfers for this member's callers.
 
 A membership change is complete when its final configuration is committed, and applied by this member
-(dissertation, chapter 4). The request is retried until then or until it times out, which hides lost messages
+(dissertation, chapter 4). The request is retried until it completes or times out, which hides lost messages
 and leader changes from the caller. Retries are safe, because a leader rejects a change that is already in
-effect. If an earlier attempt made the change, that rejection counts as success.
+effect. If an earlier attempt made the change, the rejection of the retry counts as success.
 
 The request is also retried while another change is in progress, and for up to two election timeouts if too
 few members respond to the leader. All other rejections are raised to the caller.
@@ -23,7 +23,7 @@ from oarlock.errors import ChangeReason, ChangeRefused, NotLeader, RequestError,
 from oarlock.raft import Configuration, Index, NodeId, Raft, Role, Term
 from oarlock.raft.messages import ChangeMembershipReply
 from oarlock.raft.types import NOBODY, Change, Member
-from oarlock.runtime.conditions import Conditions
+from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.proposals import settle
 from oarlock.runtime.replacement import complete_replacement
 from oarlock.runtime.settings import Host, MemberAttributes
@@ -46,15 +46,15 @@ class ChangeRequests:
     """Changes membership and leadership on behalf of one member's callers.
 
     Args:
-        number: the counter that numbers the requests. Its initial value must be random, so that replies to
-            requests from before a restart do not match new ones.
+        number: the counter that numbers the requests. The counter's initial value must be random, so that
+            replies to requests from before a restart do not match new ones.
         removed: a future that completes when this member is removed from the cluster.
         peers: the members with their addresses from the startup settings.
     """
 
     raft: Raft
     host: Host
-    conditions: Conditions
+    conditions: ConditionWaiters
     number: int
     removed: asyncio.Future[str]
     peers: Sequence[Member] = ()
@@ -137,7 +137,7 @@ class ChangeRequests:
     async def _made_before(self, request: _Request) -> bool:
         """Return whether an earlier attempt made the change, which would explain a rejection.
 
-        This waits briefly, because the leader learns of the commit before this member does.
+        This method waits briefly, because the leader learns of the commit before this member does.
         """
         seconds = min(2 * self.raft.config.election_timeout, request.deadline - self._clock())
         try:
@@ -167,7 +167,7 @@ class ChangeRequests:
             self._requested.pop(number, None)
 
     async def _made(self, request: _Request, index: Index, term: Term) -> bool:
-        """Wait until an entry is applied at this index. Return False if another entry has replaced ours."""
+        """Wait until an entry is applied at this index. Return False if the change was overwritten."""
         raft = self.raft
         leaving = raft.id in request.change.remove
 
@@ -196,7 +196,7 @@ class ChangeRequests:
     # ---- Leadership
 
     async def hand_over(self, timeout: float, gone: Callable[[], list[NodeId]]) -> NodeId:
-        """Transfer leadership to any voter: see `Runtime.hand_over`. Return early if none is connected.
+        """Transfer leadership to any voter: see `Runtime.hand_over`. Return early if no voter is connected.
 
         Args:
             gone: returns the members that are not connected.
@@ -258,7 +258,7 @@ class ChangeRequests:
     # ---- This member's own entry
 
     async def publish(self, own: MemberAttributes) -> None:
-        """Update this member's entry in the configuration to match its settings, however long that takes."""
+        """Update this member's entry in the configuration to match its settings, retrying indefinitely."""
         raft = self.raft
         delay = 2 * raft.config.election_timeout
         refused = ""
@@ -293,8 +293,8 @@ class ChangeRequests:
     def _own_entry_applied(self) -> bool:
         """Return whether this member's entry in the configuration is committed and applied.
 
-        The entry is then durable locally. A published name therefore proves that the member has run before,
-        and has lost data if it returns without any.
+        An applied entry is durable locally, so a published name proves that the member once had data. If a
+        member with a published name starts with an empty data directory, it has lost its data.
         """
         raft = self.raft
         applied = raft.configuration_index <= raft.applied_index
@@ -305,7 +305,7 @@ class ChangeRequests:
         return complete_replacement(self.raft.configuration, self.raft.id, self._peer_urls)
 
     async def replace_lost_voters(self) -> None:
-        """Once caught up, take over a lost predecessor's voter slot, or reclaim this member's own."""
+        """Once caught up, take over the voter slot of the member being replaced, or reclaim this member's."""
         raft = self.raft
         delay = raft.config.election_timeout
         while True:

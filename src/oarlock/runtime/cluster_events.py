@@ -1,7 +1,8 @@
 """Cluster events: a member's history of rare events, for finding out what led to a failure.
 
-Examples are elections, votes, new configurations, snapshots, and lost connections to other members. Ordinary
-requests are not recorded. Each event is described by a sentence, which never contains users' keys and values.
+Cluster events include elections, votes, new configurations, snapshots, and lost connections to other members.
+Ordinary requests are not recorded. Each event is described by a sentence, which never contains users' keys
+and values.
 
 Only the latest events are kept. Repeated events are counted instead of stored again, so that a long series of
 failed elections does not evict the event that caused it.
@@ -23,20 +24,21 @@ from oarlock.raft.types import NOBODY
 EVENTS_MAX: Final = 2_000
 """Maximum number of events in the history."""
 TEXT_CHARACTERS_MAX: Final = 500
-"""Longer texts are truncated, because names and error messages are untrusted input."""
+"""Event texts are truncated to this length, because names and error messages are untrusted input."""
 _DEDUPLICATION_WINDOW: Final = 8
-"""Number of recent events that are checked for a duplicate. A failed election produces three or four."""
+"""Number of recent events that are checked for a duplicate. A failed election produces three or four
+events."""
 
 
 class ClusterEvent(msgspec.Struct, kw_only=True):
     """One event in a member's history, such as an election, with its number of repetitions."""
 
     number: int
-    """Unique within one process of the member."""
+    """The event's ID, which is unique until the member restarts."""
     time: float
     """Unix time on the member's clock, as in its log output."""
     kind: str
-    """start, election, leader, vote, log, configuration, snapshot, transfer, disk or connection."""
+    """One of: start, election, leader, vote, log, configuration, snapshot, transfer, disk or connection."""
     text: str
     term: int = 0
     """The related term, or 0."""
@@ -82,7 +84,7 @@ class ClusterEvents:
         self._leader = NOBODY
 
     def add(self, kind: str, text: str, term: int = 0, peer: NodeId = NOBODY) -> None:
-        """Record an event. `text` is appended to this member's name."""
+        """Record an event whose description is this member's name followed by `text`."""
         now = self._clock()
         text = f"{self._name(self._node_id)} {text}"[:TEXT_CHARACTERS_MAX]
         self._changed += 1

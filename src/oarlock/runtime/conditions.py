@@ -1,7 +1,7 @@
 """Lets callers wait until the core reaches a certain state, such as the end of an election.
 
-The core's state only changes in the ready loop. So all conditions are checked after each iteration of that
-loop: no change is missed, and no timer is needed.
+The core's state only changes in the ready loop. All conditions are checked after each iteration of the ready
+loop, so no change is missed, and no timer is needed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from oarlock.errors import Stopped
 from oarlock.runtime.deadlines import report
 
 
-class Conditions:
+class ConditionWaiters:
     """The callers that wait until the core reaches a certain state.
 
     The object is falsy while there are no waiters.
@@ -27,7 +27,7 @@ class Conditions:
         return bool(self._waiting)
 
     async def until(self, condition: Callable[[], bool], seconds: float | None) -> None:
-        """Return when `condition` holds. A `seconds` of None means no timeout.
+        """Wait until `condition` holds, for at most `seconds`, or indefinitely if `seconds` is None.
 
         Raises:
             TimeoutError: the condition did not hold in time.

@@ -1,8 +1,9 @@
 """Compares parts of the members' data online, without writing to the log.
 
-One member broadcasts the name of a part with its own value for it. Every member that sees the part for the
-first time broadcasts its value too. So each member collects all values and can judge its own
-(`oarlock.runtime.hash_vote`). Members that are down, or run an early build of 0.1, do not respond.
+To start a check, a member broadcasts the ID of a part of the data together with its own value for that part,
+such as a checksum. Every other member then broadcasts its own value for the same part. Each member thus
+collects all values, and can determine whether it has diverged (`oarlock.runtime.hash_vote`). Members that are
+down, or run an early build of 0.1, do not respond.
 
 The state machine defines parts and their values, which must be equal for equal data.
 """
@@ -27,7 +28,7 @@ _RETRY_SECONDS = 0.1
 """Retry interval for reading a part while this member has not applied enough of the log."""
 _PAYLOAD_BYTES_MAX = 1 << 20
 _CHECKS_MAX = 256
-"""Maximum number of concurrent checks. A member starts a few per second."""
+"""Maximum number of concurrent checks. A member starts a few checks per second."""
 
 
 class Member(Protocol):
@@ -41,8 +42,8 @@ class Member(Protocol):
     def configuration(self) -> Configuration: ...
 
 
-class _Report(msgspec.Struct, frozen=True, array_like=True):
-    """One member's value of a part, as it is sent to the others."""
+class _ValueReport(msgspec.Struct, frozen=True, array_like=True):
+    """The message in which a member broadcasts its value for one part of the data."""
 
     part: bytes
     value: bytes
@@ -54,9 +55,9 @@ class ConsistencyChecks:
 
     Args:
         read: returns the value of a part of this member's data, or None if it is not available yet, for
-            example because this member lags. The call is then retried until the timeout.
-        found: called once for each part, with the values of all members that have reported one. This member
-            is always among them.
+            example because this member lags. A read that returns None is retried until the timeout.
+        found: called once for each part, with the values of all members that have reported one. The values
+            always include this member's own.
     """
 
     member: Member
@@ -66,7 +67,7 @@ class ConsistencyChecks:
 
     def __post_init__(self) -> None:
         self._open: dict[bytes, dict[NodeId, bytes]] = {}
-        """Part → the values received so far, for each check in progress."""
+        """The values received so far for each check in progress, by part."""
         self._finished: deque[bytes] = deque(maxlen=_CHECKS_MAX)
         """Recently finished parts, so that late values do not restart their checks."""
         self._unread: asyncio.Queue[bytes] = asyncio.Queue()
@@ -114,7 +115,7 @@ class ConsistencyChecks:
     def _broadcast(self, part: bytes, value: bytes) -> None:
         """Broadcast this member's value."""
         own, members = self.member.node_id, self.member.configuration.ids
-        payload = msgspec.msgpack.encode(_Report(part, value))
+        payload = msgspec.msgpack.encode(_ValueReport(part, value))
         self.member.out_of_band.send(payload, [member for member in members if member != own])
         self._record(part, own, value)
 
@@ -122,7 +123,7 @@ class ConsistencyChecks:
         if len(payload) > _PAYLOAD_BYTES_MAX:
             return
         try:
-            report = msgspec.msgpack.decode(payload, type=_Report)
+            report = msgspec.msgpack.decode(payload, type=_ValueReport)
         except DECODE_ERRORS:
             return  # a message of another kind, or from a later version
         if sender in self.member.configuration.ids:

@@ -15,7 +15,7 @@ from oarlock.errors import InvariantViolated
 class DeadlineTimer:
     """A timer for many deadlines, which calls `sweep` when the earliest one has passed.
 
-    `sweep(now)` removes the requests that have expired. It returns the earliest remaining deadline, or
+    `sweep(now)` removes the requests that have expired. `sweep` returns the earliest remaining deadline, or
     infinity if there is none.
     """
 

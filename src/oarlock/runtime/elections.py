@@ -13,7 +13,7 @@ from oarlock.runtime.metrics import RuntimeMetrics
 _log = logging.getLogger("oarlock.runtime")
 
 
-class LeaderChangeLog:
+class LeaderChangeLogger:
     """Logs each leader change once: the new leader, its votes, and why the previous one was lost.
 
     Only the new leader knows its votes, so the other members log the change without them.
@@ -50,7 +50,7 @@ class LeaderChangeLog:
         self._previous = name
 
     def _voters(self) -> str:
-        """List this member's voters, if it is the leader and was not elected alone."""
+        """List the members that elected this member, or return "" unless it won with the votes of others."""
         raft = self._raft
         others = [
             voter

@@ -3,8 +3,9 @@
 Each member reports a value for its data, such as a checksum at an agreed log index. A member has diverged
 only if a quorum of the voters agrees on a different value.
 
-- At most one value has a quorum. So two members can never blame each other, whichever reports they received.
-- A diverged member is not part of that quorum, so the cluster stays available during its repair.
+- At most one value has a quorum, so two members can never declare each other diverged, whichever reports they
+  received.
+- A diverged member is not part of the agreeing quorum, so the cluster stays available during its repair.
 """
 
 from __future__ import annotations

@@ -49,7 +49,7 @@ class Histogram(msgspec.Struct):
 
 
 class RuntimeMetrics:
-    """Measurements of one member: how long writes take, how votes went, and how often the leader changed.
+    """Measurements of one member: write latency, vote results and leader changes.
 
     Attributes:
         writes: how long each write to the log took until it was durable.

@@ -1,7 +1,7 @@
 """Out-of-band messages: small, best-effort messages between members that bypass the log.
 
-compat: 0.1 closes the connection on an unknown message type. So each payload is sent as the only command of a
-`Propose` in a separate Raft group, which members that do not know the group drop.
+Release 0.1 closes the connection on an unknown message type, but ignores unknown groups (compat: 0.1). Each
+payload is therefore sent as the only command of a `Propose` in a separate Raft group.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from oarlock.raft.messages import Propose
 from oarlock.runtime.ports import Transport
 
 _OUT_OF_BAND_BIT = 1 << 63
-"""The bit that turns the ID of a Raft group into that of its out-of-band group."""
+"""The bit that is set in a Raft group's ID to get the ID of its out-of-band group."""
 
 
 def out_of_band_group(group: int) -> int:
@@ -26,7 +26,8 @@ class OutOfBand:
 
     Attributes:
         on_payload: called with the sender and the payload of each message.
-        listeners: further callbacks of that kind. Each ignores the payloads that it cannot decode.
+        listeners: additional callbacks like `on_payload`. Each listener ignores the payloads that it cannot
+            decode.
     """
 
     def __init__(self, transport: Transport, group: int, node_id: NodeId) -> None:

@@ -7,15 +7,16 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 _DISK_SECONDS = 0.03
-"""Work that takes longer than this has probably waited for the disk, which it shares with the log."""
+"""Snapshot work that takes longer than this has probably been competing with the log for the disk."""
 
 
 @contextmanager
 def throttled(clock: Callable[[], float]) -> Iterator[None]:
     """Sleep after a unit of work in a worker thread, for as long as that work kept the CPU or disk busy.
 
-    This leaves at least half of both to the member's other threads. Short waits for the GIL do not count,
-    because other threads were running then. On virtual time, work takes no time and there is no sleep.
+    Sleeping leaves at least half of the CPU and disk time to the member's other threads. Short waits for the
+    GIL do not count, because other threads were running then. On virtual time, work takes no time and there
+    is no sleep.
     """
     began, busy = clock(), time.thread_time()
     yield

@@ -1,7 +1,8 @@
 """The interfaces through which a member uses its storage and its network.
 
 `oarlock.storage` implements `LogStorage` and `SnapshotStorage`, `oarlock.transport` implements `Transport`.
-`Machine` is defined in `oarlock.machine.ports`. `oarlock.testing` has tests for implementations.
+`Machine` is defined in `oarlock.machine.ports`. `oarlock.testing` has contract tests for custom
+implementations.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class LogStorage(Protocol):
 
     @property
     def full(self) -> bool:
-        """Whether the disk has no space for more log files. The last file still has free space."""
+        """Whether the disk has no space for more log files. The current log file still has space."""
 
     @property
     def lacks_snapshot_space(self) -> bool:
@@ -55,7 +56,7 @@ class LogStorage(Protocol):
 
     @property
     def awaits_snapshot(self) -> bool:
-        """Whether the next snapshot only just fits, so that it is due now."""
+        """Whether a snapshot is due now, because the disk barely has space for one."""
 
     @property
     def blocked(self) -> bool:
@@ -78,14 +79,15 @@ class LogStorage(Protocol):
     ) -> None:
         """Write and fsync, without blocking. `entries` replace everything stored from their first index on.
 
-        With `base`, they replace the whole log, which then starts after `base`: a snapshot was installed.
+        If `base` is given, a snapshot was installed: `entries` replace the whole log, which then starts after
+        `base`.
         """
 
     def compact(self, index: Index) -> None:
         """Allow the deletion of entries up to `index`, which a durable snapshot covers.
 
-        This does not block, and the entries may be deleted later. A recovered log may start before `index`,
-        but never after it.
+        This method does not block, and the entries may be deleted later. A recovered log may start before
+        `index`, but never after it.
         """
 
     async def close(self) -> None:
@@ -93,21 +95,21 @@ class LogStorage(Protocol):
 
 
 class SnapshotReader(Protocol):
-    """A stored snapshot that is open for reading. It remains readable even if its file is deleted."""
+    """A stored snapshot that is open for reading. The snapshot stays readable if its file is deleted."""
 
     size: int
 
     def read(self, offset: int, size: int) -> bytes:
-        """Read from the disk, which blocks. Raises `StorageError`."""
+        """Read bytes from the disk, blocking the caller. Raises `StorageError`."""
 
     def close(self) -> None: ...
 
 
 class SnapshotReceiver(Protocol):
-    """A snapshot that is being received. Its methods wait for the disk: call them in a worker thread."""
+    """A snapshot that is being received. Call its blocking methods in a worker thread."""
 
     received: int
-    """Bytes that are stored. The next chunk must continue after them."""
+    """Number of bytes stored so far, which is the offset of the next chunk."""
 
     def add(self, chunk: bytes) -> None:
         """Store the next bytes. Raises `StorageError`, for example if the disk is full."""
@@ -127,7 +129,7 @@ class SnapshotReceiver(Protocol):
 class SnapshotStorage(Protocol):
     """Stores the snapshots of one member durably, both those that it wrote and those that it received.
 
-    Snapshots are written atomically. The newest one is kept until a newer one is durable.
+    Snapshots are written atomically. The newest snapshot is kept until a newer one is durable.
     """
 
     def load(self) -> StoredSnapshot | None:
@@ -154,7 +156,7 @@ class SnapshotStorage(Protocol):
         """Yield the state machine's data, for `Machine.prepare`. Blocks. Raises `StorageError`."""
 
     def keep(self, indexes: Iterable[Index]) -> None:
-        """Delete all other snapshots except the newest, and interrupted transfers of older ones. Blocks."""
+        """Keep only these snapshots and the newest, and delete older partial downloads. Blocks."""
 
     def close(self) -> None: ...
 
@@ -175,7 +177,7 @@ class AdmissionCheck(Protocol):
         fail: Callable[[BaseException], None],
         raft: Raft,
     ) -> None:
-        """Call `take_part` once, now or later. If that is not allowed, raise `DataLost`, or call `fail`."""
+        """Call `take_part` once this member is admitted, or else raise `DataLost` or call `fail`."""
 
     def committed(self) -> None:
         """Handle the commit of a new term's first entry, of a configuration, or of a snapshot."""
@@ -203,10 +205,10 @@ class PeerStatus(Protocol):
 class Transport(Protocol):
     """Carries messages and snapshots between this process and the other members of its Raft groups.
 
-    Each message is either delivered once and unchanged, or dropped. It only reaches the member to which it is
-    addressed, and really comes from the member that it names as its sender. Messages usually arrive in the
-    order in which they were sent, but this is not guaranteed. `send` never blocks, and does not raise if a
-    peer cannot be reached. All queues are bounded.
+    Each message is either delivered once and unchanged, or dropped. A message is only delivered to its
+    addressee, and only if it comes from the member named as its sender. Messages usually arrive in the order
+    in which they were sent, but this is not guaranteed. `send` never blocks, and does not raise if a peer
+    cannot be reached. All queues are bounded.
     """
 
     connection_observers: list[Callable[[NodeId, bool, str], None]]
@@ -231,7 +233,7 @@ class Transport(Protocol):
     def unregister(self, group: int) -> None: ...
 
     def set_members(self, group: int, members: Iterable[Member]) -> None:
-        """Set the members and their addresses, with or without this one, and close all other connections.
+        """Set the member list, which may include this member, and close the connections to non-members.
 
         Where possible, replies still reach a sender that is not on the list, because a member that was down
         for a long time may have outdated addresses.
@@ -258,10 +260,10 @@ class Transport(Protocol):
         """
 
     def send(self, group: int, messages: Iterable[Message]) -> None:
-        """Queue each message for its receiver. Drop it if the receiver is unknown or its queue is full."""
+        """Queue each message for its receiver. Drop messages for unknown receivers and full queues."""
 
     def peer_status(self) -> Mapping[NodeId, PeerStatus]:
-        """Return the status of each peer's connection, except where there is none to observe."""
+        """Return the connection status of each peer that has an observable connection."""
 
     async def start(self) -> None: ...
 

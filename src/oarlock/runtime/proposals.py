@@ -7,17 +7,18 @@ The states of a proposal::
       └────────────┘  rejected by the receiver, or an entry of a term after t is applied here first
                       (the proposal is then sent again, in a later term)
 
-Each proposal has a tag: a random number that identifies the process, and a sequence number. By this tag, the
-process recognizes its own proposals when it applies the log.
+Each proposal has a tag: a random number that identifies the process, and a sequence number. The tag lets the
+process recognize its own proposals when it applies the log.
 
 The receiver appends a proposal only in the term in which it was sent, and the terms in the log never
-decrease. So if an entry of a later term is applied before the proposal, the proposal is not in the log, and
-can safely be sent again. The outcome remains unknown if the caller times out while the proposal is SENT, or
-if this member gets a snapshot in place of entries that may include the proposal.
+decrease. If an entry of a later term is applied first, the proposal cannot be in the log, and can safely be
+sent again. The outcome remains unknown if the caller times out while the proposal is SENT, or if this member
+gets a snapshot in place of entries that may include the proposal.
 
-Consecutive proposals with the same timeout form a *bundle*, until it is sent or has the size of a batch. A
-bundle passes through these states as a whole, so a busy member does its bookkeeping per bundle instead of per
-command. A bundle's commands are contiguous in the log. If only a prefix is applied, the bundle is split.
+Consecutive proposals with the same timeout are grouped into a *bundle*, which grows until it is sent or
+reaches the batch size limit. A bundle passes through these states as a whole, so a busy member does its
+bookkeeping per bundle instead of per command. A bundle's commands are contiguous in the log. If only a prefix
+is applied, the bundle is split.
 """
 
 from __future__ import annotations
@@ -48,15 +49,15 @@ from oarlock.runtime.deadlines import DeadlineTimer, report
 
 OnDone = Callable[[Any, BaseException | None], None]
 Ours = dict[int, bytes]
-"""The tags of this process's bundles in a batch, by the positions of their first commands."""
+"""Maps positions in a batch of committed commands to the tags of the local bundles that start there."""
 
 _TAG = struct.Struct(">QQ")
 TAG_BYTES = _TAG.size
 _QUEUED: Term = 0
 ANY: Term = 0
-"""A proposal that may be appended in any term."""
+"""The value of `only_in` for a proposal that may be appended in any term."""
 _BATCHES_MAX = 1024
-"""Number of forwarded batches that are remembered. If an older one is rejected, its callers time out."""
+"""Number of forwarded batches that are remembered. If an older batch is rejected, its callers time out."""
 
 
 def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None) -> None:
@@ -69,11 +70,11 @@ def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None
         future.set_exception(error)
 
 
-class _Bundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` ends any cycle
-    """Proposals that share their state and their limits. The first one's tag is the tag of the bundle."""
+class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` ends any cycle
+    """A group of proposals that share one state and one deadline, identified by the first proposal's tag."""
 
     commands: list[bytes]
-    """Each prefixed with its tag."""
+    """The commands, each prefixed with its tag."""
     callers: list[OnDone]
     requests: list[Any]
     timeout: float
@@ -87,7 +88,7 @@ class _Bundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` en
     def tag(self, place: int) -> bytes:
         return self.commands[place][:TAG_BYTES]
 
-    def split(self, count: int) -> _Bundle:
+    def split(self, count: int) -> _ProposalBundle:
         """Keep the first `count` proposals, and return the others as a bundle in the same state."""
         rest = msgspec.structs.replace(
             self, commands=self.commands[count:], callers=self.callers[count:], requests=self.requests[count:]
@@ -101,7 +102,7 @@ class Proposals:
 
     Args:
         origin: 64 random bits, which distinguish this process from all others that propose commands.
-        first_batch: number of the first batch that is sent to the leader. It must be random, so that
+        first_batch: number of the first batch that is sent to the leader. The number must be random, so that
             rejections of batches from before a restart do not match new ones.
         count_max: maximum number of pending proposals, above which `add` raises `Busy`.
         bytes_max: maximum total size of pending proposals.
@@ -120,12 +121,12 @@ class Proposals:
         self._bytes = 0
         self.failed = 0
         """Number of proposals that failed or whose outcome is unknown."""
-        self._waiting: dict[bytes, _Bundle] = {}
+        self._waiting: dict[bytes, _ProposalBundle] = {}
         """All unanswered bundles by tag."""
         self._queue: deque[bytes] = deque()
-        """Tags of QUEUED bundles. Some may have been answered meanwhile."""
-        self._open: _Bundle | None = None
-        """The newest bundle, while proposals may join it."""
+        """Tags of the QUEUED bundles, including stale tags of bundles that have since completed."""
+        self._open: _ProposalBundle | None = None
+        """The newest bundle, if it still accepts proposals."""
         self._open_capacity = 0
         """Remaining capacity of the open bundle, in bytes."""
         self._batch = first_batch
@@ -133,8 +134,8 @@ class Proposals:
         """The bundles in each forwarded batch, in case it is rejected."""
         self._applied_term: Term = 0
         self._refused_in: Term = 0
-        """The latest term in which a batch was rejected. That term's only leader has stepped down, so nothing
-        is sent until the next term."""
+        """The latest term in which a batch was rejected. A rejection means that the term's leader has stepped
+        down, so nothing is sent until the next term."""
         self._expiry = DeadlineTimer(self._expire)
 
     def __len__(self) -> int:
@@ -150,7 +151,8 @@ class Proposals:
         """Queue a proposal, as the first of a new bundle. `on_done` is called exactly once, later.
 
         Args:
-            only_in: a term in which this member leads. In a later one, the proposal fails with `NotLeader`.
+            only_in: a term in which this member leads. In any later term, the proposal fails with
+                `NotLeader`.
 
         Raises:
             Busy: too many proposals are pending. Nothing was queued.
@@ -169,7 +171,7 @@ class Proposals:
         self._bytes += size
         deadline = now + timeout
         tag = _TAG.pack(self._origin, self._number)
-        self._open = self._waiting[tag] = _Bundle(
+        self._open = self._waiting[tag] = _ProposalBundle(
             [tag + data], [on_done], [request], timeout, deadline, only_in
         )
         self._queue.append(tag)
@@ -195,13 +197,13 @@ class Proposals:
         return True
 
     def _seal(self) -> None:
-        """Close the open bundle. If proposals have joined, restart its timeout so that none expires early."""
+        """Close the open bundle, and restart its timeout so that later proposals do not expire early."""
         bundle, self._open = self._open, None
         if bundle is not None and len(bundle.commands) > 1:
             bundle.deadline = asyncio.get_running_loop().time() + bundle.timeout
 
     def send(self, raft: Raft, now: float) -> None:
-        """Append what is queued if this member leads, or forward it to the leader if one is known."""
+        """Append the queued proposals if this member is the leader, or forward them to a known leader."""
         self._seal()
         while self._queue and raft.leader_id != NOBODY and raft.term > self._refused_in:
             bundles, commands = self._next_batch(raft.term)
@@ -240,7 +242,7 @@ class Proposals:
                 self._queue.appendleft(tag)
 
     def commands(self, entries: Sequence[Entry]) -> tuple[list[Command], Ours]:
-        """Return the commands among committed entries. Those of this process get their request object.
+        """Return the commands among committed entries. Local commands carry their request object.
 
         A partly committed bundle is split, so that `applied` only completes whole bundles.
         """
@@ -314,9 +316,9 @@ class Proposals:
             self._waiting[tag].sent_in = _QUEUED
             self._queue.appendleft(tag)
 
-    def _next_batch(self, term: Term) -> tuple[dict[bytes, _Bundle], list[bytes]]:
-        """Take bundles from the queue. Return them by tag, and all their commands."""
-        bundles: dict[bytes, _Bundle] = {}
+    def _next_batch(self, term: Term) -> tuple[dict[bytes, _ProposalBundle], list[bytes]]:
+        """Take bundles from the queue. Return the bundles by tag, and their commands."""
+        bundles: dict[bytes, _ProposalBundle] = {}
         commands: list[bytes] = []
         size = 0
         while self._queue:

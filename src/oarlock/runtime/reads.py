@@ -29,8 +29,8 @@ class Reads:
     """The linearizable reads of one member's callers that cannot be served yet.
 
     Args:
-        first_context: number of the first request to the leader. It must be random, so that replies to
-            requests from before a restart do not match new ones.
+        first_context: number of the first request to the leader. The number must be random, so that replies
+            to requests from before a restart do not match new ones.
         count_max: maximum number of pending reads, above which `add` raises `Busy`.
         retry_after: seconds after which a request is retried, because messages may be lost.
     """
@@ -46,7 +46,7 @@ class Reads:
         self._confirmed: list[tuple[Index, float, list[_Read]]] = []
         """Reads that wait until an index is applied, each group with the time of its request."""
         self.fresh_at = -math.inf
-        """The local state includes everything that was committed by this time of the core's clock."""
+        """The local state includes everything that was committed before this time, on the core's clock."""
         self.late = 0
         """Number of contexts that timed out and were retried."""
         self.failed = 0
@@ -61,7 +61,7 @@ class Reads:
         return bool(self._queue)
 
     def add(self, on_ready: OnReady, timeout: float, now: float) -> None:
-        """Call `on_ready` exactly once, later: with None when the local state is recent enough.
+        """Queue a read. `on_ready` is called once: with None when the read may proceed, or with an error.
 
         Raises:
             Busy: too many reads are pending.
@@ -75,7 +75,7 @@ class Reads:
             self._expiry.watch(deadline)
 
     def ask(self, raft: Raft, now: float) -> None:
-        """Request a read index for the queued reads. Without a leader, they stay queued."""
+        """Request a read index for the queued reads, which stay queued if no leader is known."""
         self._requeue_unanswered(now)
         if not self._queue:
             return

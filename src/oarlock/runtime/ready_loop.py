@@ -1,15 +1,15 @@
 """Drives one core: takes each `Ready`, and does the storing, sending and applying that it calls for.
 
-Safety depends on this file. The order of the steps is that of `oarlock.raft.ready`:
+Safety depends on this file. The steps follow the order defined in `oarlock.raft.ready`:
 
-- A `Ready` has two kinds of messages. Its `messages` are sent immediately. Its `messages_after_stored`, such
-  as votes and acknowledgements, wait until this `Ready` and all earlier ones are durable.
+- A `Ready` has two kinds of messages. `Ready.messages` are sent immediately. `Ready.messages_after_stored`,
+  such as votes and acknowledgements, wait until this `Ready` and all earlier ones are durable.
 - The state machine gets the committed entries in order, exactly once (`Applier`).
 - A snapshot is durable before it is installed.
 - After a failure of the disk or of the state machine, nothing more is sent, stored or answered.
 
-A message or a command only schedules the ready loop. So everything that arrives in one iteration of the event
-loop is handled together, with one write and one message per follower.
+An incoming message or command only schedules the ready loop. All input from one event loop iteration is
+therefore batched, with one write and one message per follower.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from oarlock.raft.types import NOBODY, CompactedPrefix
 from oarlock.runtime.applier import Applier
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
-from oarlock.runtime.conditions import Conditions
-from oarlock.runtime.elections import LeaderChangeLog
+from oarlock.runtime.conditions import ConditionWaiters
+from oarlock.runtime.elections import LeaderChangeLogger
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.ports import LogStorage
 from oarlock.runtime.proposals import Proposals
@@ -41,12 +41,13 @@ _log = logging.getLogger("oarlock.runtime")
 
 _VOTES = (PreVoteReply, RequestVoteReply)
 _TIMER_LOST_SECONDS = 0.1
-"""A timer that is this late is re-armed, because it never fires after a test has moved the loop's clock."""
+"""A timer that is overdue by this much is re-armed: it would never fire if a test moved the loop's clock."""
 _TIMER_SECONDS_MIN = 0.001
 """The shortest timer. uvloop rounds shorter ones down to zero, which would busy-wait."""
 _ITERATIONS_TO_READ = 4
-"""Event loop iterations to wait before the core may time out a silent peer. Each reads up to 256 KiB per
-socket, which adds up to a leader's largest message. Idle iterations take well under a millisecond."""
+"""Event loop iterations to wait before the core may time out a silent peer. Each iteration reads up to 256
+KiB per socket, so together they can read a leader's largest message. Idle iterations take well under a
+millisecond."""
 
 
 @dataclass(eq=False)
@@ -57,8 +58,8 @@ class ReadyLoop:
         send: sends messages to other members.
         on_configuration: called when the configuration in effect changed.
         on_failure: called with the error if this member cannot continue.
-        on_fork: called with the leader and the error if it lacks committed entries. If None, this member
-            fails.
+        on_fork: called with the leader's ID and the error if the leader lacks committed entries. Without this
+            callback, a fork stops this member.
     """
 
     raft: Raft
@@ -69,7 +70,7 @@ class ReadyLoop:
     proposals: Proposals
     reads: Reads
     changes: ChangeRequests
-    conditions: Conditions
+    conditions: ConditionWaiters
     observations: RuntimeMetrics
     events: ClusterEvents
     on_configuration: Callable[[], None]
@@ -78,7 +79,7 @@ class ReadyLoop:
 
     def __post_init__(self) -> None:
         self._clock = self.host.clock
-        self._elections = LeaderChangeLog(self.raft, self.observations)
+        self._elections = LeaderChangeLogger(self.raft, self.observations)
         self._loop = asyncio.get_running_loop()
         self._configuration_index = self.raft.configuration_index
         self._now = self._clock()
@@ -172,8 +173,8 @@ class ReadyLoop:
     def _must_read_first(self, now: float) -> bool:
         """Return whether to read the sockets before the core times out a peer that seems silent.
 
-        After this process was suspended, its timers fire before it has read what arrived meanwhile. All other
-        work waits too, because a leader, for example, may have been deposed long ago.
+        When a suspended process resumes, its timers fire before it has read the messages that arrived during
+        the pause. All other work is deferred too, because a leader may have been deposed during the pause.
         """
         if self._iterations_read == _ITERATIONS_TO_READ or not self.raft.gives_up(now):
             return False

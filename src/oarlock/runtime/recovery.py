@@ -3,12 +3,12 @@
 Log and snapshot are written separately, so after a crash one may be ahead of the other:
 
 - If the log ends before the snapshot, or has another term at the snapshot's index, the log is reset to start
-  after the snapshot. This happens if the power failed after a received snapshot became durable, but before
-  the log was reset.
+  after the snapshot. The log can lag behind the snapshot if the power failed after a received snapshot became
+  durable, but before the log was reset.
 - If there is a gap between the snapshot and the first entry of the log, entries are lost: this is an error.
 
-If the state machine is empty, or lacks entries that were removed from the log, it starts with the state in
-the snapshot.
+If the state machine is empty, or lacks entries that were removed from the log, it is restored from the
+snapshot.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ async def recover(
     initial: Configuration | None,
     in_thread: InThread,
 ) -> InitialState:
-    """Load log and snapshot, make them consistent, and restore the state machine if it needs it.
+    """Load log and snapshot, make them consistent, and restore the state machine if necessary.
 
     Args:
         initial: the configuration with which to bootstrap the cluster if nothing is stored. If None, a member
@@ -109,7 +109,7 @@ async def _reconcile(log: LogStorage, recovered: Recovered, stored: StoredSnapsh
 def _starting_point(
     recovered: Recovered, hard_state: HardState, stored: StoredSnapshot | None
 ) -> InitialState:
-    """Start with the log as it is, from the first entry in memory on."""
+    """Return the initial state for a recovered log that needs no reset."""
     skipped = recovered.left_out or SkippedEntries(recovered.base)
     start = InitialState(hard_state, recovered.entries, skipped.last, stored)
     return msgspec.structs.replace(start, configurations=skipped.configurations, bytes_before=skipped.bytes)

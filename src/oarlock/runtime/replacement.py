@@ -1,19 +1,19 @@
 """Member replacement: a member that has lost its data returns with a new ID, and the same name and addresses.
 
-A member without its data has forgotten its votes and the entries that it acknowledged. The other members can
-give it the log again, but not its votes (dissertation 3.8). So it never participates under its old ID again.
-It chooses a new one, and two ordinary membership changes replace the old member::
+A member without its data has forgotten its votes and the entries that it acknowledged. Peers can restore the
+member's log, but not its votes (dissertation 3.8). Such a member must therefore never participate under its
+old ID again. The member picks a new ID, and two ordinary membership changes replace the old member::
 
     voters a, b, c               c has lost its data
     voters a, b, c; learner d    d gets the name and the addresses of c, which remains a voter
     voters a, b, d               d has caught up, and replaces c in one joint change (4.3)
 
-The *lost voter* never responds again, but counts towards the quorum size until the last step. So the quorum
+The *lost voter* never responds again, but counts towards the quorum size until the last step. The quorum thus
 never shrinks, and the replacement needs a majority of intact members.
 
-Both changes are as safe as those of an operator, whatever went wrong before. If the old member still has its
-data, for example because its disk was only mounted late, it reclaims its voter slot, and the replacement is
-removed.
+Both steps are ordinary membership changes, so they are safe whatever caused the data loss. If the old member
+still has its data, for example because its disk was only mounted late, it reclaims its voter slot, and the
+replacement is removed.
 """
 
 from __future__ import annotations
@@ -61,11 +61,11 @@ def is_lost_voter(voter: Member) -> bool:
 def complete_replacement(
     configuration: Configuration, member_id: NodeId, peer_urls: tuple[str, ...] = ()
 ) -> Change | None:
-    """Return the change by which a member takes over its predecessors' voter slots, or reclaims its own.
+    """Return the change that swaps a replacement for its lost voters, or reinstates the original member.
 
     Args:
-        peer_urls: the member's own peer URLs when it started. If its replacement has different ones, the
-            member was moved to another machine, and this is the old one, which must not interfere.
+        peer_urls: the member's own peer URLs when it started. If the replacement has different URLs, the
+            member has moved to another machine, and the old machine must not interfere.
 
     Returns:
         None if there is nothing to change.

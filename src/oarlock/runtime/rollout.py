@@ -1,10 +1,11 @@
 """`Rollout`: switches a cluster to a new version of its state machine, once every member has that version.
 
 Each member announces the version of its code in out-of-band messages. Members that announce nothing, because
-they run 0.1 or are down, block the switch. Learners count, because they apply the log, too.
+they run 0.1 or are down, block the switch. Learners can block the switch as well, because they apply the log,
+too.
 
-An announcement can be stale, because its sender may just have been rolled back. This is safe: such a member
-applies neither the switch nor a later snapshot, and reports the reason.
+An announcement can be stale, because its sender may just have been rolled back. A stale announcement is safe:
+a rolled-back member applies neither the version switch nor a later snapshot, and reports why.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _ANNOUNCE_SECONDS = 1.0
 _VALID_SECONDS = 3 * _ANNOUNCE_SECONDS
 
 
-class Versioned(Protocol):
+class VersionedMachine(Protocol):
     """A state machine with versions: see `oarlock.machine.versions`."""
 
     @property
@@ -43,9 +44,10 @@ class Announcement(msgspec.Struct, frozen=True, tag="version"):
 
     version: int
     configuration: Index
-    """The index of the sender's configuration. After a membership change, all members must announce again."""
+    """The index of the sender's configuration. After a membership change, all members must announce their
+    versions again."""
     automatic: bool
-    """Whether the sender lets the leader switch without an operator."""
+    """Whether the sender lets the leader switch versions without an operator."""
     halted: bool
 
 
@@ -59,7 +61,7 @@ class Rollout:
         automatic: if False, the cluster only switches when `switch` is called.
     """
 
-    def __init__(self, runtime: Runtime, machine: Versioned, *, automatic: bool = True) -> None:
+    def __init__(self, runtime: Runtime, machine: VersionedMachine, *, automatic: bool = True) -> None:
         self._runtime = runtime
         self._machine = machine
         self._automatic = automatic
@@ -95,7 +97,7 @@ class Rollout:
 
     @property
     def manual(self) -> bool:
-        """Whether a member leaves the switch to the operator."""
+        """Whether a member requires an operator to trigger the version switch."""
         return any(said is not None and not said.automatic for said in self._announced().values())
 
     def obstacle(self, version: int) -> str:
@@ -134,7 +136,7 @@ class Rollout:
             # Synchronously, so that no membership change comes between the decision and the entry.
             index = runtime.append(encode_switch(version))
             self._logged = runtime.term, version
-            _log.info("all members have version %d: the cluster switches to it at index %d", version, index)
+            _log.info("all members have version %d: switching the cluster to it at index %d", version, index)
 
     def _common_version(self) -> int:
         """Return the highest version that all members have announced in the current configuration, or 0."""

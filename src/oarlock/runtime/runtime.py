@@ -15,11 +15,11 @@ from oarlock.errors import Busy, NoRoom, OarlockError, RequestError, Stopped, St
 from oarlock.machine import Machine
 from oarlock.raft import Config, Configuration, Member, Message, NodeId, Raft, Role
 from oarlock.raft.types import NOBODY, Change, Index, Snapshot, StoredSnapshot, Term
-from oarlock.runtime.addresses import Addresses
+from oarlock.runtime.addresses import PeerAddresses
 from oarlock.runtime.applier import Applier
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents, EventHistory
-from oarlock.runtime.conditions import Conditions
+from oarlock.runtime.conditions import ConditionWaiters
 from oarlock.runtime.elections import member_name
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.out_of_band import OutOfBand
@@ -41,31 +41,32 @@ _POLL_SECONDS = 0.005
 class Runtime:
     """Runs one member: connects its consensus core to storage, transport and state machine, on asyncio.
 
-    The caller starts the transport first, then the runtime. At the end, the caller closes the runtime first,
+    The caller starts the transport first, then the runtime. On shutdown, the caller closes the runtime first,
     then the transport, the state machine and the snapshot storage. The runtime itself loads and closes the
     log storage.
 
     Args:
-        machine: the state machine. Its `applied_index` says which entries it already has.
+        machine: the state machine. `machine.applied_index` is the last entry that it has applied.
         config: the core's settings. `config.id` is this member's ID. If `config.log_entries_kept` is None,
             the value follows from `policy`.
         initial: the configuration with which to bootstrap the cluster if the storage is empty. If None, this
             member joins a cluster, and waits until a leader sends it the log.
-        snapshots: stores the snapshots. If None, this member neither writes nor accepts any, and keeps the
-            whole log.
+        snapshots: stores the snapshots. If None, this member neither writes nor accepts snapshots, and keeps
+            the whole log.
         peers: members with addresses to try in addition to those in the log.
         own: the name, client URLs and priority that the configuration should have for this member.
         policy: when to write snapshots.
         group: identifies this group's messages if several groups share the transport.
         host: this process's clock, threads and randomness.
-        founding: the admission check, which decides when this member may participate. None skips it.
+        founding: the admission check, which decides when this member may participate. With None, there is no
+            admission check.
         refuse_when_full: whether commands fail with `NoRoom` while the disk is full. Otherwise, they wait.
 
     Attributes:
         cluster_id: the ID of the cluster, for the status; 0 if it is not known.
         difference: the first difference between the replicas of the state machine, if one was found.
-        machine_status: returns the versions of a program's own state machine, for the status.
-        describe: adds what the member's life cycle knows to its status.
+        machine_status: returns the versions of a user-defined state machine, for the status.
+        describe: a hook that adds life cycle information to the status.
         snapshot_at_close: whether `close` writes a snapshot, so that the next start replays nothing.
     """
 
@@ -112,12 +113,12 @@ class Runtime:
         # These are created by `start`, around the recovered state:
         self._ready_loop: ReadyLoop | None = None
         self._changes: ChangeRequests
-        self._addresses: Addresses
+        self._addresses: PeerAddresses
         self._publishing: asyncio.Task[None] | None = None
         self._replacing: asyncio.Task[None] | None = None
         self._closed = False
         self.out_of_band = OutOfBand(transport, group, config.id)
-        self._conditions = Conditions()
+        self._conditions = ConditionWaiters()
         self.observations = RuntimeMetrics()
         """Measurements since the start, for metrics."""
         self._events = ClusterEvents(config.id, lambda member_id: member_name(self.raft, member_id))
@@ -133,10 +134,10 @@ class Runtime:
             random.getrandbits(48), count_max=self._limits.reads_max, retry_after=config.election_timeout
         )
         self.failed: asyncio.Future[BaseException] = loop.create_future()
-        """Resolves to the error if this member cannot continue. The process should then end."""
+        """Resolves to the error if this member cannot continue. The process should then exit."""
         self.removed: asyncio.Future[str] = loop.create_future()
-        """Resolves when this member was removed from the cluster, to a sentence that says how it learned
-        that. Close it then: a member never returns with the same ID."""
+        """Resolves when this member is removed from the cluster, with a description of how the removal was
+        detected. The caller should then close the runtime, because a removed ID can never rejoin."""
         self.configuration_observers: list[Callable[[Configuration], None]] = []
         """Called with each new configuration in effect."""
 
@@ -155,7 +156,7 @@ class Runtime:
         if self._closed:
             raise Stopped("the member was closed while it started")
         if snapshots is not None and not self._machine.can_snapshot:
-            _log.warning("this state machine has no snapshots: the whole log is kept, also in memory")
+            _log.warning("this state machine has no snapshots: the whole log is kept on disk and in memory")
             snapshots = None
         ready_loop = self._assemble(start, snapshots)
         del start  # the core has its own copy of the log, and trims it
@@ -204,7 +205,7 @@ class Runtime:
         self._transport.register(self._group, on_messages, on_lost=on_lost, on_removed=on_removed)
 
     def _assemble(self, start: InitialState, snapshots: SnapshotStorage | None) -> ReadyLoop:
-        """Create the core and the parts around it."""
+        """Create the consensus core and the components that drive it."""
         host, group, machine = self._host, self._group, self._machine
         kept = self._config.log_entries_kept
         if snapshots is None:
@@ -241,7 +242,7 @@ class Runtime:
         )
         number = host.random.getrandbits(48)
         self._changes = ChangeRequests(raft, host, self._conditions, number, self.removed, self._peers)
-        self._addresses = Addresses(raft, self._transport, group, self._peers)
+        self._addresses = PeerAddresses(raft, self._transport, group, self._peers)
         self._transport.connection_observers.append(self._events.connection)
         self._applier = applier = Applier(
             raft,
@@ -325,14 +326,14 @@ class Runtime:
         timeout: float | None = None,
         only_in: Term = ANY,
     ) -> None:
-        """Replicate a command, and call back with its result. This needs neither a task nor a future.
+        """Replicate a command, and pass its result to a callback, without the cost of a task or a future.
 
         Args:
             data: the command, as the state machine understands it.
-            on_done: called once, perhaps before this method returns. It gets ``(result, None)`` when the
-                command is durable on a majority and applied here, or ``(None, error)``: `RequestTimeout`,
-                `Busy`, `OutcomeUnknown`, `Stopped`, `UsageError` for a command that is too large, or an error
-                from the state machine.
+            on_done: called once, perhaps before this method returns. The callback gets ``(result, None)``
+                when the command is durable on a majority and applied here, or ``(None, error)``:
+                `RequestTimeout`, `Busy`, `OutcomeUnknown`, `Stopped`, `UsageError` for a command that is too
+                large, or an error from the state machine.
             request: passed to this member's state machine together with the data: see `Command.request`.
             timeout: seconds; None for the default.
             only_in: a term in which this member leads. The command is not retried in a later term, but fails
@@ -362,14 +363,15 @@ class Runtime:
         """Call back when the local state includes everything that was committed before this call (6.4).
 
         Args:
-            on_ready: called once: with None when the state may be read, within this very call, or with the
-                error, such as `Busy` or `Stopped`. It may be called before this method returns.
+            on_ready: called once, with None on success or with an error such as `Busy` or `Stopped`. On
+                success, the state may be read from within the callback. The callback may run before this
+                method returns.
             timeout: seconds; None for the default.
-            max_staleness: seconds. Commands that were committed within this time before the call may be
-                missing. This lets a recent confirmation be reused without contacting the leader. The time
-                counts from when that confirmation was requested, by this member's own clock, so it does not
-                depend on the network or on other clocks. Commands that completed on this member are always
-                included.
+            max_staleness: seconds. The read may miss commands that were committed up to this long before the
+                call. A recent read index can then be reused without contacting the leader. Staleness is
+                measured on this member's own clock from when the read index was requested, so the bound does
+                not depend on the network or on other clocks. Commands that completed on this member are
+                always included.
         """
         try:
             ready_loop = self._running()
@@ -414,7 +416,7 @@ class Runtime:
     # ---- State machine
 
     async def write_snapshot(self) -> StoredSnapshot:
-        """Return a durable snapshot of all that is applied. Raises `StorageError` or `Stopped`."""
+        """Return a durable snapshot of the applied state. Raises `StorageError` or `Stopped`."""
         self._running()
         return await self._snapshot_now()
 
@@ -445,7 +447,7 @@ class Runtime:
             raise self._applier.refusal()
 
     def replace_state(self, source: NodeId, stored: StoredSnapshot) -> bool:
-        """Fetch a peer's snapshot for this halted member. Return False if it cannot be used now."""
+        """Fetch a peer's snapshot for this halted member. Return False if the snapshot is unusable now."""
         return self._applier.replace_state(source, stored)
 
     def fail(self, error: BaseException) -> None:
@@ -460,12 +462,13 @@ class Runtime:
 
         Returns:
             The committed configuration with the change. New members start as learners. The leader promotes
-            them when they have caught up, except for `change.learners`.
+            new members once they have caught up, unless `change.learners` is set.
 
         Raises:
             ChangeRefused: the change breaks a rule, which `.reason` names. Nothing was changed. If another
                 change is in progress, this method waits instead.
-            RequestTimeout: the change is not complete. `outcome_unknown` says whether it may still happen.
+            RequestTimeout: the change is not complete. `outcome_unknown` says whether the change may still be
+                committed.
             Stopped: the member is not running.
         """
         self._running()
@@ -494,7 +497,7 @@ class Runtime:
         """Before a shutdown, transfer leadership to the most up-to-date voter, if this member leads.
 
         Args:
-            timeout: seconds; None for two election timeouts. Without a possible successor, this returns
+            timeout: seconds; None for two election timeouts. If no voter can take over, this method returns
                 immediately.
 
         Returns:
@@ -523,11 +526,11 @@ class Runtime:
         self._leaving = self._leaving or self._loop.create_task(leave())
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run a background task. If it fails, the member stops."""
+        """Run a background task whose failure stops the member."""
 
         def ended(task: asyncio.Task[None]) -> None:
             if not task.cancelled() and (error := task.exception()) is not None:
-                _log.error("this member stops: its background work failed", exc_info=error)
+                _log.error("this member stops: a background task failed", exc_info=error)
                 self._on_failure(error)
 
         task = self._loop.create_task(work)
@@ -556,7 +559,7 @@ class Runtime:
             self._ready_loop.schedule()
 
     def _on_lost(self, peer: NodeId) -> None:
-        """Handle a peer going down. If it was the leader, the election need not wait for a timeout."""
+        """Report a dead peer to the core, so that a dead leader is replaced without an election timeout."""
         self.raft.peer_lost(peer, self._clock())
         self._wake()
 
@@ -620,7 +623,7 @@ class Runtime:
 
     @property
     def raft(self) -> Raft:
-        """The core, for reading only. Raises `Stopped` before `start`."""
+        """The consensus core, which callers must not modify. Raises `Stopped` before `start`."""
         return (self._ready_loop or self._started()).raft
 
     @property
@@ -641,7 +644,7 @@ class Runtime:
         return self.raft.term == term and self.raft.leads(self._clock())
 
     def _disconnected(self) -> list[NodeId]:
-        """Return the members without a connection. The core notices them only after an election timeout."""
+        """Return the disconnected members, which the core would only notice after an election timeout."""
         return [peer for peer, status in self._transport.peer_status().items() if not status.connected]
 
     def is_connected(self, member: NodeId) -> bool:

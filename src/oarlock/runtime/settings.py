@@ -13,11 +13,11 @@ from oarlock.machine import InThread
 from oarlock.raft.trace import Event
 
 COMMIT_DELAY = 0.002
-"""The core's `commit_delay` in every running member. Under load, the next entries nearly always follow
-sooner, which saves one message and one system call per follower."""
+"""The core's `commit_delay` in every running member. Under load, the commit index can nearly always be
+piggybacked within this delay, which saves one message and one system call per follower."""
 SPARE_INTERVAL = 0.005
-"""The core's `spare_interval` in every running member. A message with its write and acknowledgement costs as
-much as about fifty entries."""
+"""The core's `spare_interval` in every running member. The fixed cost of one message, including the disk
+write and the reply, equals that of about fifty entries."""
 EARLY_BYTES_MAX = 256 * 1024 * 1024
 """The core's `early_bytes_max` in every running member: about twenty seconds of puts at full load."""
 
@@ -30,12 +30,12 @@ class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):
     proposal_bytes_max: int = 128 * 1024 * 1024
     """Total size of the pending commands."""
     batch_bytes_max: int = 2 * 1024 * 1024
-    """Size of one command, and of all commands that are forwarded to the leader in one message."""
+    """Maximum size of a command, and of a batch of commands that is forwarded to the leader."""
     reads_max: int = 50_000
     """Number of pending linearizable reads."""
     apply_lag_max: int = 50_000
-    """Number of committed entries that the member has not applied yet. Above this limit, reached
-    after a restart or on a slow disk, the member accepts no commands."""
+    """Number of committed entries that the member has not applied yet. Above this limit, the member rejects
+    new commands, which can happen after a restart or on a slow disk."""
     request_timeout: float = 5.0
     """Default timeout of a request, in seconds."""
 
@@ -48,12 +48,12 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     entries: int = 100_000
-    """A snapshot is due when this many entries were applied since the last one. etcd's `--snapshot-count`."""
+    """Number of applied entries after which a snapshot is due, like etcd's `--snapshot-count`."""
     bytes: int = 64 * 1024 * 1024
-    """A snapshot is also due when the entries since the last one have this size."""
+    """A snapshot is also due when the entries since the last snapshot reach this size."""
     ratio: float = 4.0
-    """Minimum size of the new entries, as a multiple of the last snapshot's size. This bounds the share of
-    disk bandwidth that snapshots use, however large the state is (5.1.2)."""
+    """Minimum size of the new entries, as a multiple of the last snapshot's size. This ratio bounds the share
+    of disk bandwidth that snapshots use, however large the state is (5.1.2)."""
     bytes_max: int = 512 * 1024 * 1024
     """Log size at which a snapshot is due regardless of `ratio`."""
     trailing_entries: int = 10_000
@@ -61,7 +61,7 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     trailing_bytes: int = 256 * 1024 * 1024
     """Maximum size of the trailing entries."""
     retry_after: float = 5.0
-    """Seconds until the next attempt after a failure. The time doubles with each failure, up to a minute."""
+    """Seconds until the next attempt after a failure. The delay doubles with each failure, up to a minute."""
 
     def __post_init__(self) -> None:
         for name in ("entries", "bytes", "bytes_max"):
@@ -96,9 +96,9 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the event loop's time in seconds, or a fresher reading of the same clock. uvloop reads its
     clock only once per iteration, so lease reads need `time.monotonic`."""
     in_thread: InThread = asyncio.to_thread
-    """Runs a blocking call in a worker thread. Tests on virtual time run it inline."""
+    """Runs a blocking call in a worker thread. Tests on virtual time run the call inline."""
     random: Random = msgspec.field(default_factory=Random)
-    """Source of election timeouts and tags. Seed it to reproduce a run."""
+    """Randomness for election timeouts and proposal tags. A fixed seed makes a run reproducible."""
     trace: Callable[[Event], None] | None = None
     """Receives the core's events."""
     wake: Callable[[], None] = lambda: None

@@ -45,13 +45,14 @@ from oarlock.runtime.settings import Host
 _log = logging.getLogger("oarlock.runtime")
 
 _ATTEMPTS_MAX = 6
-"""Consecutive attempts without progress before the fetch fails, and the leader offers its newest snapshot."""
+"""Number of consecutive attempts without progress after which a fetch fails. The leader then offers its
+newest snapshot."""
 _RETRY_SECONDS = 0.05
 _RETRY_SECONDS_MAX = 2.0
 _NEXT_OFFER_SECONDS = 1.0
 """How long to wait after a failure before the leader may make another offer."""
 _NEXT_OFFER_SECONDS_DISK = 5.0
-"""How long to wait after a failure of the disk, which may be full, or of the state machine."""
+"""How long to wait for the next offer after a disk error, such as a full disk, or a state machine error."""
 
 
 @dataclass(eq=False)
@@ -59,7 +60,7 @@ class SnapshotFetcher:
     """Fetches and installs the snapshots that the leader offers to this member.
 
     Args:
-        storage: stores the fetched snapshots. If None, this member cannot install any.
+        storage: stores the fetched snapshots. If None, this member cannot install snapshots.
         on_installed: called with each snapshot that has replaced this member's log and state.
     """
 
@@ -75,7 +76,7 @@ class SnapshotFetcher:
         self.offer: InstallSnapshot | None = None
         """The offer that is being fetched."""
         self.received = 0
-        """Bytes of that snapshot received so far."""
+        """Bytes of the offered snapshot received so far."""
         self._task: asyncio.Task[None] | None = None
         self._stored: StoredSnapshot | None = None
         """The latest snapshot that arrived completely."""
@@ -87,13 +88,14 @@ class SnapshotFetcher:
         """Fetch this snapshot instead of the current one.
 
         Args:
-            then: called if the log already covers the fetched snapshot. It may call `install` anyway.
+            then: called if the log already covers the fetched snapshot. The callback may still call
+                `install`.
         """
         if self._closed:
             return
         if self.storage is None:
             _log.error(
-                "%s offers a snapshot up to index %d, but this member cannot install it, and does not "
+                "%s offers a snapshot up to index %d, but this member cannot install it, and cannot "
                 "catch up: its state machine needs both `snapshot` and `restore`",
                 member_name(self.raft, offer.sender),
                 offer.snapshot.index,
@@ -157,7 +159,7 @@ class SnapshotFetcher:
             self.host.fail(error)
 
     async def _fetch_and_prepare(self, storage: SnapshotStorage, offer: InstallSnapshot) -> tuple[str, float]:
-        """Return the problem, or "", and the seconds to wait before the next offer."""
+        """Return an error message ("" on success), and the seconds to wait before the next offer."""
         index = offer.snapshot.index
         try:
             fetched = self._stored is not None and _content(self._stored) == _content(offer)
@@ -179,7 +181,7 @@ class SnapshotFetcher:
             return str(error) if isinstance(error, OarlockError) else repr(error), _NEXT_OFFER_SECONDS_DISK
 
     async def _fetch(self, storage: SnapshotStorage, offer: InstallSnapshot) -> str:
-        """Fetch until the snapshot is durable. Return the problem, or ""."""
+        """Fetch until the snapshot is durable. Return an error message, or "" on success."""
         failures = 0
         while True:
             receiver: SnapshotReceiver = await self._in_thread(
@@ -231,7 +233,7 @@ class SnapshotFetcher:
         self.raft.snapshots.fetch_progress(received)
 
     async def _in_thread(self, function: Callable[..., Any], *args: Any) -> Any:
-        """Call a function in a worker thread. If cancelled, still wait for it: it uses the file."""
+        """Call a function in a worker thread. If cancelled, wait for the call, which may use the file."""
         call = asyncio.ensure_future(self.host.in_thread(function, *args))
         try:
             return await asyncio.shield(call)
@@ -243,7 +245,7 @@ class SnapshotFetcher:
 
 
 async def _wait_uncancellably(other: asyncio.Future[Any]) -> None:
-    """Wait until another task is done, even if cancelled meanwhile: the next task only waits for this one."""
+    """Wait for another task, deferring cancellation so that no later fetch overlaps with that task."""
     cancelled = False
     while not other.done():
         try:

@@ -1,8 +1,8 @@
 """Writes a member's snapshots, and then deletes the log that they replace (dissertation 5.1).
 
-Writing never blocks the event loop. The state is captured synchronously, and a worker thread writes it while
-more commands are applied. The leader allows only a minority of the members to write at the same time (5.1.2),
-so that a majority can use its disks for the log alone.
+Writing never blocks the event loop. The state is captured synchronously, and a worker thread writes the
+snapshot while more commands are applied. The leader allows only a minority of the members to write at the
+same time (5.1.2), so that snapshot writes never slow down the disks of a majority.
 
 Once a snapshot is durable, the member deletes the log entries before it, except for a trailing window that
 lets slightly lagging followers catch up without the snapshot.
@@ -44,13 +44,13 @@ _log = logging.getLogger("oarlock.runtime")
 
 _RETRY_SECONDS_MAX = 60.0
 _FULL_DISK_DIVISOR = 4
-"""On a full disk, a snapshot is due after this fraction of the usual bytes."""
+"""On a full disk, the size threshold for a snapshot is divided by this number."""
 _PERMIT_RETRY_TIMEOUTS = 2.0
 """Number of election timeouts after which a permit is requested again."""
 
 
 def is_due(policy: SnapshotPolicy, entries: int, log_bytes: int, previous_size: int) -> bool:
-    """Return whether a snapshot is due, when `entries` with `log_bytes` were applied since the last one."""
+    """Return whether a snapshot is due, given the number and size of the entries since the last snapshot."""
     if log_bytes >= policy.bytes_max:
         return True
     enough = entries >= policy.entries or log_bytes >= policy.bytes
@@ -62,7 +62,7 @@ class SnapshotWriter:
     """Decides when one member writes a snapshot, writes it, and then deletes the log that it replaces.
 
     Args:
-        storage: stores the snapshots. If None, the member writes none, and keeps the whole log.
+        storage: stores the snapshots. If None, the member writes no snapshots, and keeps the whole log.
         newest: the newest durable snapshot, written or received, or None.
     """
 
@@ -169,7 +169,7 @@ class SnapshotWriter:
     def _replace_damaged(self, index: Index, error: CorruptSnapshot) -> None:
         if self._closed or index <= self.raft.snapshots.damaged:
             return
-        _log.error("%s; this member writes a new one as soon as it has applied another command", error)
+        _log.error("%s; will write a new snapshot once another command is applied", error)
         self.raft.snapshots.found_damaged(index)
         if self._timer is None and self._writing is None:
             self._request_if_due()
@@ -190,7 +190,7 @@ class SnapshotWriter:
     # ---- Writing
 
     def take(self) -> None:
-        """Write a snapshot of what is applied now: the leader permitted it, or a follower needs one."""
+        """Write a snapshot of the applied state, because a permit was granted or a follower needs one."""
         if self._closed or self._writing is not None:
             return  # the one that is being written is enough
         now = self._clock()
@@ -248,7 +248,7 @@ class SnapshotWriter:
                 yield chunk
 
     def _written(self, stored: StoredSnapshot, entries: int, size: int) -> None:
-        """Handle a durable snapshot, which covers `entries` with `size` bytes since the previous one."""
+        """Handle a durable snapshot, which covers `entries` new entries totalling `size` bytes."""
         self._delay = 0.0
         now = self._clock()
         # A newer snapshot may have been received meanwhile.
@@ -263,7 +263,7 @@ class SnapshotWriter:
         self.host.wake()
 
     def _cut(self, covered: Index) -> Index:
-        """Return the index up to which the log may be deleted, now that a snapshot covers it up to `covered`.
+        """Return the index up to which the log may be deleted, given a snapshot at index `covered`.
 
         Entries that are no longer in memory are never sent to a follower, so they need not be kept.
         """

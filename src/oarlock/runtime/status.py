@@ -43,7 +43,7 @@ class ConfigurationStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     index: int
     committed: bool
-    """Whether the configuration is committed. Until then, no other change can start."""
+    """Whether the configuration is committed, which is required before another change can start."""
     joint: bool
     """Whether a change is in progress that needs majorities of both the old and the new voters."""
     voters: tuple[str, ...]
@@ -72,10 +72,10 @@ class SnapshotStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The newest snapshot of a member, and the one that it is writing or fetching."""
 
     index: int = 0
-    """0 if there is no snapshot."""
+    """Index of the newest snapshot; 0 if there is none."""
     size: int = 0
     age: float | None = None
-    """None if the snapshot was written before startup."""
+    """Age of the newest snapshot; None if it was written before startup."""
     writing: bool = False
     """Whether a snapshot is being written."""
     fetching_from: str = ""
@@ -97,7 +97,7 @@ class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Number of messages that were dropped."""
     queued_bytes: int = 0
     sent_bytes: int = 0
-    """Bytes of Raft messages since startup."""
+    """Bytes of Raft messages sent since startup."""
     received_bytes: int = 0
     receive_failures: int = 0
     """Number of connections from the peer that were closed because it sent invalid data."""
@@ -124,7 +124,7 @@ class PeerReport(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     connection: ConnectionStatus | None = None
     progress: PeerProgress | None = None
-    """None if this member does not lead."""
+    """The peer's replication progress; None unless this member is the leader."""
 
 
 class DiskStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -141,8 +141,8 @@ class DiskStatus(msgspec.Struct, frozen=True, kw_only=True):
     oldest_write_age: float | None = None
     """Age of the oldest write that is not durable yet."""
     stalled: bool = False
-    """Whether the oldest write has exceeded `Config.disk_stall_timeout`. The member then transfers
-    leadership and does not campaign."""
+    """Whether the oldest write has exceeded `Config.disk_stall_timeout`. A member with a stalled disk
+    transfers leadership and does not campaign."""
 
 
 class Measurements(msgspec.Struct, frozen=True, kw_only=True):
@@ -165,7 +165,7 @@ class AlarmStatus(msgspec.Struct, frozen=True):
     """An alarm: a problem of one member that concerns the whole cluster, such as a full disk."""
 
     name: str
-    """The name that etcd uses: NOSPACE or CORRUPT."""
+    """The alarm type, as in etcd: NOSPACE or CORRUPT."""
     member: str
 
 
@@ -173,18 +173,18 @@ class Difference(msgspec.Struct, frozen=True, kw_only=True):
     """A divergence between the replicas of a state machine, caused by a command."""
 
     command: str
-    """The first command with different results. If only the states differ, these are the commands that ran
-    since the states were equal."""
+    """The first command whose results differed. If only the states differ, this field lists the commands that
+    ran since the states last matched."""
     index: int
-    """The index of that command in the log, or an index at which the states differ."""
+    """The log index of the diverging command, or an index at which the states differ."""
     state: bool
     """Whether the states differ, but not the results."""
     members: tuple[tuple[str, ...], ...]
-    """The names of the members in groups with equal data, the largest group first."""
+    """The member names, grouped by identical data, with the largest group first."""
     wrong: bool
-    """Whether a majority contradicts this member."""
+    """Whether this member's data differs from the majority's."""
     settled: bool = False
-    """Whether all members have had the same state since then."""
+    """Whether the members' states have since converged again."""
 
     @property
     def text(self) -> str:
@@ -195,18 +195,18 @@ class Difference(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The versions of a program's own state machine, and whether this member can apply its commands."""
+    """The versions of a user-defined state machine, and whether this member can apply its commands."""
 
     version: int
     """The cluster's version, as of this member's applied index."""
     code_version: int
-    """The version that this member's class declares."""
+    """The version declared by this member's state machine class."""
     members: dict[str, int]
-    """The version of each member's class, by name; 0 if the member is down or runs Oarlock 0.1."""
+    """Each member's state machine version, by name; 0 if the member is down or runs Oarlock 0.1."""
     held_back_by: tuple[str, ...] = ()
-    """The members that lack a version to which the others could switch."""
+    """The members whose outdated code blocks the switch to a new version."""
     manual: bool = False
-    """Whether a member leaves the switch to the operator."""
+    """Whether a member requires an operator to trigger the version switch."""
     halted: str = ""
     """Why this member has stopped applying entries and serving requests; "" if it has not."""
     snapshot_problem: str = ""
@@ -216,7 +216,7 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The log that a member's data belongs to: how and when it began, and how far it got."""
+    """The cluster history that a member's data belongs to: its origin, start time and commit position."""
 
     cluster_id: str
     id: str
@@ -244,13 +244,14 @@ class Conflict(msgspec.Struct, frozen=True, kw_only=True):
 
     member: str
     forked: bool
-    """Whether both have the same history, but different committed entries: a majority had stale data."""
+    """Whether both members share a history ID but have different committed entries. Such a fork means that a
+    majority had stale data."""
     own: HistoryStatus
     theirs: HistoryStatus
 
     @property
     def text(self) -> str:
-        """Describe both sides in one sentence."""
+        """Describe both members' histories in one sentence."""
         what = "has other committed entries, so acknowledged writes are missing on one side"
         return (
             f"member {self.member} {what if self.forked else 'belongs to another history'}: it has "
@@ -267,7 +268,7 @@ HISTORY_CONFLICT_ADVICE = (
 
 
 class Quarantined(msgspec.Struct, frozen=True, kw_only=True):
-    """Data that a member has kept from before it was replaced."""
+    """A member's old data, which was quarantined when the member was replaced."""
 
     path: str
     reason: str
@@ -320,7 +321,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """The member to which leadership is being transferred; "" if there is none."""
     removed: bool
     failed: str = ""
-    """Why this member has stopped although its process runs; "" if it has not."""
+    """Why this member has stopped while its process is still running; "" if it has not."""
     caught_up: bool = False
     """Whether this member has caught up with the cluster since its start."""
     election_timeout: float
@@ -330,9 +331,9 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     alarms: tuple[AlarmStatus, ...] = ()
     """The active alarms, if the state machine is the key-value store."""
     difference: Difference | None = None
-    """The first difference between the replicas of a program's own state machine, if one was found."""
+    """The first difference between the replicas of a user-defined state machine, if one was found."""
     machine: MachineStatus | None = None
-    """None for the key-value store."""
+    """The status of a user-defined state machine; None for the key-value store."""
     measured: Measurements = msgspec.field(default_factory=Measurements)
     state: str = "serving"
     """The state in the member's life cycle: starting, bootstrapping, joining, serving, suspect or halted."""
@@ -447,13 +448,13 @@ def status_without_core(member_id: int, cluster_id: int, name: str, election_tim
 
 
 def ended(status: Status, why: str) -> Status:
-    """Mark a status as that of a stopped member, which neither leads nor has a leader."""
+    """Return a copy of a status for a stopped member, which is a follower without a leader."""
     return msgspec.structs.replace(status, failed=why, role=Role.FOLLOWER.value, leader="")
 
 
 @cache
 def _version() -> str:
-    """Return the version of Oarlock; "" if the package was not installed but copied."""
+    """Return the version of Oarlock; "" if the package has no installation metadata."""
     try:
         return version("oarlock")
     except PackageNotFoundError:
@@ -461,7 +462,7 @@ def _version() -> str:
 
 
 def _copied(kind: type[T], source: object, **fields: object) -> T:
-    """Return a struct with the given fields. The others come from the attributes of `source`."""
+    """Return a struct with the given `fields`, and all other fields copied from `source`."""
     names = [name for name in kind.__struct_fields__ if name not in fields]
     return kind(**{name: getattr(source, name) for name in names}, **fields)
 

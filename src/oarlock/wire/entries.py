@@ -1,4 +1,4 @@
-"""Encode and decode what one record of the log stores: a hard state (term and vote) and entries."""
+"""Encodes and decodes log records, each of which holds a hard state (term and vote) and entries."""
 
 from __future__ import annotations
 

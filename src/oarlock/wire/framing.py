@@ -6,10 +6,10 @@
             | length | crc32c | ver | kind | (zero) |  group id  | payload ...
               u32      u32      u8    u8     u16       u64         `length` bytes, little-endian throughout
 
-The checksum covers everything after itself. TCP's own checksum has only 16 bits, and misses some corruption.
-A corrupt Raft message could violate safety, so a checksum mismatch closes the connection.
+The checksum covers the rest of the header and the payload. TCP's own checksum has only 16 bits, and misses
+some corruption. A corrupt Raft message could violate safety, so a checksum mismatch closes the connection.
 
-The group ID is in every frame so that many groups can share one connection. It is 0 in the handshake.
+The group ID is in every frame so that many groups can share one connection. The handshake uses group ID 0.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ PROTOCOL_VERSION_OLDEST = 1
 
 FRAME_BYTES_MAX = 64 << 20
 """Largest payload that is sent or accepted, in bytes. etcd's largest request is 1.5 MiB by default and a
-leader sends batches of a few MiB, so the limit is far above normal use, and far below what would harm a
-process. Snapshots are sent in chunks and never need more."""
+leader sends batches of a few MiB, so the limit is generous without risking memory exhaustion. Snapshots are
+sent in smaller chunks."""
 
 _HEADER = struct.Struct("<IIBBHQ")
 _CHECKED = struct.Struct("<BBHQ")
@@ -82,7 +82,7 @@ class FrameReader:
 
     def __init__(self, payload_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self.payload_bytes_max = payload_bytes_max
-        """May be changed between two calls, so that it is small before the handshake and large after it."""
+        """The payload size limit, which the caller may raise once the handshake is complete."""
         self._buffer = bytearray()
         self._needed = FRAME_HEADER_BYTES
         """Size of the next frame. The buffer is not scanned until it has this many bytes."""
@@ -110,7 +110,7 @@ class FrameReader:
         return frames
 
     def _split(self, data: bytes | memoryview, frames: list[Frame]) -> int:
-        """Append all complete frames of ``data`` to ``frames``. Return where the unfinished one starts."""
+        """Append all complete frames of ``data`` to ``frames``. Return the offset of the remainder."""
         position, end = 0, len(data)
         self._needed = FRAME_HEADER_BYTES
         while end - position >= FRAME_HEADER_BYTES:

@@ -14,15 +14,15 @@
                                             ←  HelloRejected(reason, code)  the connection is closed
 
 An initial member with an empty log puts its *incarnation*, a random number from its data directory, into each
-`Hello`. A listener records the first incarnation of each initial member. One that returns with a different
-incarnation has lost its data, and is rejected. `oarlock.node.bootstrap` explains the rule.
+`Hello`. A listener records the first incarnation of each initial member. An initial member that returns with
+a different incarnation has lost its data, and is rejected. `oarlock.node.bootstrap` explains the rule.
 
-Both sides also describe their `History`, because clusters with unrelated logs may have equal IDs. Members of
-release 0.1 send none.
+Both sides also describe their `History`, because clusters with unrelated logs may have the same cluster ID.
+Members of release 0.1 send no history.
 
-The `Hello` keeps clusters apart if a wrong address connects them: without it, members of one cluster could
-vote in the other. It does not authenticate anybody; mutual TLS does. A `Join` comes from a new server that
-does not know its cluster's ID yet.
+The `Hello` keeps a misconfigured address from connecting two clusters, whose members could otherwise vote in
+each other's elections. The handshake does not authenticate peers: use mutual TLS for that. A `Join` comes
+from a new server that does not know its cluster's ID yet.
 """
 
 from __future__ import annotations
@@ -72,11 +72,11 @@ class Origin(enum.IntEnum):
     """How a history began. The values never change."""
 
     UPGRADE = 0
-    """The cluster was created by 0.1, which has no history IDs."""
+    """The cluster was created by release 0.1, which has no history IDs."""
     BOOTSTRAP = 1
     RESTORE = 2
     RECOVERY = 3
-    """A new cluster was forced from one member's data."""
+    """The cluster was created from one member's data by a forced recovery."""
 
 
 class Landmark(msgspec.Struct, frozen=True, array_like=True, order=True):
@@ -89,17 +89,18 @@ class Landmark(msgspec.Struct, frozen=True, array_like=True, order=True):
 
 
 class History(msgspec.Struct, frozen=True, array_like=True):
-    """Describes the log that a member's data belongs to. `oarlock.node.rules` compares two of them."""
+    """Identifies the cluster history that a member's data belongs to: see `oarlock.node.rules`."""
 
     cluster_id: int
     id: int = 0
-    """A random number, which a leader commits once all members are connected; 0 until then."""
+    """The history ID: a random number that a leader commits once all members are connected; 0 until then."""
     origin: int = Origin.UPGRADE
     """An `Origin`, or a value that a later version defines."""
     began: int = 0
-    """Unix time, for display only; 0 if unknown."""
+    """When the history began, as Unix time, for display only; 0 if unknown."""
     incarnations: tuple[tuple[int, int], ...] = ()
-    """Initial members with their incarnations, sorted. They identify the history while it has no ID."""
+    """Initial members with their incarnations, sorted. The incarnations identify a history that has no ID
+    yet."""
     parent: tuple[int, int] = (0, 0)
     """After a forced recovery: the cluster ID and the history ID that this history supersedes."""
     landmarks: tuple[Landmark, ...] = ()
@@ -116,28 +117,29 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=
     to: int
     """The member that the dialer wants to reach."""
     urls: tuple[str, ...] = ()
-    """The dialer's peer URLs. Those in the listener's log may be outdated after a long downtime."""
+    """The dialer's peer URLs. The URLs in the listener's log may be outdated after a long downtime."""
     incarnation: int = 0
     """The incarnation of an initial member that has not participated yet; otherwise 0."""
     history: History | None = None
     has_leader: bool = False
-    """Whether the dialer knows a leader, so that its cluster has a majority."""
+    """Whether the dialer knows a leader, which proves that its cluster has a quorum."""
 
 
 class HelloAccepted(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=2):
     """Accepts a connection from another member, and selects the protocol version."""
 
     version: int
-    """The version that the dialer has to speak from here on."""
+    """The version that the dialer must use on this connection."""
     bound: bool = False
     """Whether the listener has durably recorded the dialer's incarnation."""
     takes_part: bool = False
-    """Whether the listener participates. False for an initial member that is still bootstrapping."""
+    """Whether the listener participates. An initial member does not participate until bootstrap is
+    complete."""
     seen_term: int = 0
     """The highest term in which the listener has seen the dialer. A dialer with an earlier term has a stale
     data directory: see `oarlock.node.high_water_marks`."""
     seen_index: int = 0
-    """The last index that the dialer acknowledged to the listener in that term."""
+    """The last index that the dialer acknowledged to the listener in `seen_term`."""
     unlogged_renewals: bool = False
     """Whether the listener renews leases without the log (`oarlock.server.api.unlogged_renewals`)."""
     seen_entry_term: int = 0
@@ -158,8 +160,8 @@ class HelloRejected(msgspec.Struct, frozen=True, array_like=True, tag_field="kin
     seen_index: int = 0
     """The listener's high-water mark for the dialer: see `HelloAccepted`."""
     replaced: bool = False
-    """Whether the dialer was removed, and another member has its address. So it has returned with a new ID,
-    and its data is stale."""
+    """Whether the dialer was removed, and another member has its address. In that case the member has already
+    rejoined under a new ID, and the dialer's data is stale."""
     seen_entry_term: int = 0
     seen_vote: bool = False
     history: History | None = None
@@ -182,15 +184,15 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
     version_oldest: int
     version_newest: int
     peer_urls: tuple[str, ...]
-    """Where the members will reach the server."""
+    """The peer URLs of the joining server."""
     name: str
     successor: int = 0
     """The ID under which the server returns if the member at these URLs has lost its data: see
-    `oarlock.runtime.replacement`. 0 in early builds of 0.1."""
+    `oarlock.runtime.replacement`. Early builds of 0.1 send 0."""
     lost: bool = False
-    """Whether the server knows that it has lost its data. The other members need not know."""
+    """Whether the server has detected that it lost its data, even if its peers have not."""
     history: History | None = None
-    """The only history that the server may return to; None for any."""
+    """The history that the server must rejoin; None if any history is acceptable."""
 
 
 class JoinResponse(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=6):

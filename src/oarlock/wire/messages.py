@@ -1,6 +1,6 @@
 """Encode and decode messages between members.
 
-A message may come from a faulty program. So msgspec checks the types, and `_problem` checks what types cannot
+A message may come from a faulty peer, so msgspec checks the types, and `_problem` checks what types cannot
 express: no number is negative, entries are consecutive, a configuration is well-formed. The Raft core relies
 on these checks and does not repeat them.
 """
@@ -32,14 +32,15 @@ NUMBER_MAX = 2**64 - 1
 
 CHECKSUM_MAX = 2**32 - 1
 SNAPSHOT_BYTES_MAX = 2**60
-"""Anything larger is invalid. With its checksums, a file of this size is still within the system's limits."""
+"""Maximum snapshot size, chosen so that the file and its checksums fit within the system's file size
+limit."""
 ITEMS_MAX = 1000
 """Longest list in a configuration or a change: many times `oarlock.raft.membership.MEMBERS_MAX`."""
 TEXT_CHARACTERS_MAX = 1000
 """Human-readable text in a message is kept for display, so it is truncated to this length."""
 
 PROBLEM_CHARACTERS_MAX = 300
-"""Longest description of a problem that is logged, because it may contain long text from the peer."""
+"""Maximum length of a logged problem description, which may quote long text from the peer."""
 
 
 def encode_messages(messages: Sequence[Message]) -> bytes:
@@ -48,7 +49,7 @@ def encode_messages(messages: Sequence[Message]) -> bytes:
 
 
 def decode_messages(payload: bytes) -> list[Message]:
-    """Decode the messages of one frame, and make them safe for the core.
+    """Decode and validate the messages of one frame.
 
     Raises:
         WireError: the payload is not a valid list of messages.
