@@ -1,7 +1,7 @@
-"""The scheduler runs as three real processes: one works at a time, whichever are killed, and however long.
+"""The scheduler runs as three real processes: only one runs jobs at a time, through kills and outages.
 
-`KILLS=10 OUTAGE=30 pytest -s tests/examples/test_scheduler.py` repeats what a user fears, and prints how long
-nobody worked after each kill.
+`KILLS=10 OUTAGE=30 pytest -s tests/examples/test_scheduler.py` runs a longer version, and prints the downtime
+after each kill.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.processes
 EXAMPLE = Path(__file__).resolve().parent.parent.parent / "examples" / "scheduler.py"
 KILLS = int(os.environ.get("KILLS", "1"))
 OUTAGE = float(os.environ.get("OUTAGE", "2"))
-"""Seconds without a majority. All time limits are shorter."""
+"""Seconds without a majority. All timeouts are shorter."""
 
 
 class Machines:
@@ -74,7 +74,7 @@ class Machines:
         return name
 
     async def rejoined(self, name: str) -> None:
-        """Wait until a machine that was started again listens for the others."""
+        """Wait until a restarted machine listens on its peer port."""
 
         async def listens() -> bool:
             try:

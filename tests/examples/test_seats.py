@@ -65,7 +65,7 @@ class Hall:
     async def ask(self, name: str, *lines: str) -> list[str]:
         """Send requests to one member over one connection.
 
-        Requests that are safe to repeat are repeated until the answer is clear, as the example advises.
+        Idempotent requests are retried until the outcome is known, as the example advises.
         """
         reader, writer = await asyncio.open_connection(HOST, self.ports[name])
         answers = []
@@ -82,7 +82,7 @@ class Hall:
         return answers
 
     async def insist(self, name: str, line: str) -> str:
-        """Return the clear answer to one request."""
+        """Retry one request until its outcome is known, and return the response."""
         [answer] = await self.ask(name, line)
         return answer
 
@@ -135,7 +135,7 @@ async def test_a_seat_is_sold_once_whichever_member_is_killed(hall: Hall) -> Non
         sold[seat] = told.pop()
     assert sum(answer.startswith("ok") for answer in answers) == 3
 
-    # The killed member returns and knows what happened meanwhile. Then all are killed, and all return.
+    # The killed member restarts and catches up. Then all members are killed and restarted.
     plan = "ok " + " ".join(f"{seat}={sold[seat]}" for seat in sorted(sold))
     hall.start(leader)
     assert await hall.insist(leader, "list") == plan
