@@ -194,7 +194,7 @@ def _draw_faults(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...
     if parameters.lease_reads:
         # A follower honors a leader's lease by its own clock. The lease tolerates bounded drift, and a pause
         # only extends it, but a forward clock jump breaks it.
-        possible = [kind for kind in possible if kind != "jump"]
+        possible.remove("jump")
     kinds = [kind for kind in possible if rng.random() < 0.35]
     if not kinds:
         return ()
@@ -232,8 +232,7 @@ def _draw_fault(kind: FaultKind, time: float, parameters: Parameters, rng: rando
         # Sometimes all members lose power together, so everything acknowledged must be on disk.
         return Fault(time, kind, tuple(names) if kind == "power" and amount < 0.3 else some, seconds, amount)
     if kind in ("one_way", "slow_link"):
-        two = tuple(rng.sample(names, 2))
-        return Fault(time, kind, two, seconds, amount)
+        return Fault(time, kind, tuple(rng.sample(names, 2)), seconds, amount)
     if kind == "old_copy":
         # Not the leader: it sends no acknowledgements, so its peers rarely know how long its log was.
         return Fault(time, kind, (rng.choice(names),), seconds, amount)

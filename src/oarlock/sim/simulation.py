@@ -219,19 +219,12 @@ class Simulation:
         commit_index = leader.runtime.commit_index
         configuration = leader.runtime.configuration
         members = [member for member in cluster.members.values() if member.id in configuration.ids]
-        settled = (
-            leader.runtime.raft.configuration_index <= commit_index
-            and not configuration.joint
-            and not configuration.joining
-            and len(members) == len(configuration.ids)
-        )
-        return (
-            settled
-            and commit_index >= self.checkers.commit_index
-            and all(
-                member.runtime is not None and member.runtime.applied_index >= commit_index
-                for member in members
-            )
+        if configuration.joint or configuration.joining or len(members) != len(configuration.ids):
+            return False
+        if commit_index < max(leader.runtime.raft.configuration_index, self.checkers.commit_index):
+            return False
+        return all(
+            each.runtime is not None and each.runtime.applied_index >= commit_index for each in members
         )
 
     def _state(self) -> str:

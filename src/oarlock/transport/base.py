@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Generic, NamedTuple, TypeVar
 
+from oarlock.errors import SnapshotUnavailable
 from oarlock.raft.messages import Message
 from oarlock.raft.types import NodeId
 from oarlock.transport.snapshot_transfer import SnapshotReader
@@ -56,6 +57,16 @@ class BaseTransport(Generic[Route]):
     def open_snapshot(self, group: int, index: int) -> SnapshotReader | None:
         open_snapshot = self._snapshots.get(group)
         return None if open_snapshot is None else open_snapshot(index)
+
+    def open_transfer(self, group: int, index: int, offset: int) -> SnapshotReader:
+        """Open a snapshot to send it from `offset` on. Raises `SnapshotUnavailable` or `StorageError`."""
+        reader = self.open_snapshot(group, index)
+        if reader is None:
+            raise SnapshotUnavailable(f"this member has no snapshot {index}")
+        if offset > reader.size:
+            reader.close()
+            raise SnapshotUnavailable(f"snapshot {index} has {reader.size} bytes, so none at offset {offset}")
+        return reader
 
     def peer_stopped(self, peer: NodeId) -> None:
         """Notify a peer's groups, in the next loop iteration, that its process has exited."""

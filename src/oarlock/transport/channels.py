@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, closing
 
-from oarlock.errors import SnapshotUnavailable, StorageError
+from oarlock.errors import StorageError
 from oarlock.raft.messages import AppendEntries, Message, Propose
 from oarlock.raft.types import Member, NodeId
 from oarlock.transport.base import BaseTransport
@@ -89,12 +89,7 @@ class ChannelTransport(BaseTransport[None]):
         if other is None or not known or not self._running:
             raise ConnectionError(f"no connection to member {source:x}")
         try:
-            reader = other.open_snapshot(group, index)
-            if reader is None:
-                raise SnapshotUnavailable(f"member {source:x} has no snapshot {index}")
-            with closing(reader):
-                if offset > reader.size:
-                    raise SnapshotUnavailable(f"snapshot {index} has only {reader.size} bytes")
+            with closing(other.open_transfer(group, index, offset)) as reader:
                 async with aclosing(read_chunks(reader, offset)) as chunks:
                     async for chunk in chunks:
                         if not (other.running and self._running):

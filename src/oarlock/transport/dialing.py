@@ -14,7 +14,7 @@ from oarlock.host import keep_from_children
 from oarlock.tls import reason
 from oarlock.transport.ack_timeout import AckTimeout
 from oarlock.transport.addresses import Address
-from oarlock.transport.rtt_probe import RttProbe
+from oarlock.transport.rtt_probe import OnRoundTrip, RttProbe
 from oarlock.wire.framing import PROTOCOL_VERSION, PROTOCOL_VERSION_OLDEST, FrameKind, FrameReader
 from oarlock.wire.handshake import (
     HANDSHAKE_BYTES_MAX,
@@ -43,53 +43,18 @@ class HandshakeRejected(Exception):
         super().__init__(refusal.reason[:REASON_CHARACTERS_MAX])
 
 
-async def dial(
-    address: Address,
-    ssl_client: ssl.SSLContext | None,
-    hello: Hello,
-    silence_max: float,
-    *,
-    on_writable: Callable[[], None],
-    on_round_trip: Callable[[float], None],
-) -> OutboundConnection:
-    """Connect to a peer, and return the connection once the peer has accepted the handshake.
-
-    Args:
-        silence_max: timeout in seconds for the TCP connect, and for the acknowledgement of sent data.
-        on_writable: called when a full write buffer has drained.
-
-    Raises:
-        HandshakeRejected: the peer rejected the handshake.
-        OSError, WireError: the connection failed.
-    """
-    connection: OutboundConnection | None = None
-    try:
-        async with asyncio.timeout(HANDSHAKE_SECONDS_MAX):
-            _, connection = await asyncio.get_running_loop().create_connection(
-                lambda: OutboundConnection(hello, on_writable, on_round_trip, silence_max),
-                sock=await connected(address, silence_max),
-                **address.tls_options(ssl_client),
-            )
-            await connection.accepted
-            return connection
-    except BaseException:
-        if connection is not None:
-            connection.abort()
-        raise
-
-
 class OutboundConnection(asyncio.Protocol):
     """A connection on which this member sends messages to a peer.
 
     The peer sends back only its handshake reply and the echoes that measure the round-trip time.
+
+    Args:
+        silence_max: timeout in seconds for the TCP connect, and for the acknowledgement of sent data.
+        on_writable: called when a full write buffer has drained.
     """
 
     def __init__(
-        self,
-        hello: Hello,
-        resume: Callable[[], None],
-        on_round_trip: Callable[[float], None],
-        silence_max: float,
+        self, hello: Hello, silence_max: float, on_writable: Callable[[], None], on_round_trip: OnRoundTrip
     ) -> None:
         loop = asyncio.get_running_loop()
         self.paused = False
@@ -100,7 +65,7 @@ class OutboundConnection(asyncio.Protocol):
         self.gone = asyncio.Event()
         """Set when the socket is closed."""
         self._hello = hello
-        self._resume = resume
+        self._on_writable = on_writable
         self._on_round_trip = on_round_trip
         self._rtt_probe: RttProbe | None = None
         """None until the handshake has been accepted."""
@@ -108,6 +73,23 @@ class OutboundConnection(asyncio.Protocol):
         self._silence_max = silence_max
         self._reader = FrameReader(HANDSHAKE_BYTES_MAX)
         self._transport: asyncio.Transport
+
+    async def dial(self, address: Address, ssl_client: ssl.SSLContext | None) -> None:
+        """Connect to the peer, and wait until it has accepted the handshake.
+
+        Raises:
+            HandshakeRejected: the peer rejected the handshake.
+            OSError, WireError: the connection failed.
+        """
+        loop = asyncio.get_running_loop()
+        async with asyncio.timeout(HANDSHAKE_SECONDS_MAX):
+            raw = await connected(address, self._silence_max)
+            await loop.create_connection(lambda: self, sock=raw, **address.tls_options(ssl_client))
+            try:
+                await self.accepted
+            except BaseException:
+                self.abort()
+                raise
 
     @property
     def buffered_bytes(self) -> int:
@@ -180,7 +162,7 @@ class OutboundConnection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self.paused = False
-        self._resume()
+        self._on_writable()
 
     def connection_lost(self, error: Exception | None) -> None:
         if self._rtt_probe is not None:
@@ -206,9 +188,8 @@ async def connected(address: Address, seconds: float) -> socket.socket:
     """
     loop = asyncio.get_running_loop()
     problems: list[OSError] = []
-    for family, kind, protocol, _, place in await loop.getaddrinfo(
-        address.host, address.port, type=socket.SOCK_STREAM
-    ):
+    found = await loop.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    for family, kind, protocol, _, place in found:
         try:
             return await _connected(socket.socket(family, kind, protocol), place, seconds)
         except OSError as error:

@@ -10,21 +10,16 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from typing import Protocol, cast
+from typing import TYPE_CHECKING, cast
 
-from oarlock.errors import StorageError, WireError
+from oarlock.errors import SnapshotUnavailable, StorageError, WireError
 from oarlock.raft.messages import Message
 from oarlock.tls.accepting import FIRST_BYTES
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX, set_socket_options
-from oarlock.transport.handshake import Handshaker, version_rejection
+from oarlock.transport.handshake import version_rejection
 from oarlock.transport.rtt_probe import ECHO
 from oarlock.transport.snapshot_transfer import TRANSFERS_MAX, SnapshotReader, SnapshotSender
-from oarlock.wire.framing import (
-    FRAME_BYTES_MAX,
-    Frame,
-    FrameKind,
-    FrameReader,
-)
+from oarlock.wire.framing import FRAME_BYTES_MAX, Frame, FrameKind, FrameReader
 from oarlock.wire.handshake import (
     HANDSHAKE_BYTES_MAX,
     Fetch,
@@ -39,6 +34,9 @@ from oarlock.wire.handshake import (
 )
 from oarlock.wire.messages import decode_messages
 
+if TYPE_CHECKING:
+    from oarlock.transport.tcp import TcpTransport
+
 _log = logging.getLogger(__name__)
 
 HANDSHAKES_MAX = 64
@@ -50,32 +48,10 @@ PEERS_MAX = 256
 """Maximum connections from identified peers: far more than a Raft group has members."""
 
 
-class InboundHandler(Protocol):
-    """The part of a transport that its accepted connections use."""
-
-    introductions: Handshaker
-
-    @property
-    def node_id(self) -> int: ...
-
-    def heard_from(self, sender: int, urls: tuple[str, ...]) -> None:
-        """Handle a new connection from a peer, which can be dialed back at these URLs."""
-
-    def lost(self, sender: int, by_us: bool) -> None:
-        """Handle a closed connection from a peer. `by_us` says whether this member closed it."""
-
-    def open_snapshot(self, group: int, index: int) -> SnapshotReader | None:
-        """Open a snapshot, or return None if it does not exist. Raises `StorageError`."""
-
-    def answer_join(self, join: Join) -> JoinResponse | HelloRejected: ...
-
-    def deliver(self, group: int, messages: list[Message]) -> None: ...
-
-
 class Inbound:
     """All inbound peer connections of this member."""
 
-    def __init__(self, owner: InboundHandler) -> None:
+    def __init__(self, owner: TcpTransport) -> None:
         self.owner = owner
         self._unidentified: dict[InboundConnection, None] = {}
         self._peers: dict[int, InboundConnection] = {}
@@ -102,10 +78,7 @@ class Inbound:
 
     def sending_to(self, peer: int) -> SnapshotSender | None:
         """Return the snapshot transfer to a peer, if there is one."""
-        for (to, _), connection in self._transfers.items():
-            if to == peer:
-                return connection.sending
-        return None
+        return next((each.sending for (to, _), each in self._transfers.items() if to == peer), None)
 
     def close(self) -> None:
         self._closed = True
@@ -122,9 +95,8 @@ class Inbound:
 
     def drop(self, sender: int) -> None:
         """Close all connections from a peer. If its next handshake is rejected, it learns the reason."""
-        for peer, connection in list(self._peers.items()):
-            if peer == sender:
-                connection.abort()
+        if sender in self._peers:
+            self._peers[sender].abort()
         for (peer, _), connection in list(self._transfers.items()):
             if peer == sender:
                 connection.abort()
@@ -156,17 +128,11 @@ class Inbound:
         if others >= TRANSFERS_MAX:
             return HelloRejected(f"{TRANSFERS_MAX} snapshots are being sent already", RejectionCode.BUSY)
         try:
-            reader = self.owner.open_snapshot(fetch.group, fetch.index)
+            reader = self.owner.open_transfer(fetch.group, fetch.index, fetch.offset)
+        except SnapshotUnavailable as error:
+            return HelloRejected(str(error), RejectionCode.UNAVAILABLE)
         except StorageError as error:
             return HelloRejected(f"the snapshot cannot be read: {error}", RejectionCode.UNAVAILABLE)
-        if reader is None:
-            return HelloRejected(f"this member has no snapshot {fetch.index}", RejectionCode.UNAVAILABLE)
-        if fetch.offset > reader.size:
-            reader.close()
-            return HelloRejected(
-                f"snapshot {fetch.index} has {reader.size} bytes, so none at offset {fetch.offset}",
-                RejectionCode.UNAVAILABLE,
-            )
         self._unidentified.pop(connection, None)
         self._transfers[key] = connection
         if previous is not None:
@@ -310,17 +276,15 @@ class InboundConnection(asyncio.Protocol):
         self._accept(answer)
         self.sending = SnapshotSender(self._transport, fetch, reader)
 
-    def _accept(self, welcome: HelloAccepted) -> None:
+    def _accept(self, answer: HelloAccepted) -> None:
         if self._deadline is not None:
             self._deadline.cancel()
-        self._transport.write(encode_handshake(welcome))
+        self._transport.write(encode_handshake(answer))
 
     def _answer(self, answer: HelloRejected | JoinResponse) -> None:
         """Send a final reply and close. The deadline stays armed, because the peer may never read it."""
-        if isinstance(answer, HelloRejected) and answer.code not in (
-            RejectionCode.UNAVAILABLE,
-            RejectionCode.BUSY,
-        ):
+        routine = RejectionCode.UNAVAILABLE, RejectionCode.BUSY
+        if isinstance(answer, HelloRejected) and answer.code not in routine:
             self._inbound.warn_once(self._address, answer.reason)
         self._closing = True
         self._transport.write(encode_handshake(answer))

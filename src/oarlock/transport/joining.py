@@ -88,7 +88,7 @@ async def ask_to_join(
         raise UsageError("the name and the peer URLs together are too long")
     if not addresses:
         raise UsageError("no member's address to ask: give at least one peer URL of the cluster")
-    refusals, codes = 0, set()
+    codes: list[int] = []
     answers = []
     for address in [parse_peer_url(url) for url in addresses]:
         if address.tls and ssl_client is None:
@@ -108,16 +108,15 @@ async def ask_to_join(
                 answer = HelloRejected(
                     f"it cannot replace member {answer.member_id:x}: upgrade it, or ask another"
                 )
-            refusals += 1
-            codes.add(answer.code)
+            codes.append(answer.code)
             answers.append(f"{address}: {answer.reason[:REASON_CHARACTERS_MAX]}")
     line = f"cannot join the cluster: {'; '.join(answers)}"
-    if not codes.isdisjoint((RejectionCode.LATER, RejectionCode.BUSY)):
+    if RejectionCode.LATER in codes or RejectionCode.BUSY in codes:
         raise RetryLater(line)
     if RejectionCode.RUNNING in codes:
         raise AddressTaken(line)
     # compat: 0.1 may reject every lost member, although another member could replace it
-    final = refusals == len(addresses) if lost else refusals > 0
+    final = len(codes) == len(addresses) if lost else bool(codes)
     raise UsageError(line) if final else ConnectionError(line)
 
 
@@ -148,7 +147,7 @@ def member_for(configuration: Configuration, join: Join) -> Member | HelloReject
         return HelloRejected("the request has neither a peer URL nor a name")
     if urls:
         identity = f"the peer URL {min(urls)}"
-        found = [member for member in configuration.members if not urls.isdisjoint(_urls_of(member))]
+        found = [each for each in configuration.members if urls & set(map(_canonical_url, each.peer_urls))]
     else:
         identity = f"the name {join.name!r}"
         found = [member for member in configuration.members if member.name == join.name]
@@ -181,10 +180,6 @@ async def ask_member(
         raise ConnectionError("it closed the connection without an answer")
     finally:
         writer.transport.abort()
-
-
-def _urls_of(member: Member) -> set[str]:
-    return {_canonical_url(url) for url in member.peer_urls}
 
 
 def _canonical_url(url: str) -> str:

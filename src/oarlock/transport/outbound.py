@@ -23,17 +23,13 @@ import logging
 import ssl
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from random import Random
+from typing import NamedTuple
 
 from oarlock.errors import WireError
 from oarlock.transport.addresses import Address
-from oarlock.transport.dialing import (
-    SOCKET_BUFFER_BYTES,
-    HandshakeRejected,
-    OutboundConnection,
-    dial,
-    explained,
-)
+from oarlock.transport.dialing import SOCKET_BUFFER_BYTES, HandshakeRejected, OutboundConnection, explained
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.status import PeerStatus
 from oarlock.wire.handshake import HelloRejected, RejectionCode
@@ -51,15 +47,24 @@ CLOSING_SECONDS_MAX = 0.5
 """Timeout for flushing the last messages on close."""
 
 
+class LinkSettings(NamedTuple):
+    """The settings that all outbound connections of a member share: see `TcpTransport`."""
+
+    handshaker: Handshaker
+    """Builds the `Hello` of each connection, and reviews the peer's reply."""
+    own_urls: Callable[[], tuple[str, ...]]
+    """Returns the URLs at which peers can reach this member."""
+    ssl_client: ssl.SSLContext | None
+    random: Random
+    queue_bytes_max: int
+    """Size limit of the send queue. An empty queue accepts a single frame of any size."""
+    silence_max: float
+
+
 class Link:
     """The outbound connection to one peer, with automatic reconnection and a send queue.
 
     Args:
-        peer: the peer's ID.
-        introductions: builds the `Hello` of each connection, and reviews the peer's reply.
-        own_urls: returns the URLs at which the peer can reach this member.
-        queue_bytes_max: limit of the queue in bytes. An empty queue accepts a single frame of any size.
-        silence_max: seconds after which a connection is replaced if the peer's host does not respond.
         on_lost: called when the peer's process is found to have exited.
         on_removed: called when the peer rejects this member as removed from the cluster.
         on_connection: called with True and "" on connect, and with False and the reason on disconnect.
@@ -72,12 +77,7 @@ class Link:
     def __init__(
         self,
         peer: int,
-        introductions: Handshaker,
-        own_urls: Callable[[], tuple[str, ...]],
-        ssl_client: ssl.SSLContext | None,
-        random: Random,
-        queue_bytes_max: int,
-        silence_max: float,
+        settings: LinkSettings,
         *,
         on_lost: Callable[[], None],
         on_removed: Callable[[], None],
@@ -85,13 +85,9 @@ class Link:
         on_round_trip: Callable[[float], None],
     ) -> None:
         self._peer = peer
-        self._handshaker = introductions
-        self._own_urls = own_urls
+        self._settings = settings
+        self._queue_bytes_max = settings.queue_bytes_max
         self.name = f"{peer:x}"
-        self._ssl_client = ssl_client
-        self._random = random
-        self._queue_bytes_max = queue_bytes_max
-        self._silence_max = silence_max
         self._addresses: tuple[Address, ...] = ()
         self._address: Address | None = None
         self._queue: deque[tuple[bytes, int]] = deque()
@@ -124,16 +120,16 @@ class Link:
 
     @property
     def status(self) -> PeerStatus:
+        connection = self._connection
         return PeerStatus(
-            self._connection is not None,
+            connection is not None,
             str(self._address or next(iter(self._addresses), "")),
             self._last_error,
             self._dropped,
             self._queued_bytes,
-            self._loop.time() - self._connected_at if self._connection is not None else 0.0,
+            self._loop.time() - self._connected_at if connection is not None else 0.0,
             sent_bytes=self._sent_bytes,
-            unlogged_renewals=self._connection is not None
-            and self._connection.accepted.result().unlogged_renewals,
+            unlogged_renewals=connection is not None and connection.accepted.result().unlogged_renewals,
         )
 
     def set_addresses(self, addresses: tuple[Address, ...]) -> None:
@@ -260,21 +256,14 @@ class Link:
 
     async def _dial(self, address: Address) -> OutboundConnection:
         """Connect to the peer. Raises `HandshakeRejected` if either side rejects the other."""
-        guard = self._handshaker.guard
+        settings, guard = self._settings, self._settings.handshaker.guard
+        hello = settings.handshaker.hello(self._peer, settings.own_urls())
+        connection = OutboundConnection(hello, settings.silence_max, self._flush, self._on_round_trip)
         try:
-            connection = await dial(
-                address,
-                self._ssl_client,
-                self._handshaker.hello(self._peer, self._own_urls()),
-                self._silence_max,
-                on_writable=self._flush,
-                on_round_trip=self._on_round_trip,
-            )
-        except HandshakeRejected as refused:
-            answer = guard.review(self._peer, refused.refusal)
-            raise HandshakeRejected(
-                answer if isinstance(answer, HelloRejected) else refused.refusal
-            ) from None
+            await connection.dial(address, settings.ssl_client)
+        except HandshakeRejected as error:
+            answer = guard.review(self._peer, error.refusal)
+            raise HandshakeRejected(answer if isinstance(answer, HelloRejected) else error.refusal) from None
         answer = guard.review(self._peer, connection.accepted.result())
         if isinstance(answer, HelloRejected):
             connection.abort()
@@ -284,7 +273,7 @@ class Link:
     def _failed(self, error: Exception, why: str, refusals: int) -> None:
         """Handle a failed dial. `refusals` counts consecutive addresses that refused the connection."""
         if not isinstance(error, HandshakeRejected) and self._address == self._addresses[-1]:
-            self._handshaker.guard.unreachable(self._peer)  # only after all addresses were tried
+            self._settings.handshaker.guard.unreachable(self._peer)  # only after all addresses were tried
         if why != self._last_error and isinstance(error, HandshakeRejected):
             _log.warning("peer %s at %s refuses us: %s", self.name, self._address, why)
             if error.refusal.code == RejectionCode.REMOVED:
@@ -307,11 +296,9 @@ class Link:
 
     async def _back_off(self, seconds: float) -> None:
         """Sleep for 50 to 100 % of `seconds`, so that members do not dial in lockstep, or until woken."""
-        try:
-            async with asyncio.timeout(seconds * (0.5 + self._random.random() / 2)):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds * (0.5 + self._settings.random.random() / 2)):
                 await self._wake.wait()
-        except TimeoutError:
-            pass
 
     def _connected(self, connection: OutboundConnection) -> None:
         self._connection = connection

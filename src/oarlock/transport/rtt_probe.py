@@ -17,6 +17,8 @@ ECHO_SECONDS = 5.0
 """Interval between a reply and the next echo: sixty samples in a typical five-minute alert window."""
 ECHO = encode_frame(FrameKind.ECHO, 0, b"")
 
+OnRoundTrip = Callable[[float], None]
+
 
 class RttProbe:
     """Measures the round-trip time of one connection, with small frames that the peer sends back.
@@ -26,7 +28,7 @@ class RttProbe:
         on_round_trip: called after each round trip, with its duration in seconds.
     """
 
-    def __init__(self, write: Callable[[bytes], None], on_round_trip: Callable[[float], None]) -> None:
+    def __init__(self, write: Callable[[bytes], None], on_round_trip: OnRoundTrip) -> None:
         self._write = write
         self._on_round_trip = on_round_trip
         self._loop = asyncio.get_running_loop()

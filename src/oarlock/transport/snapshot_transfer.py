@@ -36,7 +36,7 @@ _log = logging.getLogger("oarlock.transport.bulk")
 CHUNK_BYTES = 256 << 10
 """Bytes that are read from the disk and sent at a time."""
 CHUNK_BYTES_MAX = 1 << 20
-"""Largest chunk that is accepted: later versions may send larger chunks ."""
+"""Largest chunk that is accepted: later versions may send larger chunks."""
 BUFFER_BYTES = 2 * CHUNK_BYTES
 """High-water mark of the write buffer."""
 TRANSFERS_MAX = 4

@@ -27,14 +27,10 @@ from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.inbound import Inbound
 from oarlock.transport.joining import STARTING
-from oarlock.transport.outbound import Link
+from oarlock.transport.outbound import Link, LinkSettings
 from oarlock.transport.snapshot_transfer import fetch
 from oarlock.transport.status import PeerStatus
-from oarlock.wire.framing import (
-    FRAME_BYTES_MAX,
-    FrameKind,
-    encode_frame,
-)
+from oarlock.wire.framing import FRAME_BYTES_MAX, FrameKind, encode_frame
 from oarlock.wire.handshake import (
     HELLO_URL_BYTES_MAX,
     Fetch,
@@ -51,7 +47,10 @@ PEER_URLS_MAX = 8
 """Maximum number of URLs accepted from a peer that is not a known member, and so is untrusted."""
 
 
-class TcpTransport(BaseTransport[tuple[Address, ...]]):
+_Addresses = tuple[Address, ...]
+
+
+class TcpTransport(BaseTransport[_Addresses]):
     """Exchanges messages and snapshots with other members over TCP.
 
     Implements `oarlock.runtime.ports.Transport`.
@@ -90,13 +89,10 @@ class TcpTransport(BaseTransport[tuple[Address, ...]]):
         self._node_id = node_id
         self._listen = [(*place, ssl_server) for place in listen] + [(*place, None) for place in listen_plain]
         self._ssl_client = ssl_client
-        self._random = random
-        self._queue_bytes_max = queue_bytes_max
-        self._silence_max = silence_max
         self._on_round_trip = on_round_trip
         self._own_urls: tuple[str, ...] = ()
         """This member's peer URLs, announced in each `Hello`."""
-        self._inbound_peers: dict[NodeId, tuple[Address, ...]] = {}
+        self._inbound_peers: dict[NodeId, _Addresses] = {}
         """Inbound peers and the addresses that they announced. We reply to them even if they are unknown or
         have moved, so that a member that was down for a long time can catch up."""
         self._links: dict[NodeId, Link] = {}
@@ -105,6 +101,9 @@ class TcpTransport(BaseTransport[tuple[Address, ...]]):
         self._fetches: dict[asyncio.StreamWriter, None] = {}
         self._answer_joins: Callable[[Join], JoinResponse | HelloRejected] = lambda join: STARTING
         self.introductions = Handshaker(cluster_id, node_id, self.was_removed, self.has_member_at)
+        self._link_settings = LinkSettings(
+            self.introductions, lambda: self._own_urls, ssl_client, random, queue_bytes_max, silence_max
+        )
         self._inbound = Inbound(self)
         self._servers: list[asyncio.Server] = []
         self._acceptors: list[Acceptor] = []
@@ -211,8 +210,7 @@ class TcpTransport(BaseTransport[tuple[Address, ...]]):
 
     def _fetching(self, writer: asyncio.StreamWriter) -> None:
         """Register a connection of `fetch_snapshot`, so that `close` can abort it."""
-        for old in [old for old in self._fetches if old.is_closing()]:
-            del self._fetches[old]
+        self._fetches = {old: None for old in self._fetches if not old.is_closing()}
         self._fetches[writer] = None
         if self._closed:
             writer.transport.abort()
@@ -283,7 +281,7 @@ class TcpTransport(BaseTransport[tuple[Address, ...]]):
         await asyncio.gather(*(writer.wait_closed() for writer in self._fetches), return_exceptions=True)
         await self._stop_listening()
 
-    # ---- Called by inbound connections: see `oarlock.transport.inbound.InboundHandler`
+    # ---- Called by inbound connections
 
     def heard_from(self, sender: NodeId, urls: tuple[str, ...]) -> None:
         """Handle a connection from a peer: the peer is up, so it can be dialed."""
@@ -294,8 +292,7 @@ class TcpTransport(BaseTransport[tuple[Address, ...]]):
         if addresses:
             self._inbound_peers[sender] = addresses
             self._update_links()
-        link = self._links.get(sender)
-        if link is not None:
+        if (link := self._links.get(sender)) is not None:
             link.heard_from()
 
     def lost(self, sender: NodeId, by_us: bool) -> None:
@@ -342,19 +339,14 @@ class TcpTransport(BaseTransport[tuple[Address, ...]]):
             raise UsageError(f"peer URL {url!r}: https needs peer certificates, and none are configured")
         return address
 
-    def _addresses(
-        self, node_id: NodeId, members: Mapping[NodeId, tuple[Address, ...]]
-    ) -> tuple[Address, ...]:
+    def _addresses(self, node_id: NodeId, members: Mapping[NodeId, _Addresses]) -> _Addresses:
         """Return a peer's configured addresses, then those that it announced, in case it has moved."""
         known = members.get(node_id, ())
-        return (
-            *known,
-            *(address for address in self._inbound_peers.get(node_id, ()) if address not in known),
-        )
+        return known + tuple(each for each in self._inbound_peers.get(node_id, ()) if each not in known)
 
     def _update_links(self) -> None:
         """Open and close links so that they match what the groups need."""
-        wanted: dict[NodeId, tuple[Address, ...]] = {}
+        wanted: dict[NodeId, _Addresses] = {}
         if self._running:
             wanted.update(self._inbound_peers)
             for members in self._members.values():
@@ -364,22 +356,16 @@ class TcpTransport(BaseTransport[tuple[Address, ...]]):
             self._closing[task] = None
             task.add_done_callback(self._closing.pop)
         for node_id, addresses in wanted.items():
-            link = self._links.get(node_id)
-            if link is None:
-                link = self._links[node_id] = Link(
+            if node_id not in self._links:
+                self._links[node_id] = Link(
                     node_id,
-                    self.introductions,
-                    lambda: self._own_urls,
-                    self._ssl_client,
-                    self._random,
-                    self._queue_bytes_max,
-                    self._silence_max,
+                    self._link_settings,
                     on_lost=partial(self.peer_stopped, node_id),
                     on_removed=partial(self._rejected_as_removed, node_id),
                     on_connection=partial(self._connection_changed, node_id),
                     on_round_trip=partial(self._on_round_trip, node_id),
                 )
-            link.set_addresses(addresses)
+            self._links[node_id].set_addresses(addresses)
 
     async def _stop_listening(self) -> None:
         servers, self._servers = self._servers, []

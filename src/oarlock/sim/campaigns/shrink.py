@@ -29,7 +29,7 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.sim.campaigns.failure import kind
 from oarlock.sim.campaigns.worker import Outcome
-from oarlock.sim.plan import LEADER, Fault, Parameters, Plan
+from oarlock.sim.plan import LEADER, Parameters, Plan
 
 OTHER_SEEDS = 3
 """Number of additional seeds tried for each candidate in the final rounds."""
@@ -89,12 +89,13 @@ class Shrinker:
         before = self.best
         await self._first(self._ended_at_failure())
         await self._fewer_faults()
-        for name, least in (("members", 1), ("clients", 1), ("keys", 1)):
-            await self._first(self._fewer(name, least))
+        for name in ("members", "clients", "keys"):
+            await self._first(self._fewer(name))
         await self._first(self._shorter())
         for names in _parameter_names(Parameters()):
             await self._first(self._default(names))
-        await self._simpler_faults()
+        for number in range(len(self.best.plan.faults)):
+            await self._first(self._simpler(number))
         return self.best is not before
 
     # ---- Running candidates
@@ -145,9 +146,9 @@ class Shrinker:
                     return
             size //= 2
 
-    def _fewer(self, name: str, least: int) -> Iterator[Plan]:
+    def _fewer(self, name: str) -> Iterator[Plan]:
         plan = self.best.plan
-        for number in range(least, getattr(plan.parameters, name)):
+        for number in range(1, getattr(plan.parameters, name)):
             yield _with_parameter(plan, name, number)
 
     def _shorter(self) -> Iterator[Plan]:
@@ -159,10 +160,6 @@ class Shrinker:
     def _default(self, names: tuple[str, ...]) -> Iterator[Plan]:
         plan = self.best.plan
         yield _replace(plan, parameters=_with_default(plan.parameters, Parameters(), names))
-
-    async def _simpler_faults(self) -> None:
-        for number in range(len(self.best.plan.faults)):
-            await self._first(self._simpler(number))
 
     def _simpler(self, number: int) -> Iterator[Plan]:
         """Yield plans in which one fault has fewer targets, or rounder numbers."""
@@ -177,11 +174,8 @@ class Shrinker:
             numbers = {name: round(getattr(fault, name), digits) for name in ("at", "seconds", "amount")}
             others.append(_replace(fault, **numbers))
         for other in others:
-            yield _replace(self.best.plan, faults=_in_order([*faults[:number], other, *faults[number + 1 :]]))
-
-
-def _in_order(faults: Iterable[Fault]) -> tuple[Fault, ...]:
-    return tuple(sorted(faults, key=lambda fault: fault.at))
+            changed = sorted([*faults[:number], other, *faults[number + 1 :]], key=lambda each: each.at)
+            yield _replace(self.best.plan, faults=tuple(changed))
 
 
 def _with_parameter(plan: Plan, name: str, value: Any) -> Plan:

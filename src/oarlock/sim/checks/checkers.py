@@ -13,6 +13,7 @@ A violation ends the run at the event that reveals it.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -49,12 +50,12 @@ class Checkers:
         self._log = log
         self._on_violation = on_violation
         self.logs = LogChecker(on_violation)
-        self.promises = DurabilityChecker(on_violation)
+        self.durability = DurabilityChecker(on_violation)
         self.machines = MachineChecker(on_violation)
         self.reads = ReadChecker(self.logs, on_violation)
         self.clock = ClockChecker(on_violation)
         self._views: dict[str, View] = {}
-        self._changes: dict[str, int] = {}
+        self._changes: Counter[str] = Counter()
         """By member: number of configuration changes since its last check."""
         self._members: dict[str, SimMember] = {}
         """All members that have ever run."""
@@ -70,8 +71,8 @@ class Checkers:
             trace.SnapshotInstalled: self._snapshot_installed,
         }
         if log.chatty:
-            self._handlers[trace.MessageQueued] = self._queued
-            self._handlers[trace.MessageReceived] = self._received
+            self._handlers[trace.MessageQueued] = lambda member, event: member.log("send", _brief(event))
+            self._handlers[trace.MessageReceived] = lambda member, event: member.log("recv", _brief(event))
 
     @property
     def commit_index(self) -> Index:
@@ -94,9 +95,9 @@ class Checkers:
         raft = member.runtime.raft
         if member.transport is not None:
             member.transport.on_sent = lambda messages: self._sent(member, messages)
-        self.promises.started(name, raft)
+        self.durability.started(name, raft)
         self.logs.started(name, raft, member.world.now)
-        self.promises.stored(name, raft)
+        self.durability.stored(name, raft)
         self.clock.started(name, raft)
         self.stepped(member)
 
@@ -159,25 +160,25 @@ class Checkers:
     def _truncated(self, member: SimMember, event: trace.LogTruncated) -> None:
         member.log("truncate", f"from {event.index}")
         self.logs.truncated(member.label, member.runtime.raft, event.index)  # type: ignore[union-attr]
-        self.promises.truncated(member.label, event.index)
+        self.durability.truncated(member.label, event.index)
 
     def _committed(self, member: SimMember, event: trace.Committed) -> None:
         raft = member.runtime.raft  # type: ignore[union-attr]
         self.logs.advanced(member.label, raft, event.index, member.world.now)
         if raft.role is Role.LEADER:
-            self.promises.committed(member.label, raft, event.index)
+            self.durability.committed(member.label, raft, event.index)
         if self._log.chatty:
             member.log("commit", f"to {event.index}")
 
     def _stored(self, member: SimMember, event: trace.Stored) -> None:
-        self.promises.stored(member.label, member.runtime.raft)  # type: ignore[union-attr]
+        self.durability.stored(member.label, member.runtime.raft)  # type: ignore[union-attr]
 
     def _configuration(self, member: SimMember, event: trace.ConfigurationChanged) -> None:
-        self._changes[member.label] = self._changes.get(member.label, 0) + 1
+        self._changes[member.label] += 1
         configuration = event.configuration
         runtime = member.runtime
         if runtime is not None and runtime.role is Role.LEADER:
-            self.promises.configured(member.label, configuration, event.index)
+            self.durability.configured(member.label, configuration, event.index)
         parts = [("voters", configuration.voters), ("outgoing", configuration.outgoing)]
         parts.append(("learners", configuration.learners))
         text = ", ".join(f"{what} {' '.join(f'n{each}' for each in ids)}" for what, ids in parts if ids)
@@ -190,22 +191,16 @@ class Checkers:
         member.log("snap", f"installed to {event.index}")
         raft = member.runtime.raft  # type: ignore[union-attr]
         self.logs.installed(member.label, raft, event.index, event.term)
-        self.promises.installed(member.label, event.index, event.term)
+        self.durability.installed(member.label, event.index, event.term)
         self.clock.stepped(member.label, raft)
 
     def _sent(self, member: SimMember, messages: Iterable[Message]) -> None:
         runtime = member.runtime
         if runtime is not None:
             for message in messages:
-                self.promises.sent(member.label, runtime.raft, message)
-
-    def _queued(self, member: SimMember, event: trace.MessageQueued) -> None:
-        member.log("send", _brief(event.message))
-
-    def _received(self, member: SimMember, event: trace.MessageReceived) -> None:
-        member.log("recv", _brief(event.message))
+                self.durability.sent(member.label, runtime.raft, message)
 
 
-def _brief(message: Any) -> str:
-    text = repr(message)
+def _brief(event: trace.MessageQueued | trace.MessageReceived) -> str:
+    text = repr(event.message)
     return text if len(text) <= 200 else text[:200] + "…"

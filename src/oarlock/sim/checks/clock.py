@@ -9,24 +9,23 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+
 from oarlock.raft import Entry, EntryKind, Raft, Role
 
 ROUNDING = 2
 """Tolerance in milliseconds, because timestamps are rounded."""
 
 
-class _Known:
+class _ClockReading(msgspec.Struct):
     """A member's latest cluster clock timestamp, and when the member last had a leader."""
 
-    __slots__ = ("at", "led", "stamp")
-
-    def __init__(self, raft: Raft) -> None:
-        self.stamp = raft.clock.time
-        """Milliseconds on the cluster clock."""
-        self.at = raft.now
-        """When the member received the timestamp, in seconds on its local clock."""
-        self.led = raft.now
-        """When the member last was the leader or had contact with one, on its local clock."""
+    stamp: int
+    """Milliseconds on the cluster clock."""
+    at: float
+    """When the member received the timestamp, in seconds on its local clock."""
+    led: float
+    """When the member last was the leader or had contact with one, on its local clock."""
 
 
 class ClockChecker:
@@ -38,11 +37,11 @@ class ClockChecker:
 
     def __init__(self, on_violation: Callable[[str], None]) -> None:
         self._on_violation = on_violation
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _ClockReading] = {}
 
     def started(self, name: str, raft: Raft) -> None:
         """Record the start of a new process, which remembers nothing of the previous one."""
-        self._known[name] = _Known(raft)
+        self._known[name] = _ClockReading(raft.clock.time, raft.now, raft.now)
 
     def stepped(self, name: str, raft: Raft) -> None:
         """Record that a member has handled messages or received a new timestamp."""
@@ -63,7 +62,6 @@ class ClockChecker:
             if counted > 1000 * led + ROUNDING:
                 self._on_violation(
                     f"the cluster's clock advances without a leader: {name}, elected in term {raft.term}, "
-                    f"added {counted} ms to its last timestamp, but had a leader for only {1000 * led:.0f} "
-                    "ms"
+                    f"added {counted} ms, but had a leader for only {1000 * led:.0f} ms"
                 )
         self.stepped(name, raft)

@@ -18,7 +18,10 @@ themselves.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
+
+import msgspec
 
 from oarlock.raft import NOBODY, Configuration, Index, NodeId, Raft, Term
 from oarlock.raft.messages import (
@@ -32,20 +35,17 @@ from oarlock.raft.messages import (
 )
 
 
-class DurableState:
+class DurableState(msgspec.Struct):
     """Everything that one member has promised to the others: a term, a vote, and the log on its disk."""
 
-    __slots__ = ("index", "index_term", "term", "vote", "vote_term")
-
-    def __init__(self) -> None:
-        self.term: Term = 0
-        """The highest term that the member has reported."""
-        self.vote: NodeId = NOBODY
-        self.vote_term: Term = 0
-        self.index: Index = 0
-        """The last index that the member has stored."""
-        self.index_term: Term = 0
-        """The term of the entry at that index."""
+    term: Term = 0
+    """The highest term that the member has reported."""
+    vote: NodeId = NOBODY
+    vote_term: Term = 0
+    index: Index = 0
+    """The last index that the member has stored."""
+    index_term: Term = 0
+    """The term of the entry at `index`."""
 
 
 class DurabilityChecker:
@@ -57,24 +57,17 @@ class DurabilityChecker:
 
     def __init__(self, on_violation: Callable[[str], None]) -> None:
         self._on_violation = on_violation
-        self._promises: dict[str, DurableState] = {}
+        self._promises: defaultdict[str, DurableState] = defaultdict(DurableState)
         self._added: dict[NodeId, Index] = {}
         """By member: the index of the configuration that added it."""
         self._voters: frozenset[NodeId] = frozenset()
         """All members that have ever been voters."""
 
-    def of(self, name: str) -> DurableState:
-        """Return a member's promises."""
-        promise = self._promises.get(name)
-        if promise is None:
-            promise = self._promises[name] = DurableState()
-        return promise
-
     # ---- Recording promises
 
     def sent(self, name: str, raft: Raft, message: Message) -> None:
         """Record a message that a member has sent."""
-        promise = self.of(name)
+        promise = self._promises[name]
         if message.term > promise.term and not isinstance(message, PreVote):
             # A granted PreVote names the term that the election would have.
             if isinstance(message, PreVoteReply) and message.granted:
@@ -92,25 +85,22 @@ class DurabilityChecker:
 
     def stored(self, name: str, raft: Raft) -> None:
         """Record that the disk has stored the vote, and the log up to `raft.log.stored_index`."""
-        promise = self.of(name)
-        if raft.durable.term > promise.term:
-            promise.term = raft.durable.term
+        promise = self._promises[name]
+        promise.term = max(promise.term, raft.durable.term)
         if raft.durable.voted_for != NOBODY:
             self._voted(name, promise, raft.durable.term, raft.durable.voted_for)
-        index = raft.log.stored_index
-        if index > promise.index:
-            self._keep(promise, raft, index)
+        self._keep(promise, raft, raft.log.stored_index)
 
     def truncated(self, name: str, index: Index) -> None:
         """Drop the promises from `index` on, because a leader has replaced those entries."""
-        promise = self.of(name)
+        promise = self._promises[name]
         if promise.index >= index:
             promise.index = index - 1
             promise.index_term = 0
 
     def installed(self, name: str, index: Index, term: Term) -> None:
         """Record a durable snapshot that replaces the log."""
-        promise = self.of(name)
+        promise = self._promises[name]
         promise.index, promise.index_term = index, term
 
     def _voted(self, name: str, promise: DurableState, term: Term, candidate: NodeId) -> None:
@@ -127,16 +117,16 @@ class DurabilityChecker:
                 f"durability: {name} acknowledges its log up to {index}, but its disk confirmed it only up "
                 f"to {raft.log.stored_index}"
             )
-        if index > promise.index:
-            self._keep(promise, raft, index)
+        self._keep(promise, raft, index)
 
     def _keep(self, promise: DurableState, raft: Raft, index: Index) -> None:
-        promise.index, promise.index_term = index, raft.log.term_at(index) or 0
+        if index > promise.index:
+            promise.index, promise.index_term = index, raft.log.term_at(index) or 0
 
     def committed(self, name: str, raft: Raft, index: Index) -> None:
         """Check that a quorum has promised everything up to the leader's commit index."""
         for half in (raft.configuration.voters, raft.configuration.outgoing):
-            marks = {voter: self.of(f"n{voter}").index for voter in half}
+            marks = {voter: self._promises[f"n{voter}"].index for voter in half}
             there = sum(1 for mark in marks.values() if mark >= index)
             if half and 2 * there <= len(half):
                 told = ", ".join(f"n{voter} up to {mark}" for voter, mark in marks.items())
@@ -153,7 +143,7 @@ class DurabilityChecker:
         for node_id in configuration.ids:
             self._added.setdefault(node_id, index)
         for voter in configuration.voters:
-            acknowledged = self.of(f"n{voter}").index
+            acknowledged = self._promises[f"n{voter}"].index
             if voter not in self._voters and acknowledged < self._added[voter] != index:
                 self._on_violation(
                     f"membership: {name} lets n{voter} vote from {index} on, but it has only acknowledged "
@@ -167,7 +157,7 @@ class DurabilityChecker:
         """Check that a member has recovered everything that it promised."""
         if raft.configuration_index == 1:  # initial members vote without catching up
             self._voters |= {*raft.configuration.voters}
-        promise = self.of(name)
+        promise = self._promises[name]
         if raft.term < promise.term:
             self._on_violation(
                 f"durability: {name} restarted in term {raft.term}, but had reported term {promise.term}"

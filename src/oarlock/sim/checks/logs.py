@@ -157,11 +157,8 @@ class LogChecker:
     def _one_change(self, name: str, raft: Raft) -> None:
         log = raft.log
         first = max(log.first_index, raft.commit_index + 1, self.commit_index + 1)
-        changes = [
-            index
-            for index in range(first, log.last_index + 1)
-            if log.entry(index).kind is EntryKind.CONFIGURATION
-        ]
+        uncommitted = range(first, log.last_index + 1)
+        changes = [index for index in uncommitted if log.entry(index).kind is EntryKind.CONFIGURATION]
         if len(changes) > 1:
             self._on_violation(
                 f"membership: {name} leads and has {len(changes)} uncommitted changes in its log, "

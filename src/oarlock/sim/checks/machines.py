@@ -13,9 +13,10 @@ import hashlib
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from oarlock.machine import Capture, CaptureFailed, Command, InThread, Machine, MachineAdapter, TakesLong
 from oarlock.machine.calls import Call
@@ -32,15 +33,16 @@ _sorted = msgspec.msgpack.Encoder(order="deterministic", enc_hook=repr)
 """Encodes equal sets and dictionaries to equal bytes, regardless of their insertion order."""
 
 
-class _Known:
+_Parts = deque[tuple[Sequence[Command], int]]
+"""The parts of a batch that remain to be applied, each with the applied index after it."""
+
+
+class _FirstResult(NamedTuple):
     """The result or state of the first member to reach a log index, which all others must match."""
 
-    __slots__ = ("command", "member", "value")
-
-    def __init__(self, member: str, command: Command | None, value: Any) -> None:
-        self.member = member
-        self.command = command
-        self.value = value
+    member: str
+    command: Command | None
+    value: Any
 
 
 class MachineChecker:
@@ -52,9 +54,9 @@ class MachineChecker:
 
     def __init__(self, on_violation: Callable[[str], None]) -> None:
         self._on_violation = on_violation
-        self._results: dict[int, _Known] = {}
+        self._results: dict[int, _FirstResult] = {}
         """Index → the command and its result."""
-        self._states: dict[int, _Known] = {}
+        self._states: dict[int, _FirstResult] = {}
         """Index → the last command before it, and a digest of the state."""
 
     def commands(self) -> Iterable[tuple[Command, Any]]:
@@ -68,7 +70,7 @@ class MachineChecker:
         for command, result in zip(commands, results, strict=True):
             known = self._results.get(command.index)
             if known is None:
-                self._results[command.index] = _Known(name, command, result)
+                self._results[command.index] = _FirstResult(name, command, result)
             elif not _equal(known.value, result):
                 self._on_violation(
                     f"the results of {self._place(command.index)} differ: {known.member} has "
@@ -83,7 +85,7 @@ class MachineChecker:
             return
         known = self._states.get(index)
         if known is None:
-            self._states[index] = _Known(name, last, digest)
+            self._states[index] = _FirstResult(name, last, digest)
         elif known.value != digest:
             at = last or known.command
             where = f"at index {index}" if at is None else f"after {self._place(at.index)}"
@@ -138,18 +140,15 @@ class WatchedMachine:
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if self._is_adapter:
             # Only the proposer needs the result, but all members must compute it for the comparison.
-            commands = [
-                msgspec.structs.replace(command, request=True) if command.request is None else command
-                for command in commands
-            ]
-        parts: deque[tuple[Sequence[Command], int]] = deque()
+            commands = [replace(each, request=True) if each.request is None else each for each in commands]
+        parts: _Parts = deque()
         begin = 0
         for end, index in self._cuts(commands, applied_index):
             parts.append((commands[begin:end], index))
             begin = end
         return self._apply(parts, [])
 
-    def _apply(self, parts: deque[tuple[Sequence[Command], int]], results: list[Any]) -> list[Any]:
+    def _apply(self, parts: _Parts, results: list[Any]) -> list[Any]:
         """Apply the remaining parts one at a time, appending to `results`."""
         while parts:
             some, index = parts[0]
@@ -161,11 +160,7 @@ class WatchedMachine:
         return results
 
     async def _apply_long(
-        self,
-        long: TakesLong,
-        parts: deque[tuple[Sequence[Command], int]],
-        results: list[Any],
-        in_thread: InThread,
+        self, long: TakesLong, parts: _Parts, results: list[Any], in_thread: InThread
     ) -> list[Any]:
         self._note(parts, results, await long.beside(in_thread))
         try:
@@ -173,9 +168,7 @@ class WatchedMachine:
         except TakesLong as another:
             return await another.beside(in_thread)
 
-    def _note(
-        self, parts: deque[tuple[Sequence[Command], int]], results: list[Any], given: list[Any]
-    ) -> None:
+    def _note(self, parts: _Parts, results: list[Any], given: list[Any]) -> None:
         """Compare the results of the first part."""
         some, index = parts.popleft()
         self._checker.applied(self._name, some, given)

@@ -77,7 +77,7 @@ class Disk:
         self.small = False
         self.errors = 0
         self.flips: list[Flip] = []
-        self._random = random
+        self.random = random
         self._clock = clock
 
     def mount(self, fuse: int | None = None, on_blown: Callable[[], None] = lambda: None) -> Mount:
@@ -86,18 +86,18 @@ class Disk:
         Args:
             fuse: number of file operations after which the process dies and `on_blown` is called, or None.
         """
-        return Mount(self, self._random, fuse, on_blown)
+        return Mount(self, fuse, on_blown)
 
     def seconds(self) -> float:
         """Draw the duration of the next operation."""
-        seconds = self._random.expovariate(1 / self.quality.seconds)
-        if self.quality.slow_share and self._random.random() < self.quality.slow_share:
+        seconds = self.random.expovariate(1 / self.quality.seconds)
+        if self.quality.slow_share and self.random.random() < self.quality.slow_share:
             seconds += self.quality.slow_seconds
         return seconds + self.slow_by + max(0.0, self.stalled_until - self._clock())
 
     def work_seconds(self) -> float:
         """Draw the duration of a job other than a log write, such as writing a snapshot."""
-        return self.seconds() + self.quality.seconds * self._random.choice(_LONGER)
+        return self.seconds() + self.quality.seconds * self.random.choice(_LONGER)
 
     def heal(self) -> None:
         """End all disk faults: restore normal speed, free space and working fsync. Bit rot remains.
@@ -124,11 +124,11 @@ class Disk:
 
     def lose_power(self) -> None:
         """Lose some or all unsynced data. The process that used the disk must have exited."""
-        self.files.crash(self._random)
+        self.files.crash(self.random)
 
     def flip(self, path: Path, position: int) -> Flip:
         """Flip one bit of a durable byte."""
-        self.files.flip(path, position, self._random.randrange(8))
+        self.files.flip(path, position, self.random.randrange(8))
         flip = Flip(path, position, self.files.contents(path)[position])
         self.flips.append(flip)
         return flip
@@ -164,13 +164,10 @@ class Mount:
         operations: number of file operations of this process so far.
     """
 
-    def __init__(
-        self, disk: Disk, random: random.Random, fuse: int | None, on_blown: Callable[[], None]
-    ) -> None:
+    def __init__(self, disk: Disk, fuse: int | None, on_blown: Callable[[], None]) -> None:
         self.files = disk.files.for_process(self._before)
         self.operations = 0
         self._disk = disk
-        self._random = random
         self._fuse = fuse
         self._on_blown = on_blown
         self._dead = False
@@ -181,8 +178,8 @@ class Mount:
             return
         self._on_blown = lambda: None
         # A log batch is a write followed by an fsync. Favor a crash between the two, which tears the write.
-        fuses = (None, _WRITTEN, _WRITTEN, self._random.randint(0, _OPERATIONS))
-        self._fuse = self._random.choice(fuses)
+        rng = self._disk.random
+        self._fuse = rng.choice((None, _WRITTEN, _WRITTEN, rng.randint(0, _OPERATIONS)))
         try:
             work()
         except Killed:

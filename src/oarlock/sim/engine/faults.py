@@ -183,11 +183,8 @@ def _crash(cluster: Cluster, fault: Fault, members: list[SimMember]) -> _End:
             member.stop()
         else:
             member.kill(power=fault.kind == "power")
-    fuse = (
-        int((fault.amount - _CRASH_AT_START_ABOVE) / (1 - _CRASH_AT_START_ABOVE) * _START_OPERATIONS)
-        if fault.amount > _CRASH_AT_START_ABOVE
-        else None
-    )
+    excess = (fault.amount - _CRASH_AT_START_ABOVE) / (1 - _CRASH_AT_START_ABOVE)
+    fuse = int(excess * _START_OPERATIONS) if excess > 0 else None
     return _later(lambda member: member.start(fuse=fuse), members)
 
 

@@ -118,7 +118,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         self._on_error = on_error
         self.in_job = False
         """Whether the current code is blocking work, which a real process would run in another thread."""
-        self._paused = False
+        self.paused = False
         self._backlog: deque[Callable[[], object]] = deque()
         """Callbacks that arrived during a pause. New callbacks queue behind them until all have run."""
         self._catching_up = False
@@ -153,26 +153,22 @@ class ProcessLoop(asyncio.AbstractEventLoop):
 
     def pause(self) -> None:
         """Pause the process until `resume`, while time keeps passing."""
-        self._paused = True
+        self.paused = True
 
     def resume(self) -> None:
         """Resume the process, first running the callbacks that queued up during the pause."""
-        self._paused = False
+        self.paused = False
         if self._backlog and not self._catching_up:
             self._catching_up = True
             self.world.soon(self._catch_up)
 
     def _catch_up(self) -> None:
         self._catching_up = False
-        if self.dead or self._paused or not self._backlog:
+        if self.dead or self.paused or not self._backlog:
             return
         self._execute(self._backlog.popleft())
-        if not self._paused:
+        if not self.paused:
             self.resume()
-
-    @property
-    def paused(self) -> bool:
-        return self._paused
 
     def end(self, finish_job: Callable[[Callable[[], None]], None] | None = None) -> None:
         """Kill the process. `finish_job` receives each blocking job in flight, to execute it partially."""
@@ -218,7 +214,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         """Run a callback in this process: now, after a pause, or never if the process is dead."""
         if self.dead:
             return
-        if self._paused or self._backlog:
+        if self.paused or self._backlog:
             self._backlog.append(partial(run, *arguments))
         else:
             self._execute(run, *arguments)
@@ -247,10 +243,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
             self.world.put(handle)
         return handle
 
-    def call_soon_threadsafe(
-        self, callback: Callable[[Unpack[Ts]], object], *args: *Ts, context: Any = None
-    ) -> asyncio.Handle:
-        return self.call_soon(callback, *args, context=context)
+    call_soon_threadsafe = call_soon
 
     def call_later(
         self, delay: float, callback: Callable[[Unpack[Ts]], object], *args: *Ts, context: Any = None
@@ -332,15 +325,9 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         finally:
             self.in_job = False
 
-    def run_until_complete(self, future: Any) -> Any:
-        raise NotImplementedError("the world runs this loop")
-
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         if not self.dead:
             self._on_error(str(context.get("message")), context.get("exception"))
-
-    def default_exception_handler(self, context: dict[str, Any]) -> None:
-        self.call_exception_handler(context)
 
     def get_debug(self) -> bool:
         return False
@@ -350,9 +337,6 @@ class ProcessLoop(asyncio.AbstractEventLoop):
 
     def is_closed(self) -> bool:
         return self.dead
-
-    async def shutdown_asyncgens(self) -> None:
-        pass
 
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
         raise OSError("a simulated process has no real network")

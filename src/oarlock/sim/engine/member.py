@@ -191,7 +191,7 @@ class SimMember(Application):
             if not self._store_synced:
                 self.log("disk", f"the store lost {self._tear_store()} changes")
         elif process is not None:
-            self._notify_peers()
+            self.network.ended(self.name)
 
     def lose_data(self) -> None:
         """Lose the whole data directory. The process must have exited."""
@@ -270,15 +270,11 @@ class SimMember(Application):
 
     def _start_again(self) -> None:
         """Restart the process after a delay, as a supervisor does."""
-        self._notify_peers()
+        self.network.ended(self.name)
         if self.wanted:
             seconds = _RESTART_SECONDS * 2 ** min(self._failed_starts, _RESTARTS_DOUBLED)
             self._failed_starts += 1
             self.world.after(seconds, lambda: self.start() if self.wanted else None)
-
-    def _notify_peers(self) -> None:
-        """Notify the peers that the process is gone, as its machine does by closing the connections."""
-        self.network.ended(self.name)
 
     # ---- Process
 
@@ -374,10 +370,8 @@ class SimMember(Application):
         self.runtime = runtime
         self.participated = True
         self.observer.started(self)
-        self.log(
-            "ready",
-            f"term {runtime.term}, log to {runtime.raft.log.last_index}, commit {runtime.commit_index}",
-        )
+        log = runtime.raft.log
+        self.log("ready", f"term {runtime.term}, log to {log.last_index}, commit {runtime.commit_index}")
         self._setting.serve(self)
 
     def _ended(self, loop: ProcessLoop) -> None:
@@ -441,9 +435,8 @@ class SimMember(Application):
         self._parts, self._store_synced = parts, False
         self.openings += 1
         if self._setting.has_store:
-            from oarlock.server.api.background.store_manager import (
-                StoreManager,
-            )  # `storm` also works without LMDB
+            # Imported lazily: `storm` does not need LMDB.
+            from oarlock.server.api.background.store_manager import StoreManager
 
             self._store_manager = self._store_manager or StoreManager()
             open_store = cast("Callable[[Any], Store]", self._setting.make_machine)

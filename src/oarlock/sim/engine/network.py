@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -93,7 +94,7 @@ class Network:
         self.quality = quality
         self.hosts: dict[str, Host] = {}
         self._random = random
-        self._cut: dict[tuple[str, str], int] = {}
+        self._cut: Counter[tuple[str, str]] = Counter()
         """The directed links that are cut, with the number of faults cutting each."""
         self._slow: dict[tuple[str, str], float] = {}
         """The extra latency of slow directed links, in seconds."""
@@ -116,15 +117,11 @@ class Network:
 
     def cut(self, source: str, target: str) -> None:
         """Drop all packets in one direction, until a matching number of `repair` calls."""
-        self._cut[source, target] = self._cut.get((source, target), 0) + 1
+        self._cut[source, target] += 1
         self._notify_link(source, target)
 
     def repair(self, source: str, target: str) -> None:
-        left = self._cut.get((source, target), 0) - 1
-        if left > 0:
-            self._cut[source, target] = left
-        else:
-            self._cut.pop((source, target), None)
+        self._cut -= Counter([(source, target)])  # drops the link when its count reaches 0
         self._notify_link(source, target)
 
     def slow(self, source: str, target: str, seconds: float) -> None:

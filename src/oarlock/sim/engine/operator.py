@@ -16,8 +16,9 @@ configuration has changed since.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -41,6 +42,9 @@ _TIMEOUT_FACTOR = 2.0
 
 _PLACEHOLDER = Member(NOBODY, "")
 """Placeholder for a machine that has not been created yet."""
+
+
+_Request = Callable[[], Awaitable[object]]
 
 
 class Operator:
@@ -93,16 +97,13 @@ class Operator:
         if change is None:
             self._log("change: none is possible")
             return
-        self._forget_outdated(runtime)
+        index = runtime.raft.configuration_index
+        self.shrinking = [each for each in self.shrinking if each.expected_index >= index]
         if change.expected_index:
             self.shrinking.append(change)
         timeout = cluster.parameters.request_timeout
-        self._ask(
-            asked,
-            _described(change),
-            lambda: runtime.change_membership(change, timeout),
-            lambda: self._start(change),
-        )
+        request = partial(runtime.change_membership, change, timeout)
+        self._ask(asked, _described(change), request, partial(self._start, change))
 
     def _start(self, change: Change) -> None:
         """Start the machines that a completed change has added."""
@@ -111,17 +112,7 @@ class Operator:
             if machine.id in new:
                 machine.start()
 
-    def _forget_outdated(self, runtime: Runtime) -> None:
-        index = runtime.raft.configuration_index
-        self.shrinking = [change for change in self.shrinking if change.expected_index >= index]
-
-    def _ask(
-        self,
-        asked: SimMember,
-        text: str,
-        request: Callable[[], Coroutine[Any, Any, object]],
-        made: Callable[[], None],
-    ) -> None:
+    def _ask(self, asked: SimMember, text: str, request: _Request, made: Callable[[], None]) -> None:
         """Send a request to a member, and call `made` if the member reports success."""
         process, world = asked.host.process, self._cluster.world
         if self._busy is not None or process is None:
@@ -269,12 +260,8 @@ def voters_after(configuration: Configuration, change: Change) -> tuple[NodeId, 
 
 def can_run(cluster: Cluster, voters: tuple[NodeId, ...], without: NodeId) -> bool:
     """Whether a majority of these voters still has intact data if member `without` loses its data."""
-    sound = [
-        member
-        for member in cluster.members.values()
-        if member.id in voters and member.id != without and not member.damaged
-    ]
-    return len(sound) > len(voters) // 2
+    intact = {member.id for member in cluster.members.values() if not member.damaged} - {without}
+    return len(intact.intersection(voters)) > len(voters) // 2
 
 
 def can_lose(cluster: Cluster, shrinking: list[Change], member: SimMember) -> bool:
@@ -283,17 +270,13 @@ def can_lose(cluster: Cluster, shrinking: list[Change], member: SimMember) -> bo
     Bootstrap must be complete, and a quorum must survive in every configuration that is in effect on any
     member or may result from a pending request.
     """
-    found: list[Configuration] = []
-    for runtime in (each.runtime for each in cluster.members.values()):
-        if runtime is not None:
-            found += [runtime.committed_configuration, runtime.configuration]
+    runtimes = [each.runtime for each in cluster.members.values() if each.runtime is not None]
+    found = [each.configuration for each in runtimes] + [each.committed_configuration for each in runtimes]
     sides = [configuration.voters for configuration in found]
     sides += [configuration.outgoing for configuration in found if configuration.outgoing]
     sides += [(*configuration.voters, *configuration.joining) for configuration in found]
     sides += [voters_after(configuration, change) for configuration in found for change in shrinking]
-    return (
-        cluster.bootstrapped and bool(sides) and all(can_run(cluster, voters, member.id) for voters in sides)
-    )
+    return cluster.bootstrapped and bool(sides) and all(can_run(cluster, each, member.id) for each in sides)
 
 
 def _described(change: Change) -> str:

@@ -25,8 +25,8 @@ from typing import Literal, NamedTuple
 from oarlock.errors import SnapshotUnavailable, StorageError
 from oarlock.raft.messages import Message, Propose
 from oarlock.raft.types import Index, Member, NodeId
-from oarlock.sim.engine.network import ENDED_PORT, Host, Network, Refused, Reply
-from oarlock.transport.addresses import Address, parse_peer_url
+from oarlock.sim.engine.network import ENDED_PORT, Handler, Host, Network, Refused, Reply
+from oarlock.transport.addresses import parse_peer_url
 from oarlock.transport.base import BaseTransport
 from oarlock.transport.handshake import Handshaker
 from oarlock.transport.joining import STARTING, Ask
@@ -94,13 +94,7 @@ def _host_at(url: str) -> str:
 def asking(network: Network, host: str) -> Ask:
     """Return the function that sends join requests from this host, before it has a transport."""
 
-    async def ask(address: Address, join: Join) -> JoinResponse | HelloRejected:
-        answer: JoinResponse | HelloRejected = await network.call(
-            host, address.host, JOIN_PORT, join, _JOIN_SECONDS, resent=True
-        )
-        return answer
-
-    return ask
+    return lambda address, join: network.call(host, address.host, JOIN_PORT, join, _JOIN_SECONDS, resent=True)
 
 
 class SimTransport(BaseTransport[str]):
@@ -153,14 +147,13 @@ class SimTransport(BaseTransport[str]):
 
     async def start(self) -> None:
         self._running = True
-        self._number = self._host.listen(
-            {
-                PEER_PORT: self._receive,
-                BULK_PORT: self._serve,
-                JOIN_PORT: lambda source, join, answer: answer(self.answer_join(join)),
-                ENDED_PORT: self._ended,
-            }
-        )
+        ports: dict[str, Handler] = {
+            PEER_PORT: self._receive,
+            BULK_PORT: self._serve,
+            ENDED_PORT: self._ended,
+        }
+        ports[JOIN_PORT] = lambda source, join, answer: answer(self.answer_join(join))
+        self._number = self._host.listen(ports)
         self._send_hellos()
 
     async def close(self) -> None:
@@ -214,17 +207,13 @@ class SimTransport(BaseTransport[str]):
 
     def peer_status(self) -> dict[NodeId, PeerStatus]:
         """Return which peers are connected, and their addresses."""
-        return {
-            peer: PeerStatus(
-                peer in self._present,
-                url_of(host),
-                "",
-                0,
-                0,
-                unlogged_renewals=self._unlogged.get(peer, 0) == self._present.get(peer),
+        found = {}
+        for peer, host in self._peers().items():
+            unlogged = self._unlogged.get(peer, 0) == self._present.get(peer)
+            found[peer] = PeerStatus(
+                peer in self._present, url_of(host), "", 0, 0, unlogged_renewals=unlogged
             )
-            for peer, host in self._peers().items()
-        }
+        return found
 
     def ask_founders(self, incarnation: int) -> None:
         """Repeat the handshake with all peers, announcing this incarnation."""
@@ -297,10 +286,6 @@ class SimTransport(BaseTransport[str]):
         frame = _Frame("hello", self.node_id, self._number, peer, handshake=hello)
         self._send(self._host_of(peer), frame)
 
-    def _answer(self, host: str, frame: _Frame, answer: HelloAccepted | HelloRejected) -> None:
-        # Respond under the ID that was dialed, which may belong to a previous member on this machine.
-        self._send(host, _Frame("answer", frame.receiver, self._number, frame.sender, frame.number, answer))
-
     def _send_hellos(self) -> None:
         for peer in self._peers():
             self._send_hello(peer)
@@ -320,7 +305,8 @@ class SimTransport(BaseTransport[str]):
             return
         if frame.kind == "hello" and isinstance(frame.handshake, Hello):
             response = self.introductions.answer(frame.handshake)
-            self._answer(source, frame, response)
+            # Respond under the ID that was dialed, which may belong to a previous member on this machine.
+            self._send(source, _Frame("answer", frame.receiver, self._number, sender, frame.number, response))
             if isinstance(response, HelloRejected):
                 if frame.receiver == self.node_id:
                     self.disconnect(sender)
@@ -366,12 +352,9 @@ class SimTransport(BaseTransport[str]):
             answer(_Denied(f"member {request.receiver:x} is not accepted here"))
             return
         try:
-            reader = self.open_snapshot(request.group, request.snapshot)
-        except StorageError as error:
+            reader = self.open_transfer(request.group, request.snapshot, request.offset)
+        except (SnapshotUnavailable, StorageError) as error:
             answer(_Denied(f"the snapshot cannot be read: {error}", unavailable=True))
-            return
-        if reader is None:
-            answer(_Denied(f"there is no snapshot {request.snapshot} here", unavailable=True))
             return
 
         def was_read(reading: asyncio.Future[bytes]) -> None:
@@ -379,10 +362,6 @@ class SimTransport(BaseTransport[str]):
             error = reading.exception()
             answer(reading.result() if error is None else _Denied(f"the snapshot cannot be read: {error}"))
 
-        if request.offset > reader.size:
-            reader.close()
-            answer(_Denied(f"snapshot {request.snapshot} has only {reader.size} bytes", unavailable=True))
-            return
         loop = asyncio.get_running_loop()
         reading = loop.run_in_executor(None, reader.read, request.offset, self._chunk_bytes)
         reading.add_done_callback(was_read)

@@ -15,11 +15,14 @@ import random
 import sys
 from asyncio import events
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
-from typing import Any, Protocol
+from collections.abc import AsyncGenerator, Callable, Iterator
+from typing import TYPE_CHECKING, Any, Protocol
 
 from oarlock.errors import OarlockError
 from oarlock.sim.engine.event_log import EventLog
+
+if TYPE_CHECKING:
+    from oarlock.sim.engine.loop import ProcessLoop
 
 _TURNS_WITHOUT_TIME_MAX = 200_000
 """Number of callbacks at one virtual instant that counts as a livelock."""
@@ -33,20 +36,6 @@ class Runnable(Protocol):
     """A piece of work in a simulation that runs at a certain virtual time."""
 
     def run(self) -> None: ...
-
-
-class Process(Protocol):
-    """The interface through which the world controls a simulated process."""
-
-    name: str
-
-    def end(self) -> None: ...
-
-    def dispose(self) -> None: ...
-
-    def abandoned(self, generator: AsyncGenerator[Any, Any]) -> None: ...
-
-    def unretrieved(self) -> Iterable[BaseException]: ...
 
 
 class Scheduled:
@@ -81,14 +70,14 @@ class World:
         self.seed = seed
         self.log = log
         self.now = 0.0
-        self.processes: list[Process] = []
+        self.processes: list[ProcessLoop] = []
         """All processes that have ever existed."""
         self._soon: deque[Runnable] = deque()
         self._later: list[tuple[float, int, Scheduled]] = []
         self._cancelled_later = 0
         self._serial = 0
         self._halted = False
-        self._generators: dict[int, Process] = {}
+        self._generators: dict[int, ProcessLoop] = {}
         """The process of each started async generator, by the generator's `id`."""
 
     def stream(self, name: str) -> random.Random:

@@ -5,6 +5,9 @@ For figures 9.5 and 9.7, the published results are formulas; for 9.8 and 9.9, th
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import product
+
 import msgspec
 
 from oarlock.sim.figures import formulas, published
@@ -47,39 +50,27 @@ LATENCIES = (0.05, 0.1, 0.2)
 """One-way latencies, as fractions of the election timeout range."""
 
 
-def _fixed_latency(servers: int, down: int, latency: float) -> tuple[str, Setup]:
-    setup = Setup(
-        servers=servers,
-        down=down,
-        timeout_min=1.0,
-        timeout_max=2.0,
-        latency_min=latency,
-        latency_max=latency,
-        heartbeat=0.5,
-    )
-    return f"{servers} servers, {down} down, range {1 / latency:g} l", setup
-
-
-def _split_votes() -> Figure:
-    series = []
-    for servers, down in CLUSTERS:
-        for latency in LATENCIES:
-            label, setup = _fixed_latency(servers, down, latency)
-            rate = formulas.split_vote_rate(servers, servers - down, latency)
-            series.append(Series(label, setup, {"split votes": 100 * rate}))
+def _fixed_latency_figures() -> Iterator[Figure]:
+    splits, times = [], []
+    for (servers, down), latency in product(CLUSTERS, LATENCIES):
+        label = f"{servers} servers, {down} down, range {1 / latency:g} l"
+        setup = Setup(
+            servers=servers,
+            down=down,
+            timeout_min=1.0,
+            timeout_max=2.0,
+            latency_min=latency,
+            latency_max=latency,
+            heartbeat=0.5,
+        )
+        rate = formulas.split_vote_rate(servers, servers - down, latency)
+        splits.append(Series(label, setup, {"split votes": 100 * rate}))
+        time = formulas.time_of_election(servers, servers - down, latency) / latency
+        times.append(Series(label, setup, {"mean": time}, latency))
     title = "How often the vote is split if all messages take the time l"
-    return Figure("9.5", title, "%", 1_000, tuple(series), "formula")
-
-
-def _expected_time() -> Figure:
-    series = []
-    for servers, down in CLUSTERS:
-        for latency in LATENCIES:
-            label, setup = _fixed_latency(servers, down, latency)
-            time = formulas.time_of_election(servers, servers - down, latency) / latency
-            series.append(Series(label, setup, {"mean": time}, latency))
+    yield Figure("9.5", title, "%", 1_000, tuple(splits), "formula")
     title = "How long an election takes on average if all messages take the time l"
-    return Figure("9.7", title, "l", 1_000, tuple(series), "formula")
+    yield Figure("9.7", title, "l", 1_000, tuple(times), "formula")
 
 
 LAN = Setup(
@@ -131,8 +122,7 @@ def _wan(curves: dict[str, Published]) -> tuple[Series, ...]:
 FIGURES = {
     figure.number: figure
     for figure in (
-        _split_votes(),
-        _expected_time(),
+        *_fixed_latency_figures(),
         Figure(
             "9.8a",
             "LAN: from the crash until all others hear the new leader, by the range of the timeouts",

@@ -21,25 +21,15 @@ from __future__ import annotations
 import heapq
 import random
 from collections import deque
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
 
 from oarlock.errors import OarlockError, invariant
-from oarlock.raft import (
-    Config,
-    Configuration,
-    Entry,
-    EntryKind,
-    HardState,
-    Message,
-    NodeId,
-    Raft,
-    Ready,
-    Role,
-)
+from oarlock.raft import Config, Configuration, Entry, EntryKind, HardState, NodeId, Raft, Ready, Role
 from oarlock.raft import bootstrap as first_entry
-from oarlock.raft.messages import AppendEntries, PreVote, PreVoteReply
+from oarlock.raft.messages import AppendEntries, Message, PreVote, PreVoteReply
 
 OLD_LEADER: NodeId = 1
 """The ID of the crashed leader, in setups that have one."""
@@ -112,17 +102,15 @@ class Election:
     """
 
     def __init__(self, setup: Setup, seed: str) -> None:
-        self._setup = setup
+        self.setup = setup
         self._rng = random.Random(seed)
-        timeouts = NarrowedRandom(seed + " timeouts")
-        timeouts.share = setup.timeout_max / setup.timeout_min - 1
+        self.timeouts = NarrowedRandom(seed + " timeouts")
+        self.timeouts.share = setup.timeout_max / setup.timeout_min - 1
         self.now = 0.0
         self._serial = 0
         self._events: list[tuple[float, int, NodeId, Message | None]] = []
         """Time, serial number, server, and the arriving message, or None for the server's timer or disk."""
         self._crashed_at = 0.0
-        self._since: dict[NodeId, float] = {}
-        """When each leader was elected."""
         self.servers: dict[NodeId, _Server] = {}
         voters = tuple(range(1, setup.servers + 1))
         hard_state, entries = first_entry(Configuration(voters=voters))
@@ -131,14 +119,14 @@ class Election:
         for number, node_id in enumerate(up):
             more = setup.lengths[number] if setup.lengths else 0
             log = (*entries, *(Entry(index, 1, EntryKind.NOOP) for index in range(2, 2 + more)))
-            self.servers[node_id] = _Server(self, setup, node_id, hard_state, log, timeouts)
+            self.servers[node_id] = _Server(self, node_id, hard_state, log)
         if setup.heartbeat:
             self._deliver_last_heartbeat()
         for server in self.servers.values():
             server.arm()
 
     def _deliver_last_heartbeat(self) -> None:
-        setup = self._setup
+        setup = self.setup
         self._crashed_at = self._rng.uniform(0.0, setup.heartbeat)
         if OLD_LEADER in self.servers:
             # as in the formulas for zero failed servers, the old leader immediately returns as a follower
@@ -164,7 +152,7 @@ class Election:
             else:
                 server.receive(message, self.now)
             if type(message) is AppendEntries and (leader := self._leader_of_all()):
-                ended_at = self.now if self._setup.until_heard else self._since[leader]
+                ended_at = self.now if self.setup.until_heard else self.servers[leader].elected_at
                 return Outcome(ended_at - self._crashed_at, self.servers[leader].raft.term - 1)
         raise NoLeader(f"no leader within {SECONDS_MAX:g} s: widen the range of the timeouts")
 
@@ -190,40 +178,31 @@ class Election:
         self._serial += 1
         heapq.heappush(self._events, (when, self._serial, node_id, message))
 
-    def leads(self, node_id: NodeId) -> None:
-        self._since[node_id] = self.now
-
     def _latency(self) -> float:
-        return self._rng.uniform(self._setup.latency_min, self._setup.latency_max)
+        return self._rng.uniform(self.setup.latency_min, self.setup.latency_max)
 
     def disk(self) -> float:
-        return self._rng.uniform(self._setup.disk_min, self._setup.disk_max)
+        return self._rng.uniform(self.setup.disk_min, self.setup.disk_max)
 
     def delay(self) -> float:
-        mean = self._setup.delay_mean
+        mean = self.setup.delay_mean
         return self._rng.expovariate(1 / mean) if mean else 0.0
 
 
 class _Server:
     """One server in a simulated election: a Raft core, the code that drives it, and a simulated disk."""
 
-    def __init__(
-        self,
-        election: Election,
-        setup: Setup,
-        node_id: NodeId,
-        hard_state: HardState,
-        log: tuple[Entry, ...],
-        timeouts: random.Random,
-    ) -> None:
+    def __init__(self, election: Election, node_id: NodeId, state: HardState, log: Sequence[Entry]) -> None:
+        setup = election.setup
         self._election = election
         self._pre_vote = setup.pre_vote
         self._instant_disk = setup.disk_max == 0.0
         heartbeat = setup.heartbeat or setup.timeout_min / 2
         config = Config(id=node_id, election_timeout=setup.timeout_min, heartbeat_interval=heartbeat)
-        self.raft = Raft(config, hard_state, log, random=timeouts, now=0.0)
+        self.raft = Raft(config, state, log, random=election.timeouts, now=0.0)
         self.raft.rearm_election()  # the old leader was alive until now
         self._leads = False
+        self.elected_at = 0.0
         self._wake_at = float("inf")
         self._planned = float("inf")
         """The deadline for which `_wake_at` was scheduled."""
@@ -270,7 +249,7 @@ class _Server:
             raft.step(self._granted.pop(), election.now)
         leads = raft.role is Role.LEADER
         if leads and not self._leads:
-            election.leads(raft.id)
+            self.elected_at = election.now
         self._leads = leads
 
     def _fulfil(self, ready: Ready) -> None:

@@ -15,11 +15,8 @@ _SHARES = (*(number / 200 for number in range(1, 200)), 0.999, 1.0)
 
 def plots(figure: Figure, played: Sequence[MeasuredSeries]) -> dict[str, str]:
     """Return file names and the SVG text of each."""
-    if figure.number == "9.5":
-        return {"9.5.svg": _split_votes(figure, played)}
-    if figure.number == "9.7":
-        return {"9.7.svg": _expected_time(figure, played)}
-    return {f"{figure.number}.svg": _distribution(figure, played)}
+    draw = {"9.5": _split_votes, "9.7": _expected_time}.get(figure.number, _distribution)
+    return {f"{figure.number}.svg": draw(figure, played)}
 
 
 def _distribution(figure: Figure, played: Sequence[MeasuredSeries]) -> str:
@@ -85,10 +82,7 @@ def _expected_time(figure: Figure, played: Sequence[MeasuredSeries]) -> str:
         _of_clusters(
             played,
             latencies,
-            lambda servers, up, latency: (
-                1 / latency,
-                formulas.time_of_election(servers, up, latency) / latency,
-            ),
+            lambda servers, up, each: (1 / each, formulas.time_of_election(servers, up, each) / each),
             lambda latency, each: (1 / latency, each.like_for_like.measures()["mean"]),
         ),
         ("line: formula", "dots: Oarlock, like for like"),

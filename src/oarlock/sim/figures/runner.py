@@ -29,7 +29,7 @@ class MeasuredSeries(msgspec.Struct, frozen=True):
     as_shipped: Summary
 
 
-class _Play(msgspec.Struct, frozen=True):
+class _Experiment(msgspec.Struct, frozen=True):
     """A setup, and how many elections to simulate with it."""
 
     setup: Setup
@@ -63,8 +63,10 @@ def play(
     """
     total = 2 * sum(_runs(figure, series, runs) for figure in figures for series in figure.series)
     summed_up = 0
-    outcomes: dict[_Play, list[Outcome]] = {}
-    pool = _pool(jobs) if jobs > 1 else None
+    outcomes: dict[_Experiment, list[Outcome]] = {}
+    # Processes are not forked, because the caller may have threads. They leave Ctrl-C to the caller.
+    context, ignore = multiprocessing.get_context("spawn"), (signal.SIGINT, signal.SIG_IGN)
+    pool = ProcessPoolExecutor(jobs, context, signal.signal, ignore) if jobs > 1 else None
     try:
         for figure in figures:
             plays = [_plays(figure, series, seed, runs) for series in figure.series]
@@ -83,28 +85,20 @@ def play(
             pool.shutdown(cancel_futures=True)
 
 
-def _pool(jobs: int) -> ProcessPoolExecutor:
-    # Processes are not forked, because the caller may have threads.
-    context = multiprocessing.get_context("spawn")
-    return ProcessPoolExecutor(jobs, context, _ignore_interrupts)
-
-
-def _ignore_interrupts() -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-
-
 def _runs(figure: Figure, series: Series, runs: int) -> int:
     return runs or series.runs or figure.runs
 
 
-def _plays(figure: Figure, series: Series, seed: int, runs: int) -> tuple[_Play, _Play]:
+def _plays(figure: Figure, series: Series, seed: int, runs: int) -> tuple[_Experiment, _Experiment]:
     """Return the two variants of a series: like for like, and as shipped."""
     count = _runs(figure, series, runs)
     shipped = msgspec.structs.replace(series.setup, pre_vote=True)
-    return _Play(series.setup, series.label, seed, count), _Play(shipped, series.label, seed, count)
+    return _Experiment(series.setup, series.label, seed, count), _Experiment(
+        shipped, series.label, seed, count
+    )
 
 
-def _play(chunk: tuple[_Play, int]) -> list[Outcome]:
+def _play(chunk: tuple[_Experiment, int]) -> list[Outcome]:
     play, first = chunk
     return [
         Election(play.setup, f"{play.seed} {play.name} {number}").run()
@@ -113,7 +107,7 @@ def _play(chunk: tuple[_Play, int]) -> list[Outcome]:
 
 
 def _summed_up(
-    series: Series, plays: tuple[_Play, _Play], outcomes: dict[_Play, list[Outcome]]
+    series: Series, plays: tuple[_Experiment, _Experiment], outcomes: dict[_Experiment, list[Outcome]]
 ) -> MeasuredSeries:
     like_for_like, as_shipped = (Summary.of(outcomes[play], series.unit) for play in plays)
     return MeasuredSeries(series, like_for_like, as_shipped)

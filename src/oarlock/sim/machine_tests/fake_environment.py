@@ -57,7 +57,6 @@ class FakeEnvironment:
         self._thread = 0
         """ID of the thread that is inside this environment."""
         self._changes = self._plan(modules)
-        self._entered = 0
 
     def forget(self) -> None:
         self.used.clear()
@@ -65,12 +64,11 @@ class FakeEnvironment:
     @contextmanager
     def entered(self) -> Iterator[None]:
         """Run the `with` block in this environment."""
-        if self._entered:
+        if self._thread:
             yield
             return
         outside = random.getstate()
         random.setstate(self._random)
-        self._entered += 1
         self._thread = threading.get_ident()
         for namespace, name, inside, _ in self._changes:
             namespace[name] = inside
@@ -79,7 +77,6 @@ class FakeEnvironment:
         finally:
             for namespace, name, _, before in self._changes:
                 namespace[name] = before
-            self._entered -= 1
             self._thread = 0
             state = random.getstate()
             random.setstate(outside)
@@ -120,16 +117,13 @@ class FakeEnvironment:
         today = datetime.date.fromtimestamp
         yield datetime, "date", _like(datetime.date, today=lambda: today(wall()))
         now = datetime.datetime.fromtimestamp
-        yield (
-            datetime,
-            "datetime",
-            _like(
-                datetime.datetime,
-                now=lambda tz=None: now(wall(), tz),
-                utcnow=lambda: now(wall(), datetime.UTC).replace(tzinfo=None),
-                today=lambda: now(wall()),
-            ),
+        fake = _like(
+            datetime.datetime,
+            now=lambda tz=None: now(wall(), tz),
+            utcnow=lambda: now(wall(), datetime.UTC).replace(tzinfo=None),
+            today=lambda: now(wall()),
         )
+        yield datetime, "datetime", fake
         yield os, "getpid", self._recording("os.getpid()", os.getpid, lambda: 4000 + number)
         host = self._recording("socket.gethostname()", socket.gethostname, lambda: f"machine-{number}")
         yield socket, "gethostname", host
@@ -160,10 +154,10 @@ class FakeEnvironment:
 def _like(real: type, **methods: Callable[..., Any]) -> type:
     """Return a subclass of `real` that overrides class methods, but creates instances of `real`."""
 
-    class Kind(type):
+    class FakeType(type):
         def __instancecheck__(cls, instance: object) -> bool:
             return isinstance(instance, real)
 
     names: dict[str, Any] = {name: staticmethod(method) for name, method in methods.items()}
     names["__new__"] = lambda cls, *arguments, **options: real(*arguments, **options)
-    return Kind(real.__name__, (real,), names)
+    return FakeType(real.__name__, (real,), names)

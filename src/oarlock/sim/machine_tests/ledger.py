@@ -120,10 +120,8 @@ class Ledger:
     def _differs(
         self, known: ExecutedCommand, replica: str, result: Canonical, state: Canonical, used: Iterable[str]
     ) -> Finding:
-        others = (
-            ", ".join(name for name in known.replicas if name != replica)
-            or f"{replica}, before it was restarted"
-        )
+        others = ", ".join(name for name in known.replicas if name != replica)
+        others = others or f"{replica}, before it was restarted"
         lines = compare(known, others, replica, result, state)
         for name in dict.fromkeys([*known.replicas, replica]):
             if name in self._restored:
@@ -156,11 +154,11 @@ def compare(
     """Return lines that describe the differences."""
     width = max(len(others), len(replica)) + 1
     lines = []
-    for path, left, right in differences(known.result, result, "result"):
-        lines += [f"{path}:", f"  {others + ':':<{width}} {left}", f"  {replica + ':':<{width}} {right}"]
+    found = differences(known.result, result, "result")
     if known.state is not None:
-        for path, left, right in differences(known.state, state, "state"):
-            lines += [f"{path}:", f"  {others + ':':<{width}} {left}", f"  {replica + ':':<{width}} {right}"]
+        found += differences(known.state, state, "state")
+    for path, left, right in found:
+        lines += [f"{path}:", f"  {others + ':':<{width}} {left}", f"  {replica + ':':<{width}} {right}"]
     return lines or [f"the state of {replica} differs from that of {others}"]
 
 

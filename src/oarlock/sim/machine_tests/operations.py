@@ -65,7 +65,7 @@ class Operations:
             if not self._commands:
                 raise UsageError(f"{kind.__name__} has no command to test: give operations")
             for method, draw in self._commands + self._queries:
-                self._arguments(method, draw, random.Random(0))  # fail early, not during the simulation
+                self.arguments(method, draw, random.Random(0))  # fail early, not during the simulation
 
     @property
     def queries(self) -> list[tuple[Method, Draw]]:
@@ -77,7 +77,7 @@ class Operations:
         if self._drawn is None:
             queries = self._queries and rng.random() < _QUERY_SHARE
             method, draw = rng.choice(self._queries if queries else self._commands)
-            return method, self._arguments(method, draw, rng)
+            return method, self.arguments(method, draw, rng)
         drawn = self._drawn(rng)
         if isinstance(drawn, bytes):
             return apply, (drawn,)
@@ -88,9 +88,6 @@ class Operations:
             )
         return drawn[0], drawn[1:]
 
-    def arguments(self, query: tuple[Method, Draw], rng: random.Random) -> tuple[Any, ...]:
-        return self._arguments(*query, rng)
-
     def _operation(self, asked: Asked, kind: str) -> tuple[Method, Draw]:
         method, draw = asked if isinstance(asked, tuple) else (asked, None)
         if kind_of(method) != kind:
@@ -98,7 +95,7 @@ class Operations:
             raise UsageError(f"{name} is not a {kind}: mark it with @oarlock.{kind}, or list it elsewhere")
         return method, _from_types(method, self._machine) if draw is None else draw
 
-    def _arguments(self, method: Method, draw: Draw, rng: random.Random) -> tuple[Any, ...]:
+    def arguments(self, method: Method, draw: Draw, rng: random.Random) -> tuple[Any, ...]:
         drawn = draw(rng)
         arguments = drawn if isinstance(drawn, tuple) else (drawn,)
         try:

@@ -19,6 +19,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +29,7 @@ from oarlock.errors import UsageError
 from oarlock.machine import Command, StateMachine
 from oarlock.machine.bytes_adapter import adapter_for
 from oarlock.sim.machine_tests.canonical_form import Canonical, digest
-from oarlock.sim.machine_tests.ledger import CAUSES, ExecutedCommand, Finding, Ledger, compare, hints
+from oarlock.sim.machine_tests.ledger import CAUSES, Finding, Ledger, compare, hints
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest, modules_of
 
 HASH_SEEDS = (1, 2, 3)
@@ -36,6 +37,9 @@ HASH_SEEDS = (1, 2, 3)
 _SECONDS = 120.0
 _FIRST_NUMBER = 100
 """The environment number of the first replayed machine, above those of the members."""
+
+
+Make = Callable[[], StateMachine]
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -91,44 +95,32 @@ def step_of(done: ExecutedCommand) -> Step:
 # ---- In this process
 
 
-def restoring(
-    make: Callable[[], StateMachine], modules: tuple[str, ...], ledger: Ledger, seed: int, **options: Any
-) -> None:
+def restoring(make: Make, modules: tuple[str, ...], ledger: Ledger, seed: int, **options: Any) -> None:
     """Replay a run's commands, with snapshots and restores at random points. Raises `Finding`."""
-    steps = [step_of(done) for done in ledger.commands()]
-    found = _restored(make, modules, steps, seed, **options)
+    found = _restored(make, modules, [step_of(done) for done in ledger.commands()], seed, **options)
     if found is None:
         return
     done = next(done for done in ledger.commands() if done.index == found.index)
     name = ledger.machine
     lines = compare(done, "without snapshot", "restored", found.result, found.state)
+    lines.append(f"the snapshot was taken after command {ledger.place(found.restored)}")
     raise Finding(
         f"{name} is not the same after it was restored from a snapshot: it differs after command "
         f"{ledger.place(found.index)}",
-        [
-            *lines,
-            f"the snapshot was taken after command {ledger.place(found.restored)}",
-            *hints(found.used),
-        ],
+        [*lines, *hints(found.used)],
         f"{name}.snapshot must return everything that commands have changed, and {name}.restore must restore "
         "all of it. The order of a set may change.\n" + CAUSES,
     )
 
 
-def _execute_all(
-    make: Callable[[], StateMachine], modules: tuple[str, ...], steps: Sequence[Step]
-) -> Mismatch | None:
+def _execute_all(make: Make, modules: tuple[str, ...], steps: Sequence[Step]) -> Mismatch | None:
     replica = ReplicaUnderTest(make, replica="replay", number=_FIRST_NUMBER, modules=modules)
     with closing(replica):
         return next(filter(None, (_execute(replica, step) for step in steps)), None)
 
 
 def _restored(
-    make: Callable[[], StateMachine],
-    modules: tuple[str, ...],
-    steps: Sequence[Step],
-    seed: int,
-    **options: Any,
+    make: Make, modules: tuple[str, ...], steps: Sequence[Step], seed: int, **options: Any
 ) -> Mismatch | None:
     rng = random.Random(f"{seed}/restored")
     number = _FIRST_NUMBER + 1
@@ -243,13 +235,13 @@ def main() -> None:
     answer = sys.stdout.buffer
     sys.stdout = sys.stderr  # keep the user's output out of the result
     sys.path[:] = work.path
-    make = _find(work.origin)
+    make = attrgetter(work.origin.name)(_load(work.origin))
     found = next(_mismatches(make, work.runs), None)
     answer.write(msgspec.msgpack.encode(found))
     answer.flush()
 
 
-def _mismatches(make: Callable[[], StateMachine], runs: list[list[Step]]) -> Iterator[Mismatch]:
+def _mismatches(make: Make, runs: list[list[Step]]) -> Iterator[Mismatch]:
     adapter_for(example := make()).close()
     modules = modules_of(type(example))
     for number, steps in enumerate(runs):
@@ -257,13 +249,6 @@ def _mismatches(make: Callable[[], StateMachine], runs: list[list[Step]]) -> Ite
         found = _execute_all(make, modules, steps) or _restored(make, modules, steps, 0)
         if found is not None:
             yield msgspec.structs.replace(found, run=number)
-
-
-def _find(origin: Origin) -> Any:
-    found: Any = _load(origin)
-    for part in origin.name.split("."):
-        found = getattr(found, part)
-    return found
 
 
 def _load(origin: Origin) -> Any:

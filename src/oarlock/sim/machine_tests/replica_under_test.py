@@ -33,13 +33,8 @@ Check = Callable[[Any], object]
 
 def modules_of(machine: type) -> tuple[str, ...]:
     """Return the user's modules that define a class and its bases."""
-    return tuple(
-        dict.fromkeys(
-            base.__module__
-            for base in machine.__mro__
-            if base not in (object, StateMachine) and base.__module__ in sys.modules
-        )
-    )
+    names = [base.__module__ for base in machine.__mro__ if base not in (object, StateMachine)]
+    return tuple(name for name in dict.fromkeys(names) if name in sys.modules)
 
 
 class ReplicaUnderTest:
@@ -113,11 +108,8 @@ class ReplicaUnderTest:
             used = list(self.environment.used)
             self._ledger.note(self._replica, command, shown, state, used)
         self._check_invariant(command)
-        if (
-            self._atomic
-            and isinstance(result, CommandFailed)
-            and (changed := differences(before, state, "state"))
-        ):
+        must_be_unchanged = self._atomic and isinstance(result, CommandFailed)
+        if must_be_unchanged and (changed := differences(before, state, "state")):
             raise Finding(
                 f"{describe(command.data)} raised {result}, after it had changed the state",
                 [f"{path}: {old} before, {new} after" for path, old, new in changed],
@@ -159,11 +151,9 @@ class ReplicaUnderTest:
             if overlap is None and not self.can_snapshot and not isinstance(self.adapter, BytesAdapter):
                 return canonical(vars(self.machine))
             try:
-                return (
-                    canonical(self._snapshot())
-                    if overlap is None
-                    else self.adapter.ask(lambda: overlap.state(self.adapter))
-                )
+                if overlap is None:
+                    return canonical(self._snapshot())
+                return self.adapter.ask(lambda: overlap.state(self.adapter))
             except Exception as error:
                 raise Finding(f"{self.name}.snapshot raised {type(error).__name__}: {error}") from error
 
@@ -205,8 +195,7 @@ class ReplicaUnderTest:
             raise
         except Exception as error:
             result = CommandFailed(f"{type(error).__name__}: {error}")
-        changed = differences(before, self.state(), "state")
-        if changed:
+        if changed := differences(before, self.state(), "state"):
             lines = [f"{path}: {old} before, {new} after" for path, old, new in changed]
             raise Finding(
                 f"the query {self.name}.{query.__name__}{arguments!r} changed the state",
@@ -248,8 +237,7 @@ class ReplicaUnderTest:
         before = other.state()
         with closing(other.capture()) as capture:
             self.install(self.prepare(capture.chunks()), other.applied_index)
-        changed = differences(before, self.state(), "state")
-        if changed:
+        if changed := differences(before, self.state(), "state"):
             lines = [f"{path}: {old} was stored, {new} was restored" for path, old, new in changed]
             raise Finding(
                 f"{self.name}.restore does not restore what {self.name}.snapshot returned", lines, CAUSES

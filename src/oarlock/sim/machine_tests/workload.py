@@ -266,7 +266,7 @@ class MachineWorkload:
                 await client.think()
         for member in client.cluster.participants():
             for query, draw in self._operations.queries:
-                arguments = self._operations.arguments((query, draw), client.random)
+                arguments = self._operations.arguments(query, draw, client.random)
                 request = Query(query.__name__, arguments)
                 await self._call(client, query, arguments, request, again=True, target=member.name)
 

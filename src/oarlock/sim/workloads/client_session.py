@@ -111,12 +111,8 @@ class ClientSession:
         if len(results) + len(errors) < len(answers):
             raise next(a for a in answers if isinstance(a, BaseException) and not isinstance(a, Unanswered))
         if not results:
-            expired = [error for error in errors if error.kind == "SessionExpired"]
-            raise Unanswered(
-                str((expired or errors)[0]),
-                unknown=any(error.unknown for error in errors),
-                kind=(expired or errors)[0].kind,
-            )
+            first = next((error for error in errors if error.kind == "SessionExpired"), errors[0])
+            raise Unanswered(str(first), unknown=any(error.unknown for error in errors), kind=first.kind)
         if len(results) == 2 and results[0] != results[1]:
             raise Contradiction(f"{results[0]!r} at {targets[0]} and {results[1]!r} at {targets[1]}")
         return results[0]

@@ -190,14 +190,11 @@ class KvWorkload:
         text = " ".join(map(str, (name, request.key, *arguments)))
         with client.calling(text, name, arguments, key=request.key, reads=reads) as call:
             response: Response = await client.ask(request, target=target)
-            if isinstance(request, Get | Cas) and response.pair is not None:
-                self._seen[client.number, request.key] = response.pair
-            pair = (
-                f"{response.pair.value} of revision {response.pair.mod_revision}"
-                if response.pair
-                else "nothing"
-            )
-            shown = "done" if isinstance(request, Cas) and response.done else pair
+            pair = response.pair
+            if isinstance(request, Get | Cas) and pair is not None:
+                self._seen[client.number, request.key] = pair
+            found = f"{pair.value} of revision {pair.mod_revision}" if pair else "nothing"
+            shown = "done" if isinstance(request, Cas) and response.done else found
             alone = name in ("serializable", "stale")
             text = f"{text}: {shown}, at revision {response.revision}"
             client.returned(call, _recorded(request, response), text, alone=alone)

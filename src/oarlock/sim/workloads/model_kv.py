@@ -45,9 +45,7 @@ class KvModel:
         before, revision = self.states[-1], self.revision + 1
         after = {key: pair for key, pair in before.items() if key not in deletes}
         for key, value in puts:
-            created, version = (
-                (before[key].create_revision, before[key].version) if key in before else (revision, 0)
-            )
-            after[key] = Pair(value, created, revision, version + 1, lease)
+            old = before.get(key, Pair("", revision, revision, 0))
+            after[key] = Pair(value, old.create_revision, revision, old.version + 1, lease)
         if after != before:
             self.states.append(after)

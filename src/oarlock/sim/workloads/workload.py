@@ -195,10 +195,8 @@ def serving(workload: Workload) -> Callable[[SimMember], None]:
 def failed(error: BaseException) -> Answer:
     """Convert an error to an `Answer`."""
     kind = type(error).__name__
-    if isinstance(error, OutcomeUnknown) or not isinstance(error, OarlockError):
-        unknown = True
-    else:
-        unknown = bool(getattr(error, "outcome_unknown", False))
+    unexpected = isinstance(error, OutcomeUnknown) or not isinstance(error, OarlockError)
+    unknown = unexpected or bool(getattr(error, "outcome_unknown", False))
     return Answer(error=f"{kind}: {error}", unknown=unknown, kind=kind)
 
 

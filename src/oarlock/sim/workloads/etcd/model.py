@@ -63,13 +63,10 @@ class EtcdModel(KvModel):
                 return Response(error="LeaseExists")
             case Grant(lease, ttl):
                 return self._renew(lease, ttl, time)
+            case Renew(lease) if lease not in self.leases:
+                return Response(self.revision, time=time)
             case Renew(lease):
-                known = self.leases.get(lease)
-                return (
-                    Response(self.revision, time=time)
-                    if known is None
-                    else self._renew(lease, known.ttl, time)
-                )
+                return self._renew(lease, self.leases[lease].ttl, time)
             case RenewAll(leases):
                 first, *_ = [self.change(Renew(lease), time, who) for lease in leases]
                 return first

@@ -188,11 +188,8 @@ def response_of(result: Any) -> Response:
 
 
 def _pairs(kvs: Iterable[bytes]) -> tuple[tuple[str, Pair], ...]:
-    found = map(kv_pb2.KeyValue.FromString, kvs)
-    return tuple(
-        (
-            kv.key.decode(),
-            Pair(kv.value.decode().rstrip(), kv.create_revision, kv.mod_revision, kv.version, kv.lease),
-        )
-        for kv in found
-    )
+    pairs = []
+    for kv in map(kv_pb2.KeyValue.FromString, kvs):
+        pair = Pair(kv.value.decode().rstrip(), kv.create_revision, kv.mod_revision, kv.version, kv.lease)
+        pairs.append((kv.key.decode(), pair))
+    return tuple(pairs)

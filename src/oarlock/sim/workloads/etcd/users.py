@@ -166,9 +166,8 @@ class UserModel:
         granted = [permission for role in roles - {ROOT} for permission in self._roles[role].items()]
         readable = [keys for keys, kind in granted if "READ" in kind]
         writable = [keys for keys, kind in granted if "WRITE" in kind]
-        allowed = all(_covers(readable, keys) for keys in read) and all(
-            _covers(writable, keys) for keys in write
-        )
+        allowed = all(_covers(readable, keys) for keys in read)
+        allowed &= all(_covers(writable, keys) for keys in write)
         return "" if allowed or ROOT in roles else "DENIED"
 
     def _forbidden_to(self, who: Signature) -> str:

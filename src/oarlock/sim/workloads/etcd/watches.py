@@ -72,12 +72,9 @@ class Watch(Watcher):
 
     def wrong(self, model: EtcdModel) -> str | None:
         """Return what is wrong with the received events; `model` has executed the whole log."""
-        problem = self._problem
-        if (
-            self.history_begins is not None
-            and not self.delivered + 1 < self.history_begins <= model.compacted
-        ):
-            problem = f"was told that history begins at {self.history_begins}, but needs {self.delivered + 1}"
+        problem, oldest = self._problem, self.history_begins
+        if oldest is not None and not self.delivered + 1 < oldest <= model.compacted:
+            problem = f"was told that history begins at {oldest}, but needs {self.delivered + 1}"
         if any(after[0] < before[0] for before, after in pairwise(self._received)):
             problem = "receives revisions out of order"
         expected = [
