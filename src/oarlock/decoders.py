@@ -1,7 +1,8 @@
 """Serializes the construction of msgspec decoders, because building two concurrently can crash the process.
 
-msgspec prepares a type when the first decoder for it is built. The process crashes if another thread uses the
-type before that is finished. So multithreaded code gets its decoders from here.
+msgspec prepares a type when the first decoder for it is built. The process crashes if another thread uses a
+type while msgspec is still preparing it. Multithreaded code must therefore create its decoders with this
+module.
 """
 
 from __future__ import annotations
@@ -30,8 +31,8 @@ def msgpack_decoder(
     """Return a decoder for MessagePack. Raises `TypeError` if the type cannot be decoded.
 
     Args:
-        dec_hook: Called with a type that msgspec does not know, and the decoded plain data. It returns the
-            object of that type.
+        dec_hook: Called with a type that msgspec does not know, and the decoded plain data. The hook returns
+            an instance of that type.
     """
     with _lock:
         return msgspec.msgpack.Decoder(type_, dec_hook=dec_hook)

@@ -1,4 +1,4 @@
-"""The exceptions that programs can catch, in one tree, and `invariant` for detecting our own bugs.
+"""Oarlock's exception hierarchy, and `invariant` for detecting internal bugs.
 
 ::
 
@@ -63,11 +63,14 @@ class InvariantViolated(OarlockError):
 
 
 class LogForked(InvariantViolated):
-    """The leader lacks committed entries. This is a bug, unless a majority was started with stale data."""
+    """The leader lacks committed entries.
+
+    A fork indicates a bug, unless a majority was started with stale data.
+    """
 
 
 def invariant(condition: object, message: str) -> None:
-    """Raise `InvariantViolated` if the condition is false. ``python -O`` does not disable it."""
+    """Raise `InvariantViolated` if the condition is false. ``python -O`` does not disable the check."""
     if not condition:
         raise InvariantViolated(message)
 
@@ -147,7 +150,7 @@ class DiskFailure(StorageError):
 
 
 class DiskFull(DiskFailure):
-    """The disk is full. The writes that failed were not acknowledged."""
+    """The disk is full. The failed writes were never acknowledged."""
 
 
 class IncompatibleCode(StorageError):
@@ -217,13 +220,13 @@ class RequestTimeout(RequestError):
 
 
 class OutcomeUnknown(RequestError):
-    """The command was sent, but its outcome is unknown. It may have been applied, or be applied later."""
+    """The command was sent, but its outcome is unknown. It may have been applied, or may still be."""
 
     outcome_unknown = True
 
 
 class CommandFailed(RequestError):
-    """The state machine raised an exception while it applied the command. This happens on every member."""
+    """The state machine raised an exception while it applied the command. Every member sees this failure."""
 
 
 class SessionExpired(RequestError):

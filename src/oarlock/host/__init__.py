@@ -1,4 +1,4 @@
-"""Access to the operating system: text files, standard streams, supervisor, forked children, event loops."""
+"""Access to the operating system: text files, standard streams, systemd, forks and event loops."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """`monotonic`: reads the kernel's monotonic clock, even while a test has replaced `time.monotonic`.
 
-freezegun patches that function in every thread and module, so its readings jump back and forth by decades. A
-member that relied on them would expire every lock immediately, and none afterwards.
+freezegun patches `time.monotonic` in every thread and module, so its readings jump back and forth by decades.
+A member that relied on the patched clock would expire every lock immediately, and none afterwards.
 """
 
 from __future__ import annotations

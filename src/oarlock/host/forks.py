@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     import asyncio
 
 _CAN_FORK = hasattr(os, "register_at_fork")
-"""Whether the system has fork. Windows does not, and its sockets are not file descriptors."""
+"""Whether the system has fork. Windows has no fork, and its sockets are not file descriptors."""
 _private: dict[int, tuple[int, int]] = {}
 """The device and inode of each descriptor, because its number may be reused after it was closed."""
 _process = os.getpid()
@@ -44,7 +44,8 @@ def _identity(descriptor: int) -> tuple[int, int]:
 def close_inherited() -> None:
     """Close the parent's private descriptors, if this is a forked child that still has them.
 
-    Runs as an at-fork handler. A program that forks in C, as uWSGI does, bypasses these handlers.
+    This function runs as an at-fork handler. A program that forks in C, as uWSGI does, bypasses at-fork
+    handlers.
 
     Nothing is unlocked or shut down, because that would affect the parent. The descriptors are redirected to
     /dev/null, because inherited objects may still write to them and close them.

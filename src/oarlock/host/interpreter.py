@@ -13,7 +13,7 @@ def find_interpreter() -> str:
     """Return the path of an interpreter with the version and the packages of this process.
 
     Raises:
-        UsageError: There is none, as in a frozen program.
+        UsageError: No interpreter was found, for example in a frozen program.
     """
     name = f"python{sys.version_info.major}.{sys.version_info.minor}{getattr(sys, 'abiflags', '')}"
     installed = [str(Path(prefix, "bin", name)) for prefix in (sys.exec_prefix, sys.base_exec_prefix)]

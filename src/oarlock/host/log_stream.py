@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TextIO
 
 BUFFER_MAX = 1 << 20
-"""Maximum buffered characters: a few thousand lines. Further lines are dropped and counted."""
+"""Maximum buffered characters: a few thousand lines. Excess lines are dropped and counted."""
 FLUSH_SECONDS = 0.01
 """Default write timeout: long enough that a crash does not lose the last lines."""
 

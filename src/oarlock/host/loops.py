@@ -1,7 +1,7 @@
 """Check that an object is only used on the event loop on which it was created.
 
 An asyncio object such as a `Replica` is not safe to use from another event loop or thread: a command would be
-sent, but its response would be lost. So the object checks the caller's event loop first.
+sent, but its response would be lost. Such objects therefore check the caller's event loop first.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class OwnLoop:
 
     @property
     def runs(self) -> bool:
-        """Whether the loop is running, in this process or in the one that this process was forked from."""
+        """Whether the loop is running, in this process or, after a fork, in the parent process."""
         return self._loop.is_running()
 
     @property

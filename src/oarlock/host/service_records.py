@@ -12,7 +12,7 @@ from oarlock.errors import NotAvailable, UsageError
 SECONDS = 5.0
 """Timeout for one lookup, across all name servers."""
 RECORDS_MAX = 100
-"""More than any cluster needs. A longer list is rejected."""
+"""Maximum number of SRV records per lookup: more than any cluster needs."""
 _HOST = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 
 

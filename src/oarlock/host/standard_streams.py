@@ -2,7 +2,8 @@
 
 A shell (`oarlock serve <&-`), a supervisor or a cron job may start a process with closed standard streams.
 The next file or socket that is opened then gets the free descriptor 0, 1 or 2. Printed text would end up in
-this file or socket. Besides, uvloop aborts the process when it has to close one of these descriptors.
+whichever file or socket took descriptor 1. uvloop also aborts the process if it has to close descriptor 0, 1
+or 2.
 """
 
 from __future__ import annotations
@@ -14,7 +15,10 @@ _STREAMS = (("stdin", "r"), ("stdout", "w"), ("stderr", "w"))
 
 
 def fill_standard_streams() -> None:
-    """Open `/dev/null` in place of each missing standard stream. Call this before anything else is opened."""
+    """Open `/dev/null` in place of each missing standard stream.
+
+    Call this before opening any file or socket.
+    """
     for number, (name, mode) in enumerate(_STREAMS):
         try:
             os.fstat(number)

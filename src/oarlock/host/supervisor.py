@@ -1,8 +1,8 @@
 """Notify systemd, or another supervisor that speaks the sd_notify(3) protocol, of the service's state.
 
 With `Type=notify`, systemd considers a service started once it reports readiness, and kills a service that
-has neither done so nor requested an extension within 90 seconds. Each message is one datagram to the socket
-in `NOTIFY_SOCKET`. Nothing here raises: the service works the same without a supervisor.
+has neither reported readiness nor requested an extension within 90 seconds. Each message is one datagram to
+the socket in `NOTIFY_SOCKET`. Notifications never raise: the service works the same without a supervisor.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from contextlib import contextmanager
 _log = logging.getLogger(__name__)
 
 EXTENSION_SECONDS = 60.0
-"""The timeout extension that a slow start requests. The request is sent three times per period."""
+"""The timeout extension that a slow start requests. The extension is renewed three times per period."""
 _SEND_SECONDS = 0.5
 
 
@@ -27,8 +27,8 @@ class Supervisor:
     Use this object as a context manager for as long as the service runs.
 
     Args:
-        environment: usually `os.environ`. The supervisor's variables are removed, so that child processes do
-            not inherit them.
+        environment: usually `os.environ`. The supervisor's environment variables are removed, so that child
+            processes do not inherit them.
     """
 
     def __init__(self, environment: MutableMapping[str, str]) -> None:

@@ -22,7 +22,7 @@ _ODD = re.compile(r"[\xa0\xad\u2000-\u200b\u202f\u2060\u3000\ufeff]|(?<![^\s=,\[
 
 
 def odd_character(text: str) -> str:
-    """Name the first character that a web page or a word processor may have put into a text; "" if none."""
+    """Name the first invisible space or typographic quote in pasted text; "" if there is none."""
     found = _ODD.search(text)
     return "" if found is None else f"a {unicodedata.name(found[0]).lower()} (U+{ord(found[0]):04X})"
 

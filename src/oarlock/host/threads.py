@@ -1,8 +1,8 @@
-"""Calls between a program's threads and an event loop that runs in another thread, also under gevent.
+"""Lets threads, and gevent's greenlets, call coroutines on an event loop in another thread.
 
 gevent's monkey patching turns threads into greenlets. An event loop in a greenlet would appear to be running
-in every other greenlet, and would stall whenever one of them blocks. So the loop gets a native thread, and
-results return through the calling thread's hub, whose other greenlets keep running.
+in every other greenlet, and would stall whenever one of them blocks. The event loop therefore gets a native
+thread. Results return through the caller's gevent hub, so other greenlets keep running.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from weakref import WeakKeyDictionary
 
 R = TypeVar("R")
 Messenger = Callable[[Callable[[], object]], object]
-"""Schedules a non-blocking callback, from any thread, so that it can wake the receiving thread."""
+"""A thread-safe function that schedules a non-blocking callback to wake the receiving thread."""
 
 
 def unpatched(module: str, name: str) -> Any:
-    """Return a function of the standard library, even if gevent has replaced it."""
+    """Return the original standard library function, even if gevent has monkey-patched it."""
     monkey = sys.modules.get("gevent.monkey")
     return getattr(import_module(module), name) if monkey is None else monkey.get_original(module, name)
 
@@ -58,9 +58,9 @@ def _call(function: Callable[[], object]) -> None:
 
 
 class _Inbox:
-    """Runs functions from other threads in greenlets of one hub.
+    """Runs callbacks from other threads in greenlets of one gevent hub.
 
-    Its watcher stays active, because a hub without one concludes that its greenlets would wait forever.
+    The async watcher stays active, because a hub without watchers raises `LoopExit`.
     """
 
     def __init__(self, hub: Any, spawn: Messenger) -> None:
@@ -86,14 +86,14 @@ class Call(Generic[R]):
     """A call of a coroutine function on the event loop of another thread.
 
     Unlike a `concurrent.futures.Future`, a `Call` has no lock that the loop must acquire. An exception from a
-    signal handler could leave such a lock held and deadlock the loop.
+    signal handler could leave a future's lock held and deadlock the loop.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitable[R]]) -> None:
         self._loop = loop
         self._function = function
         self._task: asyncio.Task[R] | None = None
-        """Referenced only on the loop: a task's finalizer would swallow a signal handler's exception."""
+        """Only the loop's thread may hold the task, whose finalizer would swallow a signal's exception."""
         self._result: R
         self._error: BaseException | None = None
         self._done = False
@@ -107,7 +107,7 @@ class Call(Generic[R]):
         return self
 
     def cancel(self, keep: Callable[[R], object] = lambda result: None) -> None:
-        """Cancel the call. If it has already completed, the loop passes its result to `keep`."""
+        """Cancel the call. If the call has already completed, its result goes to `keep`."""
 
         def cancel() -> None:
             if self._task is not None and not self._task.cancel():
@@ -118,7 +118,7 @@ class Call(Generic[R]):
         self._loop.call_soon_threadsafe(cancel)
 
     def wait(self, seconds: float | None) -> bool:
-        """Wait until the call is done, and return whether it is. None: no timeout."""
+        """Wait for the call, and return whether it has completed. None: no timeout."""
         if not self._done and (seconds is None or seconds > 0):
             self._pending.acquire(timeout=-1 if seconds is None else min(seconds, threading.TIMEOUT_MAX))
         return self._done

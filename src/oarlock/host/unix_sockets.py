@@ -1,4 +1,4 @@
-"""Unix sockets: their URLs, as etcd writes them, and how to listen on one.
+"""Parses etcd-style Unix socket URLs, and binds Unix sockets.
 
 Where an address consists of a host and a port, an absolute path in place of the host means a Unix socket.
 """
@@ -28,7 +28,8 @@ def socket_path(url: str) -> str:
 def server_name(path: str) -> str:
     """Return the host name for which the certificate of a server on this socket must be valid.
 
-    As in etcd, it is the name of the file up to a colon, such as "localhost" for ``unixs://localhost:2379``.
+    As in etcd, the host name is the socket's file name up to a colon, such as "localhost" for
+    ``unixs://localhost:2379``.
     """
     return os.path.basename(path).partition(":")[0]
 

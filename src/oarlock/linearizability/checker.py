@@ -22,7 +22,7 @@ from oarlock.linearizability.search import Search
 STEPS_MAX = 20_000_000
 """The default step budget: about a minute of CPU time."""
 POINTS_MAX = 3_000_000
-"""Maximum number of memoized points across all searches; they take less than 1 GB."""
+"""Maximum number of memoized search states across all partitions, which take less than 1 GB."""
 BRIEF = 120
 """Maximum length of an argument or result in a message."""
 _FIRST_STEPS = 2_000
@@ -38,7 +38,7 @@ class Verdict(enum.Enum):
     VIOLATION = "violation"
     """No order explains the responses."""
     UNDECIDED = "undecided"
-    """The budget ran out before the search finished. This is not a pass."""
+    """The budget ran out before the search finished. An undecided history has not passed."""
 
 
 class DeadEnd(msgspec.Struct, frozen=True):
@@ -64,13 +64,13 @@ class Partition(msgspec.Struct):
     dead_ends: list[DeadEnd] = []
     """For a VIOLATION, the longest partial linearizations that end in distinct states."""
     blocked: int | None = None
-    """For a VIOLATION, the operation that must come next, because it returned first, but fits no dead end."""
+    """For a VIOLATION, the earliest-returning operation that no partial linearization can accept."""
     conflict: str = ""
     """For a VIOLATION, why no order is possible, if two operations suffice to show it."""
 
     @property
     def left_out(self) -> list[int]:
-        """Indices of the operations that are not in the order."""
+        """Indices of the operations that are missing from the linearization."""
         placed = set(self.order)
         return [index for index in range(len(self.operations)) if index not in placed]
 
@@ -81,7 +81,7 @@ class Result(msgspec.Struct):
     verdict: Verdict
     model: str
     partitions: list[Partition]
-    """Violations first, then undecided partitions, then the others; by key within each group."""
+    """The partitions, sorted by verdict (violations first, then undecided) and then by key."""
     steps: int
     operations: int
 
@@ -116,10 +116,10 @@ def check(
         operations: the history, in any order, without operations that definitely failed.
         model: the specification to check against.
         steps_max: maximum number of model calls.
-        points_max: maximum number of points that the search may memoize.
+        points_max: maximum number of states that the search may memoize.
         stop: polled periodically; once it returns True, unfinished partitions remain undecided.
-        simplify: let the model simplify the history first (`Model.simplify`). This does not affect the
-            verdict.
+        simplify: let the model simplify the history first (`Model.simplify`). Simplification does not affect
+            the verdict.
 
     Raises:
         HistoryError: the timestamps are inconsistent, or an operation is invalid for this model.
@@ -222,7 +222,7 @@ def _conclude(
 
 
 def _longest(search: Search, operations: list[Operation | None], model: Model[Any]) -> list[list[int]]:
-    """Return the longest orders; a search without look-ahead may get further than the first one."""
+    """Return the longest partial linearizations, searching again without look-ahead."""
     slower = Search(model, operations, look_ahead=False)
     slower.run(_STEPS_TO_EXPLAIN)
     return max(search.dead_ends, slower.dead_ends, key=lambda orders: len(orders[0]) if orders else 0)

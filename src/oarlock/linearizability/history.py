@@ -11,7 +11,8 @@ effect at any time after its call, or never. Clients omit operations that defini
 returns at the instant another is called counts as concurrent with it, so a coarse clock causes no false
 positives.
 
-A client has one operation in flight at a time. It calls the next after a response or a timeout.
+A client has one operation in flight at a time. A client starts its next operation after a response or a
+timeout.
 """
 
 from __future__ import annotations
@@ -28,15 +29,15 @@ VERSION = 1
 LINE_BYTES_MAX = 1 << 20
 _BYTE_ORDER_MARK = "\ufeff".encode()
 OPERATIONS_MAX = 2_000_000
-"""Limits memory use to a few GB."""
+"""This size limit bounds memory use to a few GB."""
 
 
 class HistoryError(UsageError):
     """A history is malformed, or does not fit its model.
 
     Attributes:
-        line: the line in the file, or the number of the operation if there is no file. Both count from 1;
-            0 means that the error concerns the whole history.
+        line: the line in the file, or the number of the operation if there is no file. Numbers start at 1; 0
+            means that the error concerns the whole history.
         message: what is wrong, without the line number.
     """
 
@@ -87,7 +88,7 @@ def parse_history(lines: Iterable[bytes | str]) -> History:
     """Parse the lines of a history; empty lines are skipped.
 
     Raises:
-        HistoryError: a line is invalid; the error has its number.
+        HistoryError: a line is invalid; the error includes the line number.
     """
     numbered = _lines(lines)
     number, text = next(numbered, (0, b""))

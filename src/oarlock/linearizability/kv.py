@@ -6,36 +6,37 @@ bugs. The operations, with their arguments and results as they appear in a histo
 - `put` [value] → {"revision": r, "prev": kv or null (optional)}
 - `get` [] → {"kv": kv or null, "revision": r (optional)}
 - `delete` [] → {"revision": r, "deleted": 0 or 1, "prev": kv or null (optional)}
-- `cas` [target, expected, value] → {"revision": r, "succeeded": true or false, "kv": kv or null
-  (optional)}: puts the value if the target (`value`, `version`, `mod_revision` or `create_revision`) equals
-  the expected one. If they differ, `kv` is the result of a read in the same transaction.
+- `cas` [target, expected, value] → {"revision": r, "succeeded": true or false, "kv": kv or null (optional)}:
+  puts the value if the target (`value`, `version`, `mod_revision` or `create_revision`) equals the expected
+  one. If the comparison fails, `kv` is the result of a read in the same transaction.
 
 A `kv` is {"value": …, "create_revision": …, "mod_revision": …, "version": …}, or null if the key does not
 exist. `prev` is the `kv` before the operation. `revision` is the store's revision from the response header.
-For a write, it is the revision that the write created. The history must contain every write to the keys that
-occur in it.
+For a write, `revision` is the revision that the write created. The history must contain every write to the
+keys that occur in it.
 
 What is checked
 ---------------
 
-All keys share one revision, so they are not independent. Two checks together cover that:
+All keys share one revision, so they are not independent. Two checks together account for the shared revision:
 
 1. *Each key separately.* The state is the value with its create and mod revisions and its version. A write
   takes a revision above the key's last one. Answered operations take effect in the order of their revisions:
   a read that saw revision r comes after all writes up to r, and before all later ones.
 2. *Across keys* (`across`, one sweep over all events). If one operation returned before another was called,
-  the later one does not show a lower revision. If the later one is a write, its revision is higher. No two
-  writes have the same revision. If a read shows that one key was created or changed at a revision, no write
-  to another key has this revision.
+  the later one does not show a lower revision. A write has a higher revision than any operation that returned
+  before it was called. No two writes have the same revision. If a read shows that one key was created or
+  changed at a revision, no write to another key has this revision.
 
-These checks are complete if all revisions are known. If several writes have unknown revisions, the checks of
-two keys may assume the same revision for two of those writes, and miss a contradiction. The proof is in
-`docs/internals/decisions/0006-keys-are-checked-separately.md`.
+The per-key and cross-key checks find every violation if all revisions are known. If several writes have
+unknown revisions, the checks of two keys may assume the same revision for two of those writes, and miss a
+contradiction. The proof is in `docs/internals/decisions/0006-keys-are-checked-separately.md`.
 
 While a write's revision is unknown, the state holds bounds for it, which skip revisions known to belong to
-other writes. A response that reveals the revision replaces the bounds. An unanswered write of a unique value
-counts as answered if the value was observed, as in `oarlock.linearizability.register`. An unobserved write
-still matters, because it increments the key's version; all unobserved values are replaced by one placeholder.
+other writes. Once a response reveals a write's revision, the exact value replaces its bounds. An unanswered
+write of a unique value counts as answered if the value was observed, as in
+`oarlock.linearizability.register`. An unobserved write still matters, because it increments the key's
+version; all unobserved values are replaced by one placeholder.
 """
 
 from __future__ import annotations
@@ -170,7 +171,7 @@ class KeyValue(Model[State]):
 
 
 def _bind(state: State, kv: Any, revision: int) -> State | None:
-    """Return the state refined by a `kv` seen at a store revision (0: unknown); None if they differ."""
+    """Refine the state with a key-value pair from a response; return None on a contradiction."""
     value, create, mod, version = state
     if kv is None:
         return state if version == 0 and (not revision or revision >= mod) else None
@@ -189,7 +190,7 @@ def _bind(state: State, kv: Any, revision: int) -> State | None:
 
 
 def _must_equal(state: State, target: str, expected: Any) -> bool:
-    """Whether the target equals the expected value for every value of the state's unknowns."""
+    """Whether a compare-and-swap must succeed, whatever the unknown revisions are."""
     value, create, mod, version = state
     if target == "value":
         return version > 0 and bool(value == expected)
@@ -201,7 +202,7 @@ def _must_equal(state: State, target: str, expected: Any) -> bool:
 
 
 def _assume(state: State, target: str, expected: Any) -> State | None:
-    """Return the state, given that the target equals the expected value; None if that is impossible."""
+    """Return the state, assuming that a compare-and-swap succeeded; None if it cannot succeed."""
     if _must_equal(state, target, expected):
         return state
     value, create, mod, version = state

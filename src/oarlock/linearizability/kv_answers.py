@@ -25,7 +25,7 @@ NOT_REPORTED: Final = "not reported"
 
 
 def read(operation: Operation) -> Operation:
-    """Parse a key-value operation. Raises `ValueError` if it is invalid."""
+    """Parse a key-value operation. Raises `ValueError` if malformed."""
     if operation.key is None:
         raise ValueError("it has no key")
     args = _arguments(operation)
@@ -99,7 +99,7 @@ def target_of(kv: Any, target: str) -> Any:
 def shown(operation: Operation) -> tuple[Any, int]:
     """Return the value that existed when the operation took effect, and its mod revision (0: not reported).
 
-    The value is UNKNOWN if the operation does not show it, or shows that there was none.
+    The value is UNKNOWN if the operation does not reveal it, or if the key did not exist.
     """
     if operation.returned is None or operation.result is UNKNOWN:
         return UNKNOWN, 0

@@ -44,7 +44,7 @@ def _find_duplicate(operations: Sequence[Operation]) -> Conflict | None:
 
 
 def _reported_revisions(operation: Operation) -> Iterator[int]:
-    """Yield the create and mod revision that the answer reports for its key."""
+    """Yield the create and mod revision that the response reports for its key."""
     if operation.returned is not None and type(kv := operation.result[-1]) is tuple:
         yield from kv[1:3]
 

@@ -1,10 +1,11 @@
 """Model of a whole key-value store, which checks all keys together.
 
-The model in `oarlock.linearizability.kv` checks each key separately and may miss some contradictions. This
-model misses none, but is slow if many writes are unanswered, so use it for small histories.
+The model in `oarlock.linearizability.kv` checks each key separately and may miss some contradictions. The
+whole-store model misses no contradictions, but is slow if many writes are unanswered, so use it for small
+histories.
 
-Both models have the same operations. Here the store starts empty at revision 1, and the history must contain
-every write.
+Both models have the same operations. In this model, the store starts empty at revision 1, and the history
+must contain every write.
 """
 
 from __future__ import annotations

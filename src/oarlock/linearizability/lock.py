@@ -8,8 +8,8 @@
 The owner is an argument, because a client's name in the history is not enough: some clients continue under a
 new name after an unanswered operation, but still own their locks.
 
-If a lock can expire, add an unanswered `release` to the history, called when the lock is acquired. It may
-take effect at any later time, or never.
+If a lock can expire, add an unanswered `release` to the history, called when the lock is acquired. An
+unanswered `release` may take effect at any later time, or never.
 
 The `key` of an operation names the lock. Each lock is checked separately.
 """

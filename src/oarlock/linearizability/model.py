@@ -14,7 +14,7 @@ methods. For example, a counter::
 
 `step` returns the state after an operation with the given result, or None if that result is impossible in
 this state. An unanswered operation has the result `UNKNOWN`: return the state after executing it. The checker
-itself covers the case that it never executed.
+itself covers the case that an unanswered operation never executed.
 
 States must be hashable and not None. Two states must be equal if and only if no later operation can
 distinguish them.
@@ -57,12 +57,12 @@ class Conflict(msgspec.Struct, frozen=True):
 class Footprint(msgspec.Struct, frozen=True):
     """The one state that an operation depends on, and the state that the operation produces.
 
-    For a compare-and-swap, these are the expected and the new value. If a model knows them for its operations
+    For a compare-and-swap, these are the expected and the new value. If a model provides footprints
     (`Model.interest`), the search can skip orders that cannot succeed.
     """
 
     state: Any = None
-    """The operation only distinguishes this state from all others. None: it treats all states alike."""
+    """The only state that the operation tests for, or None if it ignores the state."""
     needed: bool = False
     """Whether the operation is valid only in `state`."""
     brings: Any = None
@@ -72,7 +72,7 @@ class Footprint(msgspec.Struct, frozen=True):
 class Model(ABC, Generic[State]):
     """The sequential specification of an object.
 
-    Only `init` and `step` are required. The other methods speed up the search in large histories.
+    Only `init` and `step` are required. The optional methods speed up the search in large histories.
     """
 
     name: str = ""
@@ -96,7 +96,7 @@ class Model(ABC, Generic[State]):
         return operation
 
     def simplify(self, operations: Sequence[Operation]) -> list[Operation | None]:
-        """Simplify the parsed operations of one partition, using what they reveal together.
+        """Simplify the parsed operations of one partition, using information from all of them.
 
         Each operation is replaced by a more specific one (an unanswered write whose value was read must have
         executed by then), or by None if it can be omitted. The new history must be linearizable if and only
@@ -123,11 +123,11 @@ class Model(ABC, Generic[State]):
         return None
 
     def too_late(self, state: State, order: int) -> bool:
-        """Whether an operation with this order can no longer follow this state, whatever comes between."""
+        """Whether the state is already past the given `order` key, so the operation can never be valid."""
         return False
 
     def informed(self, operations: Sequence[Operation]) -> Self:
-        """Return this model, refined by what all parsed operations on all keys reveal together."""
+        """Return a copy of this model that uses information from the operations on all keys."""
         return self
 
     def across(self, operations: Sequence[Operation]) -> Conflict | None:

@@ -11,7 +11,7 @@ from oarlock.linearizability.picture import escape, near_violation, picture, sho
 BROKEN_MAX = 5
 """Maximum number of violating partitions to draw."""
 ROWS_MAX = 15
-"""Maximum number of steps to list for an order."""
+"""Maximum number of steps to list for a linearization."""
 LISTED_MAX = 500
 """Maximum number of partitions to list."""
 
@@ -115,7 +115,7 @@ def _dead_end(partition: Partition) -> list[str]:
 
 
 def _steps(partition: Partition) -> str:
-    """Render the end of the order as a table, followed by the operation that does not fit."""
+    """Render the end of a partial linearization as a table, followed by the offending operation."""
     order = partition.dead_ends[0]
     first = max(len(order.order) - ROWS_MAX, 0)
     rows = []

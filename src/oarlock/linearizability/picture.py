@@ -20,9 +20,9 @@ from oarlock.linearizability.checker import Partition, describe
 from oarlock.linearizability.history import Operation
 
 BEFORE = 14
-"""Number of operations shown from the end of the order."""
+"""Number of operations shown from the end of the partial linearization."""
 AFTER = 8
-"""Number of operations shown that are not in the order."""
+"""Number of operations shown that could not be linearized."""
 STEP_MIN, STEP_MAX, WIDTH = 44, 160, 1_000
 """The step width is chosen to fill `WIDTH`, within these bounds; a wider picture scrolls."""
 ROW = 40
@@ -61,7 +61,7 @@ def picture(partition: Partition) -> str:
 
 
 def near_violation(partition: Partition) -> list[int]:
-    """Select the operations to show, sorted by call: the end of the order, and those that should follow."""
+    """Select the operations around a violation, sorted by call time."""
     placed = set(partition.order)
     chosen = set(partition.order[-BEFORE:])
     waiting = [index for index in range(len(partition.operations)) if index not in placed]
@@ -139,7 +139,7 @@ def _bar(operation: Operation, kind: str, span: tuple[int, int], row: int) -> st
 
 
 def _dots(partition: Partition, bars: dict[int, tuple[tuple[int, int], int]], step: int) -> list[str]:
-    """Place the dots: each operation takes effect right after the latest call so far in the order."""
+    """Position each linearization point just after the latest call among the operations up to it."""
     serial = {index: number for number, index in enumerate(partition.order, 1)}
     shown = [index for index in partition.order if index in bars]
     gaps: dict[int, list[int]] = {}
@@ -171,7 +171,7 @@ def escape(text: str) -> str:
 
 
 def short(operation: Operation) -> str:
-    """Abbreviate an operation and its answer; revisions follow an @."""
+    """Abbreviate an operation and its response, writing revisions as @n."""
     asked = " ".join([operation.op, *map(_plain, operation.args)])
     if operation.returned is None:
         return f"{asked} → ?"

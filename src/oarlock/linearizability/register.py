@@ -19,13 +19,14 @@ too. Then w can be left out if
 
 Proof: take an order that the model explains and in which w takes effect, and remove w from it. No
 compare-and-swap expects v, so the register was v until the next write. Only the operations between w and that
-write depend on w. None of them was answered: a read would have shown v, and a compare-and-swap would have
-failed. They changed nothing, so they can be removed, too. Conversely, an order without w also explains the
-history with w, because w may never have been executed.
+write depend on w. No operation between w and the next write was answered: a read would have shown v, and a
+compare-and-swap would have failed. The unanswered operations in between changed nothing, so they can be
+removed, too. Conversely, an order without w also explains the history with w, because w may never have been
+executed.
 
 If an answered compare-and-swap has failed, w may be the reason, so it cannot be left out. But no operation
-saw or expects v, so one placeholder can replace all such values. This makes these writes interchangeable, and
-the search only tries them in the order of their calls.
+saw or expects v, so one placeholder can replace all such values. Writes of the placeholder are
+interchangeable, so the search tries them only in call order.
 """
 
 from __future__ import annotations

@@ -4,17 +4,17 @@ An operation takes effect at one instant between its call and its return. A hist
 operations can be put in an order in which the model accepts every response, and in which an operation that
 returned before another was called comes first.
 
-The search builds such an order from the front. The *candidates* for the next position are the operations
-called before any remaining operation returned. The search places one candidate and continues; if none fits,
-it backtracks.
+The search builds a linearization one operation at a time. The *candidates* for the next position are the
+operations called before any remaining operation returned. The search places one candidate and continues; if
+none fits, it backtracks.
 
 What makes it fast (Wing and Gong 1993, Lowe 2017, and some additions):
 
 - Calls and returns are in a linked list. An operation is unlinked when it is placed, and linked again when it
   is removed from the order.
-- Memoization. The set of placed operations and the resulting state form a *point* of the search. What can
-  follow depends only on the point, so a point that has already failed is not tried again.
-- A read that fits is placed immediately and never tried later: it changes nothing, so its position does not
+- Memoization. The set of placed operations and the resulting state form a *point* of the search. Points are
+  memoized, so one that has already failed is not explored again.
+- A read that is valid in the current state is linearized immediately, without backtracking, because it cannot
   affect other operations.
 - Among several candidates the one that returns first is tried first, because it has the least time left.
 - If the model knows on which state each operation depends (`Model.interest`), the search never leaves a state
@@ -23,9 +23,9 @@ What makes it fast (Wing and Gong 1993, Lowe 2017, and some additions):
 - If the model knows in which order some operations took effect, such as writes with revisions, only the first
   of them that is not placed yet is a candidate.
 
-Unanswered operations have no return. They may be placed at any time after their call, or never, so the search
-ends when all answered operations are placed. They are tried after the other candidates, and three rules prune
-them:
+Unanswered operations have no return. An unanswered operation may be placed at any time after its call, or
+never, so the search ends when all answered operations are placed. Unanswered operations are tried last, and
+are pruned by three rules:
 
 - An unanswered operation that leaves the state unchanged need not be placed at all.
 - Equal unanswered operations are placed in the order of their calls, because they can swap places.
@@ -49,7 +49,7 @@ _UNNEEDED = object()
 """Stands for all states that no remaining operation depends on."""
 
 DEAD_ENDS_MAX = 8
-"""Number of longest orders that are kept for the page."""
+"""Number of partial linearizations that are kept for the HTML report."""
 
 
 class Frame:
@@ -63,11 +63,11 @@ class Frame:
     def __init__(self, state: Any, mark: int, low: int, ahead: int, used: int, first_return: int) -> None:
         self.state = state
         self.mark = mark
-        """Length of the order at this point."""
+        """Number of operations linearized so far."""
         self.low, self.ahead = low, ahead
-        """The answered operations placed: all of the first `low`, and one bit for each after them."""
+        """The linearized answered operations: the first `low`, plus a bitmask of later ones."""
         self.used = used
-        """The unanswered operations placed, one bit each."""
+        """Bitmask of the linearized unanswered operations."""
         self.first_return = first_return
         self.moves: list[tuple[int, Any]] = []
         """Operations that may be placed next, with the state after each; the last one is tried first."""
@@ -78,11 +78,11 @@ class Frame:
 class Search:
     """Searches for an order of operations in which the model accepts every response.
 
-    Operations are identified by their indices in `operations`. That sequence has None in place of each
+    Operations are identified by their indices in `operations`. `operations` has None in place of each
     operation that can be left out (`Model.simplify`).
 
     Attributes:
-        found: whether such an order exists; None until this is known.
+        found: whether a linearization exists; None until this is known.
         steps: number of model calls.
         points: number of memoized points. A point is a set of placed operations and the resulting state.
         dead_ends: the longest orders that could not be extended, in order of discovery.
@@ -95,7 +95,7 @@ class Search:
 
         Args:
             look_ahead: prune early when an operation needs a state that cannot recur. Without pruning, the
-                search is slower, but its dead ends are where a person would locate the violation.
+                search is slower, but it reports the violation where a person would expect it.
         """
         self.found: bool | None = None
         self.steps = 0
@@ -182,7 +182,7 @@ class Search:
         self._rank = 0
 
     def _watch(self, operations: Sequence[Operation | None]) -> None:
-        """Count, for each state, the remaining operations that test for it, need it, or produce it."""
+        """Count, for each state, the remaining operations that test for it, require it, or produce it."""
         self._footprints: list[Footprint] = []
         """Footprints indexed by move: answered operations by number, unanswered ones from the end."""
         self._testers: Counter[Hashable] = Counter()
@@ -238,7 +238,7 @@ class Search:
         return self.found
 
     def _enter(self, state: Any) -> None:
-        """Place the reads that fit; then continue from this point, unless it was reached before."""
+        """Linearize all valid reads, then explore the resulting search state unless it is memoized."""
         moves, first_return = self._place_reads(state)
         if self._placed == len(self._answered):
             self.found = True
@@ -254,7 +254,7 @@ class Search:
         self._frames.append(frame)
 
     def _place_reads(self, state: Any) -> tuple[list[tuple[int, Any]], int]:
-        """Place every read that fits, and those that become candidates as a result.
+        """Linearize every read that is valid in this state, including newly eligible ones.
 
         Returns:
             the other candidates that fit, with the state after each; the position of the first return.
@@ -286,7 +286,7 @@ class Search:
                 return moves, at
 
     def _known(self, state: Any) -> bool:
-        """Whether this point, or one with more options, was already visited. If not, memoize it."""
+        """Whether this search state, or one that subsumes it, was already visited. If not, memoize it."""
         if self._footprints and not self._testers[state]:
             state = _UNNEEDED
         seen = self._seen.setdefault((self._low, self._ahead, state), [])
@@ -298,7 +298,7 @@ class Search:
         return False
 
     def _unanswered_moves(self, frame: Frame) -> list[tuple[int, Any]]:
-        """Return the first usable operation of each group, if it was called by now and changes the state."""
+        """Return the unanswered operations that can come next, one from each group of equal ones."""
         moves = []
         for group in self._groups:
             for number in group:
@@ -324,16 +324,15 @@ class Search:
     def _is_idle(self, state: Any, reached: Any) -> bool:
         """Whether a move is a write between two states that no remaining operation tests for.
 
-        Any valid order stays valid if such a write is moved here. The state before its old position then
-        lasts longer, but the operations that followed there tested for no state, or they would not have
-        fitted.
+        Linearizing an unobserved write early keeps any valid order valid, because the operations that
+        followed its old position cannot have tested the state.
         """
         if not self._footprints or self._has_mismatch:
             return False
         return not self._testers[state] and not self._testers[reached]
 
     def _is_missed(self, state: Any, reached: Any, move: int) -> bool:
-        """Whether this move leaves a state that an operation still needs and nothing can restore."""
+        """Whether this move irreversibly overwrites a state that a remaining operation requires."""
         if not self._footprints or reached == state or self._producers[state]:
             return False
         interest = self._footprints[move]

@@ -1,6 +1,6 @@
 """Converts JSON values of histories to hashable values that are equal only if their JSON is.
 
-Python considers 1, 1.0 and True equal; a store does not.
+Python considers 1, 1.0 and True equal, but a key-value store does not.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import msgspec
 _encode = msgspec.json.Encoder(order="deterministic").encode
 
 UNOBSERVED = b"?"
-"""Placeholder for unobserved written values. It differs from the JSON of every value."""
+"""Placeholder for unobserved written values. The placeholder differs from every JSON value."""
 
 
 def freeze(value: Any) -> str | int | bytes | None:
@@ -44,7 +44,7 @@ def integer(value: Any, what: str, minimum: int = 0) -> int:
 
 
 def arguments(args: Any, *names: str) -> tuple[Any, ...]:
-    """Return the arguments if there are as many as names; raises `ValueError`."""
+    """Return an operation's arguments. Raises `ValueError` if their number is wrong."""
     if len(args) != len(names):
         wanted = f"[{', '.join(names)}]"
         raise ValueError(f"args must be {wanted}, not {len(args)} values")

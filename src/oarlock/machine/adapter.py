@@ -55,7 +55,8 @@ class MachineAdapter:
         on_change: Called with the name and arguments of each command that has run; with "" for a snapshot.
         running: The command that is being applied.
         parts: The state machines that are attributes of `machine`.
-        inside: Whether a method of the state machine is running. Such a method may call commands directly.
+        inside: Whether a method of the state machine is running. State machine methods may call commands
+            directly.
         last_run: The log index at which each command last ran.
         replaced_at: The index of the latest snapshot that replaced the state, or 0.
         changed_at: The index of the latest change, by a command or by a snapshot.
@@ -182,7 +183,7 @@ class MachineAdapter:
 
     @property
     def state_keys(self) -> list[str]:
-        """The keys of the state's checksums: see `StateSums`."""
+        """The names under which the state's checksums are reported: see `StateSums`."""
         return [] if self._methods is None else self._methods.all_keys()
 
     def capture(self, *, whole: bool = False) -> Capture:
@@ -226,7 +227,7 @@ class MachineAdapter:
             self._wanted_state = index, self._encoded_state()
 
     def prepare(self, chunks: Iterable[bytes]) -> Restored:
-        """Decode a snapshot. Raises `StorageError` if it does not match the class of the state machine."""
+        """Decode a snapshot. Raises `StorageError` if the snapshot does not match the machine's class."""
         return self._require_methods().decode(chunks)
 
     def install(self, prepared: Restored, applied_index: int) -> None:
@@ -326,7 +327,7 @@ class MachineAdapter:
         return spec, result
 
     def _exclude(self, call: Call, command: Command) -> None:
-        """Raise `CommandFailed` if the class retires this command or skips this entry."""
+        """Raise `CommandFailed` if the command is retired, or the entry is listed in `skip`."""
         found = self.commands.by_name.get(call.name)
         try:
             self.commands.check_retired(call.name, self.version)
@@ -423,7 +424,7 @@ class MachineAdapter:
 
 
 def skip_advice(command: Command) -> str:
-    """Return advice on getting past a log entry that crashes every member."""
+    """Return advice on how to skip a log entry that crashes every member."""
     return (
         "If it does so on every member, correct the command, or add "
         f'skip=["{mark_of(command.index, command.data)}"] to the class statement on all members.'

@@ -29,7 +29,7 @@ _decode_head = msgspec.msgpack.Decoder(tuple[int, list[SessionRecord]]).decode
 
 
 class _Facade(StateMachine):
-    """Declares how the commands of a `Machine` are logged."""
+    """A stand-in `StateMachine` that defines the log encoding of a `Machine`'s commands."""
 
     @command
     def apply(self, data: bytes) -> Any: ...

@@ -39,7 +39,7 @@ _EXACT = frozenset({type(None), bool, int, str, bytes})
 
 
 def _atoms_in(annotation: Any) -> frozenset[object]:
-    """Return the immutable types that match the annotation. Their values need no copy."""
+    """Return the immutable types that match the annotation. Immutable values need not be copied."""
     if annotation is Any:
         return ATOMS
     union = typing.get_origin(annotation) in (typing.Union, types.UnionType)
@@ -51,8 +51,8 @@ class Spec:
 
     Args:
         function: The method that is marked as a command or query.
-        machine: The state machine. If it is generic, its type arguments replace type variables: in
-            ``Dict[str, int]()``, values are integers.
+        machine: The state machine. If the state machine is generic, its type arguments replace type
+            variables: in ``Dict[str, int]()``, values are integers.
 
     Attributes:
         former_names: The command's previous names.
@@ -105,7 +105,7 @@ class Spec:
         self._compare_result = comparison_for(result)
         required = sum(1 for parameter in parameters if parameter.default is parameter.empty)
         self._counts = tuple(range(required, len(parameters) + 1))
-        """The possible numbers of arguments."""
+        """The argument counts that the method accepts."""
         self._exact = [_atoms_in(hints.get(name, Any)) & _EXACT for name in self._names]
         """For each parameter, the types whose values always validate and round-trip unchanged."""
 
@@ -120,7 +120,7 @@ class Spec:
         return list(accumulate((since.get(name, 1) for name in self._names), max, initial=1))
 
     def encode(self, prefix: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
-        """Encode a call without a session. Raises `UsageError` as `pack` does, or if a value is too deep."""
+        """Encode a call without a session. Raises `UsageError` for invalid or too deeply nested arguments."""
         name = prefix + self._logged_name
         if (
             not kwargs
@@ -175,7 +175,10 @@ class Spec:
         return raw, received
 
     def check(self, raw: list[msgspec.Raw]) -> list[Any]:
-        """Decode the arguments of a stored command. Raises `UsageError` if they do not match the method."""
+        """Decode the arguments of a stored command.
+
+        Raises `UsageError` if the arguments do not match the method.
+        """
         if len(raw) not in self._counts:
             raise UsageError(
                 f"{self.name} takes {self._counts[0]} to {self._counts[-1]} arguments, "
@@ -190,7 +193,7 @@ class Spec:
         return arguments
 
     def copy_result(self, result: Any) -> Any:
-        """Copy a result for the caller. Raises `UsageError` if it does not match the annotation."""
+        """Copy a result for the caller. Raises `UsageError` if the result does not match its annotation."""
         if type(result) in self._needs_no_copy:
             return result
         encoded = self.encode_result(result)
@@ -218,7 +221,7 @@ class Spec:
         return with_zones(result, encoded, self._result.decode, self._compare_result)
 
     def encode_result(self, result: Any) -> bytes:
-        """Encode a result. Raises `UsageError` if MessagePack cannot represent it."""
+        """Encode a result. Raises `UsageError` if the result is not serializable."""
         try:
             return encode_value(result)
         except MemoryError:
@@ -227,7 +230,7 @@ class Spec:
             raise self._wrong_result(error) from None
 
     def decode_result(self, encoded: bytes) -> Any:
-        """Decode a result. Raises `UsageError` if it does not match the annotation."""
+        """Decode a result. Raises `UsageError` if the result does not match its annotation."""
         try:
             return self._result.decode(encoded)
         except MemoryError:
@@ -291,8 +294,10 @@ class Call(msgspec.Struct, array_like=True, frozen=True, gc=False):
     lowest: int = 0
     """The lowest serial number still awaiting a response when the client sent this command."""
     defaults: Defaults | None = None
-    """If set, the caller's code knows every field in the arguments, and a member may drop an unknown field
-    only if its value is among these defaults. 0.1 ignores this field."""
+    """The caller's default values for the argument fields, if known.
+
+    A member may drop an unknown field only if the field has its default value. 0.1 ignores this field.
+    """
 
 
 decode_call = msgspec.msgpack.Decoder(Call).decode

@@ -30,7 +30,7 @@ class CommandClock:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Make this the clock that `now` reads."""
+        """Install this clock as the source of `oarlock.now`."""
         before, query = _current.set(self), query_clock.set(None)
         try:
             yield
@@ -63,9 +63,10 @@ on_test_time: list[Callable[[float], None]] = []
 def now() -> float:
     """Return the time of the running command in seconds, on the cluster clock.
 
-    The leader stamps this time on the command's log entry, so it is the same on every member and on replay,
-    and never decreases. It counts the seconds for which the cluster has had a leader since bootstrap, with
-    millisecond resolution. It is not wall-clock time: use it for timeouts and intervals.
+    The leader timestamps each log entry, so a command's time is the same on every member and on replay, and
+    never decreases. The cluster clock counts the seconds for which the cluster has had a leader since
+    bootstrap, with millisecond resolution. The result is not wall-clock time: use it for timeouts and
+    intervals.
 
     Raises:
         UsageError: No command is running.

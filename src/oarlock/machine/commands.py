@@ -1,7 +1,7 @@
 """`Commands`: finds the method for a log entry, and decides which calls may enter the log.
 
-A call is validated twice. Before it is logged, an invalid call raises an exception in the caller. Once it is
-logged, other members may have executed it, so a member that cannot execute it must stop.
+A call is validated twice. An invalid call that is not yet in the log raises an exception in the caller. Once
+a call is in the log, other members may have executed it, so a member that cannot execute it must stop.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Target(NamedTuple):
     """A command of a state machine or of one of its parts."""
 
     name: str
-    """The current name, such as `stock.set`. Fingerprints share this string instead of one copy per entry."""
+    """The current name, such as `stock.set`. All fingerprints share this string, to save memory."""
     method: Callable[..., Any]
     spec: Spec
 
@@ -77,7 +77,7 @@ class Commands:
         return found
 
     def check_retired(self, name: str, version: int) -> None:
-        """Raise `WrongVersion` if the command with this name in the log is retired."""
+        """Raise `WrongVersion` if the named command is retired."""
         found = self.by_name.get(name)
         names = (name,) if found is None else (name, found.name)
         if any(self.declared.is_retired(each, version) for each in names):

@@ -1,8 +1,9 @@
 """Declares a state machine: a class whose methods are marked as commands or queries.
 
-A command may change the state. It runs once on every member, in log order, and must be deterministic: the
-same state and arguments always produce the same result. It must not depend on randomness, set iteration
-order, or any clock but `oarlock.now`. A query runs on one member and must not change the state.
+A command may change the state. Each command runs once on every member, in log order, and must be
+deterministic: the same state and arguments always produce the same result. A command must not depend on
+randomness, set iteration order, or any clock but `oarlock.now`. A query runs on one member and must not
+change the state.
 """
 
 from __future__ import annotations
@@ -53,12 +54,12 @@ class StateMachine:
         class Bank(oarlock.StateMachine, version=2, retired={"bonus": 2}): ...
 
     Args:
-        version: The version of this code, by default 1. The cluster switches to it once all members have it:
-            see `machine_version`, `command` and `upgrade`.
-        retired: Names of commands, fields and parts, each with the version that retires it. From that version
-            on, a retired command is rejected, and later code may omit the retired names.
-        skip: Log entries that crash every member, as identified by `oarlock inspect`. They fail without being
-            executed.
+        version: The version of this code, by default 1. The cluster switches to a version once all members
+            support it: see `machine_version`, `command` and `upgrade`.
+        retired: Names of commands, fields and parts, each with the version that retires it. A command is
+            rejected from the version that retires it, and later code may omit it.
+        skip: Log entries that crash every member, as identified by `oarlock inspect`. Skipped entries fail
+            without being executed.
     """
 
     def __init_subclass__(
@@ -94,7 +95,8 @@ def command(
     Args:
         since: The version that added the command, or a mapping from parameter names to the versions that
             added them. A call that needs a version the cluster has not reached raises `WrongVersion`.
-        was: The former name of a renamed command, or several, oldest first. The log uses the oldest.
+        was: The former name of a renamed command, or several, oldest first. The log keeps using the oldest
+            name.
     """
     former = (was,) if isinstance(was, str) else tuple(was)
     if not all(isinstance(name, str) and name.isidentifier() for name in former):
@@ -112,8 +114,9 @@ def command(
 def upgrade(to: int) -> Callable[[Function], Function]:
     """Mark a method that migrates the state when the cluster switches to the version `to`.
 
-    The method takes no arguments and runs once on every member, at the same log index. It also runs in a new
-    cluster, which starts at version 1. If it raises, the members stop applying entries until it is fixed.
+    The method takes no arguments and runs once on every member, at the same log index. Upgrades also run in a
+    new cluster, which starts at version 1. If an upgrade raises, the members stop applying entries until the
+    code is fixed.
     """
     if check_version(to, "@oarlock.upgrade(to=…)") == 1:
         raise UsageError("@oarlock.upgrade(to=1) would never run, because every cluster starts at version 1")

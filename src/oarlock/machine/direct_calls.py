@@ -25,7 +25,8 @@ class Runner(Protocol):
     Attributes:
         machine: The state machine.
         parts: The state machines that are attributes of `machine`.
-        inside: Whether a method of the state machine is running. Such a method may call commands directly.
+        inside: Whether a method of the state machine is running. State machine methods may call commands
+            directly.
     """
 
     machine: Any
@@ -34,7 +35,7 @@ class Runner(Protocol):
 
 
 _runners: list[weakref.ref[Any]] = []
-"""The runners of guarded state machines. A list, because machines need not be hashable."""
+"""The runners of all guarded state machines, in a list because machines may be unhashable."""
 
 
 def refuse_direct_calls(runner: Runner) -> None:

@@ -1,10 +1,10 @@
 """Keeps checksums of recent command results, so that replicas can find where they diverged.
 
-A command must have the same result on every replica. If it is nondeterministic (it reads the clock or a
-random number, say), or its code has changed, its result or a later one differs.
+A command must have the same result on every replica. A nondeterministic command, or a change to its code,
+shows up as a differing result sooner or later.
 
-The top byte of a checksum identifies the shape of the result's annotation, and is 0 if the command failed.
-Adding a field to a result therefore does not count as divergence.
+The top byte of a checksum identifies the schema of the result's type, and is 0 if the command failed. Adding
+a field to a result therefore does not count as divergence.
 """
 
 from __future__ import annotations

@@ -13,8 +13,8 @@ from oarlock.machine.direct_calls import original_function
 class Typed:
     """Base class of generic state machines that validate values against their type arguments.
 
-    For example, ``Dict[str, int]()`` only accepts integers as values. Without this base class, it would
-    accept any plain data.
+    For example, ``Dict[str, int]()`` only accepts integers as values. Without this base class, a generic
+    state machine would accept any plain data.
     """
 
 

@@ -27,7 +27,7 @@ class Incremental:
     """
 
     _readers: tuple[list[bool], ...] = ()
-    """One list per snapshot, cleared (possibly by another thread) when that snapshot is finished."""
+    """One list per snapshot in progress, which its encoding thread clears when done."""
 
     @abstractmethod
     def _freeze(self) -> Frozen:
@@ -39,7 +39,7 @@ class Incremental:
 
 
 def is_incremental(machine: object) -> bool:
-    """Whether `_freeze` describes the state: false if a subclass overrides `snapshot` or `restore`."""
+    """Whether incremental snapshots apply: not if a subclass overrides `snapshot` or `restore`."""
     for base in type(machine).__mro__ if isinstance(machine, Incremental) else ():
         if vars(base).keys() & {"_freeze", "snapshot", "restore"}:
             return "_freeze" in vars(base)

@@ -1,7 +1,7 @@
 """Serializes Pydantic models like dataclasses, as a map from field names to values.
 
-These functions are msgspec's hooks for unknown types. They only call the model's own methods, so Pydantic is
-not a dependency.
+These functions are msgspec's hooks for unknown types. The hooks call only the model's own methods, so
+Pydantic is not a dependency.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ def parts_of(machine: object) -> dict[str, Any]:
 
 
 def name_of_part(machine: object, part: StateMachine) -> str:
-    """Return the name of a part. Raises `UsageError` if it is not a part of this state machine."""
+    """Return the name of a part. Raises `UsageError` if it does not belong to this state machine."""
     parts = parts_of(machine)
     for name, each in parts.items():
         if each is part:

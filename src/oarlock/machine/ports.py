@@ -27,9 +27,9 @@ class TakesLong(Exception):
 
     Attributes:
         beside: An async function that applies the same commands in a worker thread, and returns their
-            results. Its argument is a function like `asyncio.to_thread`. Until `beside` returns, reads see
-            the state before these commands, and the caller must not apply other commands or install a
-            snapshot.
+            results. The argument of `beside` is a function like `asyncio.to_thread`. Until `beside` returns,
+            reads see the state before these commands, and the caller must not apply other commands or install
+            a snapshot.
     """
 
     def __init__(self, beside: Callable[[InThread], Awaitable[list[Any]]]) -> None:
@@ -46,11 +46,15 @@ class Command(msgspec.Struct, frozen=True, gc=False):
     data: bytes
     """The bytes that were proposed."""
     request: Any = None
-    """An object proposed along with the bytes, such as their decoded form. It is None on all members but the
-    proposer, so it must not affect the result."""
+    """An object proposed along with the bytes, such as their decoded form.
+
+    Only the proposing member has this object, so it must not affect the result.
+    """
     time: int = 0
-    """The cluster clock, in milliseconds, when the leader appended the command. It is the same on every
-    member and never decreases. `apply` must not use any other clock."""
+    """The cluster clock, in milliseconds, when the leader appended the command.
+
+    The timestamp is the same on every member and never decreases. `apply` must not use any other clock.
+    """
 
 
 class Capture(Protocol):
@@ -94,7 +98,7 @@ class Machine(Protocol):
 
     @property
     def can_snapshot(self) -> bool:
-        """Whether snapshots are supported. If not, the whole log is kept in memory and on disk."""
+        """Whether snapshots are supported. Without them, the whole log is kept in memory and on disk."""
 
     def capture(self) -> Capture:
         """Capture the state at `applied_index`.

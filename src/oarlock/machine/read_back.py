@@ -1,7 +1,7 @@
 """Verifies that a snapshot restores the state, before the snapshot may replace the log.
 
-Only `restore` knows how the decoded value is used, so it is run on a copy of the state machine in its initial
-state, and the copy is compared with the original.
+Only `restore` knows how the decoded value is used, so the snapshot is restored into a fresh copy of the state
+machine, which is then compared with the original.
 """
 
 from __future__ import annotations
@@ -44,7 +44,8 @@ def clone(machine: StateMachine) -> StateMachine | None:
 def difference(given: Any, restored: Any) -> str:
     """Describe how a restored value differs from the stored one, or return "".
 
-    List order is ignored, because a list may be built from a set. So is the type of a number.
+    List order is ignored, because a list may be built from a set. Numeric types are also ignored, so 1 equals
+    1.0.
     """
     if _equal(given, restored):
         return _changed_class(given, restored, equal=True)

@@ -1,6 +1,7 @@
 """Detects values that would not survive a round trip through MessagePack.
 
-An annotated value is decoded as its annotated type, so it usually round-trips. Two kinds of values may not:
+An annotated value is decoded as its annotated type, so it usually round-trips. Two kinds of values may change
+in a round trip:
 
 - Values without an annotation: a tuple becomes a list, for example, because MessagePack has no tuples.
 - A timezone-aware `datetime`: it is converted to UTC, so its date may change.
@@ -47,9 +48,9 @@ def comparison_for(annotation: Any, *, objects: bool = False) -> Comparison | No
 
 
 def has_annotated_dates(annotation: Any) -> bool:
-    """Whether values may contain datetimes, and only in places annotated as such.
+    """Whether the annotation allows datetimes, and declares each of them explicitly.
 
-    Such values can be stored `with_zones`.
+    If so, `with_zones` can encode the values.
     """
     found: dict[Any, Comparison] = {}
     _comparison(types.type_info(annotation), found)
@@ -93,7 +94,7 @@ def _compare_objects(given: Any, decoded: Any) -> str:
 
 
 def _is_plain(value: Any) -> bool:
-    """Whether a value contains only native MessagePack types. A fast check that usually suffices."""
+    """Whether a value contains only native MessagePack types. This is the fast path."""
     left = [value]
     while left:  # iterative, because the available stack depth depends on the caller
         each = left.pop()

@@ -25,12 +25,12 @@ _EMPTY = (list, dict, set, frozenset, tuple)
 
 
 def checksum(value: Any) -> int:
-    """Return a checksum that is the same for a value and for its plain form."""
+    """Return a checksum that is equal for a value and its equivalent in builtin types."""
     return crc32(encode_value(value))
 
 
 class _Record:
-    """A class with fields. It is stored as a map, or as an array if `by_position` is set."""
+    """A class with fields. Records are stored as a map, or as an array if `by_position` is set."""
 
     def __init__(self, info: Any) -> None:
         self.by_position = isinstance(info, types.NamedTupleType) or getattr(info, "array_like", False)
@@ -54,7 +54,8 @@ class Schema:
     """The structure of the values that match an annotation.
 
     Attributes:
-        shape: A checksum of the structure. Value checksums are comparable only if their shapes are equal.
+        shape: A checksum of the structure. Checksums of two values are comparable only if their schemas have
+            the same `shape`.
         defaults: The default values of all fields.
         optional: The defaults of fields that equal values may either encode or omit: msgspec encodes such a
             dataclass field only if it was set.
@@ -101,7 +102,7 @@ class Schema:
                     yield _name(key), item
 
     def _visit(self, info: Any) -> str:
-        """Collect the records in a type and return a description of it, without class names."""
+        """Collect the structured types within a type, and describe its structure without class names."""
         if isinstance(info, types.Metadata):
             return self._visit(info.type)
         self.converts |= isinstance(info, types.FloatType | types.DecimalType)

@@ -1,11 +1,12 @@
 """Client sessions: exactly-once execution of retried commands (dissertation 6.3).
 
-A client that gets no response cannot know whether its command was executed. Within a session, it can safely
-retry. Each command carries the session ID and a serial number, and every member caches the outcomes that the
-client may still need. A retry returns the cached outcome instead of executing again. An expired session loses
-its outcomes, so a retry then fails with `SessionExpired`, whether or not the command was executed.
+A client that gets no response cannot know whether its command was executed. Within a session, a client can
+safely retry. Each command carries the session ID and a serial number, and every member caches the outcomes
+that the client may still need. A retry returns the cached outcome instead of executing again. An expired
+session loses its outcomes, so a retry then fails with `SessionExpired`, whether or not the command was
+executed.
 
-`oarlock.library.session` uses the functions below. Each encodes a command for
+`oarlock.library.session` uses the functions below. Each function encodes a command for
 `Runtime.submit(command, request=True)`.
 
 1. ``encode_open(timeout_ms)`` opens a session, and the result is the session ID. A retry may open a second
@@ -14,7 +15,8 @@ its outcomes, so a retry then fails with `SessionExpired`, whether or not the co
    and the result is the method's. Serial numbers start at 1, and several commands may be in flight. `lowest`
    is the lowest serial number still awaiting a response; members discard the outcomes below it. A retry keeps
    its serial number, but may have a higher `lowest`.
-3. ``encode_keep_alive(id)`` renews the session. An idle client sends it about three times per timeout.
+3. ``encode_keep_alive(id)`` renews the session. An idle client sends a keepalive about three times per
+   timeout.
 4. ``encode_close(id)`` closes the session.
 
 **Time** is measured on the cluster clock. The leader timestamps each entry, so all members expire a session
@@ -24,11 +26,11 @@ while there is no leader, so no session expires then.
 **Limits** depend only on the log, never on a member's memory use, to keep execution deterministic. At
 `SESSIONS_MAX` sessions, no more can be opened. If a session has `OUTSTANDING_MAX` outcomes, or outcomes take
 too much space, new commands are rejected with `Busy`. The rejection is the command's cached outcome, so
-trying again later requires a new serial number. If the client keeps sending commands regardless, its session
+trying again later requires a new serial number. If a client keeps sending commands after `Busy`, its session
 is closed.
 
-All exceptions are accounted at the same size, because their messages may differ between Python or library
-versions.
+Every exception counts as the same number of bytes, because their messages may differ between Python or
+library versions.
 """
 
 from __future__ import annotations
@@ -48,22 +50,22 @@ OUTSTANDING_MAX = 1_000
 OUTCOME_BYTES_MAX = 1 << 20
 """Total size of one session's outcomes at which its next command is rejected."""
 ALL_OUTCOMES_BYTES_MAX = 256 << 20
-"""Total size of all sessions' outcomes at which commands are rejected. At twice this size, a session that
+"""Total size of all sessions' outcomes at which commands are rejected. At twice this limit, a session that
 sends another command is closed."""
 OUTCOME_BYTES = 100
 """Approximate memory overhead of an outcome, excluding its result."""
 ERROR_CHARACTERS_MAX = 500
-"""Exception messages are truncated to this length, and always accounted at this size."""
+"""Exception messages are truncated to this length, which is also what each counts toward the limits."""
 TIMEOUT_MAX_MS = 24 * 60 * 60 * 1000
 
 OPEN = "session/open"
 KEEP_ALIVE = "session/keep-alive"
 CLOSE = "session/close"
 MANAGEMENT = frozenset({OPEN, KEEP_ALIVE, CLOSE})
-"""The session management commands. Their names are not valid method names."""
+"""The session management commands. The names cannot clash with methods."""
 
 _STALE_MAX = 100
-"""How many stale entries `Sessions._due` may always hold before it is rebuilt."""
+"""How many stale entries `Sessions._due` tolerates before the heap is rebuilt."""
 _REFUSAL = "too many results wait to be acknowledged by clients: the command was not executed"
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -88,12 +90,12 @@ def encode_open(timeout_ms: int) -> bytes:
 
 
 def encode_keep_alive(session: int) -> bytes:
-    """Encode a command that keeps a session alive. Its result is None or `SessionExpired`."""
+    """Encode a command that keeps a session alive. The result is None or `SessionExpired`."""
     return encode_decoded(Call(KEEP_ALIVE, session=session))
 
 
 def encode_close(session: int) -> bytes:
-    """Encode a command that closes a session. Its result is None, even if the session does not exist."""
+    """Encode a command that closes a session. The result is None, even if the session does not exist."""
     return encode_decoded(Call(CLOSE, session=session))
 
 
@@ -220,7 +222,7 @@ class Sessions:
                 heapq.heappush(self._due, (session.last, id_))
 
     def open(self, index: int, timeout: int) -> int:
-        """Open a session. Its ID is the index of the command that opens it.
+        """Open a session. The session ID is the log index of the opening command.
 
         Raises:
             UsageError: The timeout is invalid.

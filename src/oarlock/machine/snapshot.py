@@ -1,8 +1,8 @@
 """Serializes the state of a `StateMachine` through its `snapshot` and `restore` methods.
 
-The result of `snapshot` is encoded and read back on the event loop. A worker thread would block the loop just
-as long, because the encoder does not release the GIL. Batteries are the exception: a worker thread encodes
-them in slices (`oarlock.machine.incremental`), producing the same bytes.
+The result of `snapshot` is encoded and read back on the event loop. A worker thread would not help, because
+the encoder does not release the GIL. Batteries are the exception: a worker thread encodes them in slices
+(`oarlock.machine.incremental`), producing the same bytes.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from oarlock.machine.versions import Declared, NewerVersion, at_version, declare
 FORMAT = 1
 """The format of `Stored` while the cluster is at version 1 of its state machine."""
 VERSIONED_FORMAT = 2
-"""The format from version 2 on. 0.1, which has no state machine versions, rejects it."""
+"""The snapshot format from state machine version 2 on, which Oarlock 0.1 rejects."""
 EXTENDED_FORMAT = 3
 """The format once the extensions are enabled, at any version. 0.1 rejects it."""
 CHUNK_BYTES = 1 << 20
@@ -79,7 +79,7 @@ class Restored(msgspec.Struct, frozen=True):
 
 
 class _Piece(typing.NamedTuple):
-    """The state of a machine without parts, either already encoded or frozen."""
+    """The captured state of one state machine or part: encoded bytes, or a copy-on-write view."""
 
     methods: SnapshotMethods
     state: bytes | Frozen
@@ -177,7 +177,10 @@ class SnapshotMethods:
 
     @staticmethod
     def of(machine: StateMachine) -> SnapshotMethods | None:
-        """Return the methods of a state machine, or None if it has neither. Raises `UsageError`."""
+        """Wrap a state machine's `snapshot` and `restore`; return None if it has neither.
+
+        Raises `UsageError`.
+        """
         there = [name for name in ("snapshot", "restore") if _has(machine, name)]
         if len(there) == 1:
             raise UsageError(
@@ -186,7 +189,7 @@ class SnapshotMethods:
         return SnapshotMethods(machine) if there else None
 
     def all_keys(self) -> list[str]:
-        """Return the `key` of each state without parts."""
+        """Return the checksum keys of the state machine and all its parts."""
         return (
             [key for part in self._parts.values() for key in part.all_keys()] if self._parts else [self.key]
         )
@@ -306,7 +309,7 @@ class SnapshotMethods:
         return with_zones(state, encoded, self._decoder.decode, self._compare) or encoded
 
     def _fields_of(self, value: Any) -> Any:
-        """Return the fields of a model. Raises `ValueError` if they do not round-trip."""
+        """Return the fields of a model. Raises `ValueError` if the fields do not round-trip."""
         fields, kind = fields_of(value), type(value)
         # Check one instance per class, for speed: the cause is usually a field type such as `SecretStr`.
         if kind not in self._checked:
@@ -357,7 +360,7 @@ class SnapshotMethods:
         return CaptureFailed(f"{self._name}.snapshot failed: {type(error).__name__}: {error}")
 
     def _unreadable(self, why: str) -> CaptureFailed:
-        """Return the error for a failed read-back. Raise it with a cause to delay the member's retry."""
+        """Return the error for a failed read-back. Chaining a cause makes the member back off."""
         return CaptureFailed(
             f"the result of {self._label} cannot be restored as it is: {why}. Correct the value, `restore` "
             "or its annotation"
@@ -376,7 +379,7 @@ class SnapshotMethods:
         return Restored(Sessions(), self._decode_state(self._blank, lambda name, value: None))
 
     def decode(self, chunks: Iterable[bytes]) -> Restored:
-        """Decode a snapshot. Raises `IncompatibleCode` if it does not match this class."""
+        """Decode a snapshot. Raises `IncompatibleCode` if the snapshot does not match the class."""
         data = bytearray()
         for chunk in chunks:
             data += chunk
@@ -478,7 +481,7 @@ def check_header(stored: Stored, name: str, declared: Declared) -> None:
 
 
 def _joined(pieces: Iterable[bytes | _Piece]) -> list[bytes | _Piece]:
-    """Concatenate the pieces before the first frozen state, so that a plain state yields full chunks."""
+    """Concatenate the leading pieces that are already encoded, so that chunks have their full size."""
     left = [
         each.state if isinstance(each, _Piece) and isinstance(each.state, bytes) else each for each in pieces
     ]
@@ -513,7 +516,7 @@ def _has(machine: StateMachine, name: str) -> bool:
 
 
 def _method(machine: StateMachine, name: str, parameters: int) -> Callable[..., Any]:
-    """Return a bound method. Raises `UsageError` unless it takes this number of arguments."""
+    """Return a bound method. Raises `UsageError` if the method has the wrong arity."""
     label = f"{type(machine).__qualname__}.{name}"
     method = getattr(machine, name)
     if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):

@@ -43,7 +43,7 @@ def in_order(encoded: bytes, optional: Defaults) -> list[int]:
 
 
 class _Summed(NamedTuple):
-    """A container, reduced to what its checksum needs."""
+    """A large container, represented only by its checksum."""
 
     is_map: bool
     total: int

@@ -1,7 +1,8 @@
 """State machine versions: the version that a class declares, and the cluster's current version.
 
-A cluster starts at version 1. A log entry switches it to a higher version, so all members switch at the same
-index. That entry is proposed only once every member's code supports the version (`oarlock.runtime.rollout`).
+A cluster starts at version 1. A log entry switches the cluster to a higher version, so all members switch at
+the same index. The version switch is proposed only once every member's code supports the version
+(`oarlock.runtime.rollout`).
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import msgspec
 from oarlock.errors import IncompatibleCode, UsageError
 
 SWITCH = "machine/switch"
-"""The command that switches the version. Its name is not a valid method name."""
+"""The command that switches the version. The name cannot clash with a method."""
 _DECLARED = "__oarlock_declared__"
 _VERSION_MAX = 2**31
 
@@ -34,13 +35,13 @@ class Declared(msgspec.Struct, frozen=True):
     skip: frozenset[str] = frozenset()
 
     def is_retired(self, name: str, version: int) -> bool:
-        """Whether a command, field or part is retired at a version. A part includes its commands."""
+        """Whether a command, field or part is retired at a version. Retiring a part retires its commands."""
         names = (name, name.partition(".")[0])
         return any(self.retired.get(each, version + 1) <= version for each in names)
 
 
 def declared_by(machine: type) -> Declared:
-    """Return what the class of a state machine declares or inherits."""
+    """Return the `version`, `retired` and `skip` settings of a state machine's class."""
     return getattr(machine, _DECLARED, Declared())
 
 
@@ -88,7 +89,7 @@ def encode_switch(version: int) -> bytes:
 
 
 class ClusterVersion:
-    """The current version of one state machine's state."""
+    """The version that the cluster has switched to, as seen by one state machine."""
 
     __slots__ = ("number",)
 

@@ -1,17 +1,17 @@
 """Decides whether a member may participate in its cluster, and which peers it accepts.
 
-Only its peers can tell whether a member has lost data. The check is part of the handshake, so it needs no
+Only a member's peers can tell whether it has lost data. The check is part of the handshake, so it needs no
 separate connection. Until the member is admitted, its Raft core neither sends nor receives messages.
 
-- **An initial member without data** may be new, or may have lost its data. It participates once enough of the
-  others confirm that it is new: `oarlock.node.bootstrap` explains the rule. If they have since been replaced,
-  nobody can confirm that, and the member is treated as having lost its data.
-- **A member with data** may have a stale data directory: see `oarlock.node.high_water_marks`. It waits for
-  replies from its reachable peers, for at most one election timeout.
+- **An initial member without data** may be new, or may have lost its data. An empty member participates once
+  enough other initial members confirm that it is new: `oarlock.node.bootstrap` explains the rule. If the
+  other initial members have all been replaced, the empty member is treated as having lost its data.
+- **A member with data** may have a stale data directory: see `oarlock.node.high_water_marks`. A member with
+  data waits for replies from its reachable peers, for at most one election timeout.
 - **A peer of another history** is rejected, and its claims about this member are ignored: see
   `oarlock.node.history`.
 
-A member that must not use its data fails with `DataLost`. It can then be replaced.
+A member that must not use its data fails with `DataLost`. Such a member can then be replaced.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History,
 _log = logging.getLogger("oarlock.node")
 
 WARN_SECONDS = 2.0
-"""Delay before the first warning about missing members. It doubles up to `WARN_SECONDS_MAX`."""
+"""Delay before the first warning about missing members. The delay doubles up to `WARN_SECONDS_MAX`."""
 WARN_SECONDS_MAX = 60.0
 GRACE_SECONDS = 5.0
 """Grace period in which an empty initial member awaits confirmation after seeing a member added later."""
@@ -88,7 +88,7 @@ def _mark(answer: HelloAccepted | HelloRejected) -> HighWaterMark:
 
 
 def _evidence(answer: HelloAccepted | HelloRejected) -> tuple[bool, HighWaterMark]:
-    """Sort key: how much a reply reveals about this member's past."""
+    """Rank a handshake reply by how much it reveals about this member's previous state."""
     return isinstance(answer, HelloRejected) and answer.replaced, _mark(answer)
 
 
@@ -109,7 +109,8 @@ class Admission(HandshakePolicy):
 
     Args:
         patience: seconds to wait for replies before participating with the existing data.
-        skip: whether to participate without waiting. This is unsafe if this member has lost its data.
+        skip: whether to participate without waiting. Skipping the check is unsafe if this member has lost its
+            data.
         history: this member's history. None: histories are not compared.
         peer_urls: this member's own peer URLs.
 
@@ -150,7 +151,7 @@ class Admission(HandshakePolicy):
         self._position: Callable[[], tuple[int, int]] | None = None
         self._has_leader: Callable[[], bool] = lambda: False
         self._fail: Callable[[BaseException], None] | None = None
-        """Called on data loss. None until `begin` has finished waiting, which raises the error instead."""
+        """Called on data loss. None while `begin` is still waiting and can raise errors itself."""
         self._lost: DataLost | None = None
         self._quorum: BootstrapQuorum | None = None
         self._grace_deadline = math.inf
@@ -184,7 +185,8 @@ class Admission(HandshakePolicy):
             position: returns this member's term, and the last index of its log.
             fail: called with the error if data loss is detected later.
             has_leader: returns whether this member knows a leader, possibly itself.
-            raft: this member's core. Without it, only the position is compared with what the peers have seen.
+            raft: this member's core. Without the core, only `position` is compared with the peers' high-water
+                marks.
 
         Raises:
             DataLost: this member has lost its data, or its data is stale.
@@ -355,7 +357,7 @@ class Admission(HandshakePolicy):
         return HelloRejected(reason, RejectionCode.HISTORY, history=tracker.current())
 
     def _yield_to(self, peer: Side) -> None:
-        """Mark this member's data as suspect if it has to yield to a peer of another history."""
+        """Mark this member's data as suspect if a peer's conflicting history takes precedence."""
         if self._history is None or self._skip:
             return
         own = Side(self._transport.node_id, self._history.current(), self._has_leader())

@@ -29,7 +29,10 @@ async def to_completion(work: Awaitable[T]) -> T:
 
 
 class BackgroundFiles:
-    """Writes files sequentially in a worker thread. Only for files that may be outdated after a crash."""
+    """Writes files sequentially in a worker thread.
+
+    Use this only for files whose latest update may be lost in a crash.
+    """
 
     def __init__(self, files: Files, directory: Path, in_thread: InThread) -> None:
         self._files = files

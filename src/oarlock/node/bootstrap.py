@@ -4,22 +4,24 @@ All initial members start without data, so a first start looks just like a start
 directory. But a member that has lost data must not participate: Raft relies on it to keep its votes and
 entries (dissertation 3.8).
 
-To tell the two apart, each initial member keeps a random number in its data directory, its *incarnation*. The
-other initial members durably record the first incarnation that they see from it, and reject any later one:
-they are *bound* to the first. An empty initial member participates once enough of the others are bound to its
-incarnation. If it loses its directory later, it has a new incarnation, which they all reject.
+To distinguish a first start from data loss, each initial member keeps a random number in its data directory,
+its *incarnation*. The other initial members durably record the first incarnation that they see from a member,
+and reject any later one. An empty initial member participates once enough other initial members have recorded
+its incarnation. If a member later loses its directory, it returns with a new incarnation, which its peers
+reject.
 
 **How many are enough?** Up to f = n - quorum of the n initial members may lose their directories, and with
-them the incarnations that they have recorded. The empty member may be one of these f. Of the m other initial
-members that can be bound to its incarnation, it needs this many::
+them the incarnations that they have recorded. The empty member may itself be one of the f members that lost
+their data. Of the m other initial members that support incarnations, the empty member needs confirmations
+from this many::
 
     (m + f - 1) // 2 + 1
 
-Any two groups of this size share a member that has lost nothing, and so rejects a second incarnation. With
+Any two groups of this size overlap in a member with intact data, which rejects a second incarnation. With
 three initial members, the empty member needs both of the others; with five, it needs three of the other four.
 
-**Early builds of 0.1** participate immediately, and cannot be bound. If too few initial members can be bound,
-the empty member can never participate.
+**Early builds of 0.1** participate immediately, and do not record incarnations. If too few initial members
+record them, the empty member can never participate.
 """
 
 from __future__ import annotations
@@ -49,14 +51,14 @@ class BootstrapQuorum:
         self._losses = (len(everyone) - 1) // 2
         """How many initial members may lose their directories: n - quorum."""
         self._bound: dict[NodeId, bool] = {}
-        """The members that are bound to this incarnation, and whether each already participates."""
+        """The members that have recorded this incarnation, and whether each already participates."""
         self._unaware: dict[NodeId, None] = {}
         """The members that do not record incarnations (compat: 0.1)."""
         self._new: dict[NodeId, None] = {}
         """The members whose messages show that their log ends at the bootstrap entry."""
 
     def bound(self, founder: NodeId, takes_part: bool) -> None:
-        """Record that an initial member is bound to this incarnation."""
+        """Record that an initial member has confirmed this incarnation."""
         if founder in self._others:
             self._bound[founder] = takes_part or self._bound.get(founder, False)
             self._unaware.pop(founder, None)
@@ -98,9 +100,9 @@ class BootstrapQuorum:
 
     @property
     def missing(self) -> list[NodeId]:
-        """The other initial members that are not bound to this incarnation yet."""
+        """The other initial members that have not confirmed this incarnation yet."""
         return [founder for founder in self._others if founder not in self._bound]
 
     def _needed(self, excused: int) -> int:
-        """Return how many initial members have to be bound if `excused` of them cannot be."""
+        """Return the number of confirmations needed if `excused` initial members cannot give one."""
         return max(1, (len(self._others) - excused + self._losses - 1) // 2 + 1)

@@ -60,7 +60,7 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
         _log.warning("this member's data was suspect, and may be incomplete: %s", survivor.given_up)
     _log.warning(
         "--force-new-cluster: this member is now the only one of the new cluster %x, with its data up to "
-        "term %d, index %d. Add the others again with `oarlock member add`",
+        "term %d, index %d. Add the other members again with `oarlock member add`",
         *(cluster_id, survivor.term, survivor.index),
     )
 
@@ -68,7 +68,8 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
 async def _probe(survivor: RecoveredMember, environment: Environment) -> str:
     """Describe a peer that responds within `PROBE_SECONDS`; "" if none does.
 
-    This member also listens during the probe, so that members that all have the flag detect each other.
+    This member also listens during the probe, so that members started together with the flag detect each
+    other.
     """
     ask = environment.ask or partial(ask_member, ssl_client=environment.ssl_client)
     request = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, (), "")

@@ -1,21 +1,21 @@
 """Forced recovery: starts a new cluster from one member's data, after the permanent loss of a majority.
 
 The member keeps its whole log and appends one entry: a configuration with itself as the only member. The
-effect is as if it had been elected alone and had then committed its log. The tail of the log may not have
-been committed before, but it is kept, because the lost members may have acknowledged it.
+effect is as if the member had won an election alone and committed its whole log. The tail of the log may not
+have been committed before, but it is kept, because the lost members may have acknowledged it.
 
 **The new cluster has a new ID**, because the lost members may come back, and a majority of them could elect a
 leader and serve clients as the old cluster. With the same ID, the two clusters would accept each other's
 messages, and acknowledged writes would be lost. The ID is random, because two members may each be recovered.
-The new history names the one that it supersedes, so that old members that reach it stop participating until
-they are added again.
+The new history records which history it supersedes, so old members that contact the new cluster stop
+participating until they are added again.
 
-**`--force-new-cluster`** may be left in a unit file, or be part of a template for all members. So it affects
-only a member with data whose peers do not respond, and only once: the file FORCED disarms the flag until a
-start without the flag removes that file. A restore creates the file too.
+**`--force-new-cluster`** may be left in a unit file, or be part of a template for all members. The flag
+therefore affects only a member with data whose peers do not respond, and only once: the file FORCED disarms
+the flag until a start without the flag removes that file. Restoring a backup also creates the file FORCED.
 
 **Crash safety.** Replacing the file IDENTITY is the commit point between the old cluster and the new one. The
-new content also marks the recovery as incomplete, so that the next start can finish it.
+new IDENTITY also marks the recovery as incomplete, so that the next start can finish it.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class RecoveredMember(msgspec.Struct, frozen=True):
     member: Member
     """The member, with its `id`, `name` and `peer_urls`."""
     others: tuple[Member, ...]
-    """The other members of its cluster. Empty if it is the only one."""
+    """The other members of its cluster. Empty in a single-member cluster."""
     cluster_id: int
     term: int
     """The term of the last entry in its log."""
@@ -93,8 +93,8 @@ Survivor = RecoveredMember  # compat: 0.1
 def recover(data_dir: Path | str, *, force: bool = False, dry_run: bool = False) -> RecoveredMember:
     """Turn a stopped member into a new single-member cluster, after the permanent loss of a majority.
 
-    The member keeps its data. Start it as before, and then add other members. If it is the only member
-    already, nothing changes. This function blocks.
+    The member keeps its data. Start the member with its usual settings, and then add other members. If the
+    cluster already has only this member, nothing changes. This function blocks.
 
     Args:
         data_dir: the member's data directory.
@@ -102,7 +102,7 @@ def recover(data_dir: Path | str, *, force: bool = False, dry_run: bool = False)
         dry_run: only report how recent the data is, and change nothing.
 
     Returns:
-        The member, with the ID of its new cluster. `others` are the members of the old one.
+        The member, with the ID of its new cluster. `others` lists the members of the old cluster.
 
     Raises:
         UsageError: another member is reachable, or the data belongs to another user.
@@ -223,7 +223,7 @@ class _Stored(NamedTuple):
     log: Log
     tail: Tail | None
     reset: CompactedPrefix | None
-    """The snapshot's last entry, if the log does not contain it and so has to be reset to it."""
+    """The snapshot's last entry, if the log lacks that entry and must be reset."""
     last: CompactedPrefix
     time: Milliseconds
     """Time on the cluster's clock at the last entry."""
@@ -239,7 +239,7 @@ class _Stored(NamedTuple):
 
     @property
     def committed(self) -> Landmark:
-        """The last entry that the log shows to be committed."""
+        """The last entry that is known to be committed."""
         index = self.last.index if self.reset else self.log.state.hard_state.commit_index
         return Landmark(index, self.term_at(index) or 0)
 

@@ -1,11 +1,12 @@
 """Tracks each peer's *high-water mark*: the latest term, vote and entry that it is known to have stored.
 
 A member that starts with a stale data directory has lost votes and acknowledgements, but cannot detect that.
-Its peers can: every vote and acknowledgement carries a term, an acknowledgement also carries an index, and
-both were durable before they were sent. A leader reports how much of its own log is durable. Each handshake
-reply includes the dialer's mark, which `oarlock.node.rules.is_stale` compares with the dialer's data.
+Peers can detect a stale directory: every vote and acknowledgement carries a term, an acknowledgement also
+carries an index, and both were durable before they were sent. A leader reports how much of its own log is
+durable. Each handshake reply includes the dialer's mark, which `oarlock.node.rules.is_stale` compares with
+the dialer's data.
 
-Marks are not stored, so a stale directory goes undetected if every peer has restarted since.
+High-water marks are not persisted, so a stale directory goes undetected if every peer has restarted since.
 """
 
 from __future__ import annotations
@@ -52,10 +53,10 @@ class HighWaterMarks:
         return self._known.get(member, _NONE)
 
     def heard(self, messages: list[Message], term: Term, term_at: Callable[[Index], Term | None]) -> None:
-        """Advance the senders' marks from these messages.
+        """Advance the high-water marks of the senders of these messages.
 
         Args:
-            term: this member's current term. Acknowledgements in it refer to this member's log.
+            term: this member's current term. Acknowledgements in that term refer to this member's log.
             term_at: returns the term of an entry in this log; None if it was compacted.
         """
         for message in messages:

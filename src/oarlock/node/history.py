@@ -2,14 +2,14 @@
 
 Cluster IDs and member IDs are derived from flags, so unrelated logs can share them. Each bootstrap, restore
 and forced recovery therefore starts a *history* with a random ID, which every handshake carries. A leader
-commits the ID as part of the configuration, once all members are connected and support it. Until then, the
-incarnations of the initial members identify the history.
+commits the ID as part of the configuration, once all members are connected and support it. Until the history
+ID is committed, the incarnations of the initial members identify the history.
 
-One history can also *fork*, if a majority starts with stale data. *Landmarks* reveal that: a few committed
-entries of each recent term, which survive log compaction.
+One history can also *fork*, if a majority starts with stale data. *Landmarks* reveal forks: they are a few
+committed entries of each recent term, which survive log compaction.
 
-These are stored in the files HISTORY and LANDMARKS. Release 0.1 ignores both, so each file records the
-cluster and member ID that it was written for, and is void if 0.1 has changed them.
+The history and its landmarks are stored in the files HISTORY and LANDMARKS. Release 0.1 ignores both files,
+so each records its cluster and member ID, and is disregarded if 0.1 has since changed those IDs.
 """
 
 from __future__ import annotations
@@ -150,7 +150,7 @@ def landmark_at(log: RaftLog, index: Index) -> Landmark | None:
 def logged_id(raft: Raft) -> int:
     """Return the history ID that the log has committed for this member; 0 if there is none yet.
 
-    A new member may replay the history before a forced recovery, whose configurations never include it.
+    A new member may replay entries from before a forced recovery, whose history ID does not apply.
     """
     configuration = raft.committed_configuration
     return configuration.history if raft.id in configuration.ids else 0
@@ -166,7 +166,7 @@ def _term_boundaries(log: RaftLog, last: Index) -> Iterator[Index]:
 
 
 class HistoryTracker:
-    """Tracks one member's history, and those that its peers have announced.
+    """Tracks a member's own history and the histories that its peers have announced.
 
     Args:
         history: the stored history, or a new one.
@@ -275,7 +275,7 @@ class HistoryTracker:
         return rules.supersedes(theirs, self._history) and not has_leader
 
     def one_is_empty(self, theirs: History) -> bool:
-        """Return whether one side has merely lost its directory, so that no operator has to choose a history.
+        """Return whether this member or the peer has no data, so that the conflict needs no operator.
 
         A peer with only uncommitted data looks empty too, but reports the conflict itself.
         """
@@ -293,7 +293,7 @@ class HistoryTracker:
         self._peers.pop(peer, None)
 
     def update(self) -> None:
-        """Record what the log has committed, and compare the peers with it again."""
+        """Update the history from the committed log, and recheck all peers against it."""
         raft = self._raft
         if raft is None:
             return
@@ -344,7 +344,7 @@ def _is_blank(history: History) -> bool:
 
 
 def _remember(known: dict[NodeId, T], peer: NodeId, value: T) -> None:
-    """Add a peer to a dictionary, evicting the oldest entry if it is full: anybody can connect."""
+    """Add a peer to a dictionary, evicting the oldest entry if it is full, to bound memory use."""
     if peer not in known and len(known) >= MEMBERS_MAX:
         del known[next(iter(known))]
     known[peer] = value

@@ -75,7 +75,7 @@ class MemberInstance:
         quarantines: the quarantines in the data directory. The instance keeps this dictionary up to date.
 
     Attributes:
-        parts: closes whatever was opened, even if `open` has failed.
+        parts: an exit stack that closes all opened components, even if `open` has failed.
         machine: the state machine; None until it is open.
         history, transport, admission, storage, runtime: set by `open`.
     """

@@ -1,8 +1,8 @@
 """`Node`: drives one member through its life cycle.
 
-A member that must not use its data is closed, and requests a new ID from its cluster. Between rounds of
-requests it re-examines its data, because the right volume may have been mounted. The data is quarantined only
-once the cluster has accepted the new ID.
+A member that must not use its data is closed, and requests a new ID from its cluster. Between attempts, the
+member re-examines its data, because the right volume may have been mounted. The data is quarantined only once
+the cluster has accepted the new ID.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class Node:
         self._files = environment.files
         self._quarantines: dict[Path, quarantine.Record] = {}
         self._new_id = 0
-        """The proposed ID of this member's replacement. It stays the same across retries."""
+        """The proposed ID of this member's replacement. The ID stays the same across retries."""
         self._waiting = ""
         self._logged: dict[str, None] = {}
         """The lines that were logged since this member last participated."""
@@ -90,7 +90,7 @@ class Node:
     # ---- Start, recovery and shutdown
 
     async def start(self) -> Runtime:
-        """Open the member. If it cannot use its data, wait until it can, or until it is replaced.
+        """Open the member. If its data is unusable, wait until that changes or the member is replaced.
 
         Raises:
             UsageError: an address cannot be listened on, or the cluster to join does not know this member.
@@ -108,7 +108,8 @@ class Node:
         """Reopen the member after a failure. Raises like `start`.
 
         Returns:
-            None if the process has to exit. The state of the disk is then unknown, so nothing is closed.
+            None if the process has to exit. In that case nothing is closed, because the state of the disk is
+            unknown.
         """
         error = await self._application.diagnose(error)
         if not isinstance(error, _RECOVERABLE):
@@ -178,7 +179,7 @@ class Node:
                     raise
 
     async def _handle(self, error: BaseException) -> Suspicion | None:
-        """Return the suspicion that an error implies. If the member cannot continue, halt or raise."""
+        """Return why an error makes the data suspect. If the member cannot continue, halt or raise."""
         if isinstance(error, Reopen):
             _log.error("%s", error)
             return None
@@ -216,7 +217,10 @@ class Node:
 
     @asynccontextmanager
     async def _waiting_for(self, seconds: float | None) -> AsyncIterator[None]:
-        """Run a block with an optional timeout, which is suppressed. Raises `Stopped` if `stop` is called."""
+        """Run a block with an optional timeout, without raising `TimeoutError`.
+
+        Raises `Stopped` if `stop` is called.
+        """
         with suppress(TimeoutError):
             try:
                 async with asyncio.timeout(0 if self._stopping else seconds) as self._deadline:
@@ -262,7 +266,9 @@ class Node:
             position = await environment.host().in_thread(force_new_cluster.read_position, files, path)
         if rules.still_applies(suspicion.cause, suspicion.mark, position):
             return suspicion
-        _log.warning("%s has different data now, so this no longer applies: %s", path, suspicion.reason)
+        _log.warning(
+            "%s now holds different data; discarding the earlier finding: %s", path, suspicion.reason
+        )
         clear_suspicion(files, path)
         return None
 
@@ -447,7 +453,7 @@ class Node:
         return invitation
 
     def _remember_failure(self, failed: asyncio.Future[BaseException]) -> None:
-        """Store a suspicion immediately, because the process may exit instead of calling `recover`."""
+        """Mark the data as suspect on disk now, because the process may exit before `recover`."""
         path = self._settings.data_dir
         if path is not None and not failed.cancelled() and isinstance(failed.result(), DataLost):
             with suppress(StorageError):  # the next start checks with the peers again

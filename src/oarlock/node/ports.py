@@ -45,11 +45,11 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     data_dir: Path | None
     """None: keep everything in memory."""
     bootstrap: Bootstrap | None
-    """None: without data, this member joins a cluster."""
+    """None if this member joins an existing cluster when it has no data."""
     join: tuple[str, ...] = ()
     """Peer URLs of members of the cluster to join."""
     peers: tuple[Member, ...] = ()
-    """Members with addresses to try in addition to those in the log."""
+    """Extra peers to contact, in addition to the members in the log."""
     token: str = ""
     """The cluster token, which is stored in a new data directory."""
     config: Config
@@ -91,12 +91,12 @@ OnRoundTrip = Callable[[NodeId, float], None]
 
 
 class Environment(msgspec.Struct, frozen=True, kw_only=True):
-    """A member's network, disk, clocks and randomness. The defaults are the real ones."""
+    """A member's network, disk, clocks and randomness. The defaults use the operating system."""
 
     make_transport: Callable[[int, NodeId, OnRoundTrip], Awaitable[NodeTransport]]
     """Creates a transport, given the cluster's ID, the member's ID, and a callback for round-trip times."""
     ssl_client: SSLContext | None = None
-    """For join requests to https addresses, which are sent before there is a transport."""
+    """TLS context for join requests, which are sent before the transport exists."""
     ask: Ask | None = None
     """Sends a join request. None: over TCP."""
     files: Files = msgspec.field(default_factory=RealFiles)
@@ -110,7 +110,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     """See `DataDir.open`."""
     segment_bytes: int | None = None
     log_options: Callable[[], dict[str, Any]] = dict
-    """Returns more arguments for `DiskStorage`."""
+    """Returns extra keyword arguments for `DiskStorage`."""
 
 
 class Reopen(StorageError):
@@ -124,7 +124,8 @@ class Halt(StorageError):
 class Application:
     """A member's state machine, and the services around it.
 
-    Its methods are called each time that the member is opened. They register cleanups on `parts`.
+    Its methods are called each time that the member is opened. The methods register their cleanup on the exit
+    stack `parts`.
     """
 
     @property
@@ -140,7 +141,7 @@ class Application:
         """Start the services of a member that has loaded its log."""
 
     def has_started(self, learner: Member) -> bool:
-        """Return whether a learner's record shows that it ran before. If not, its peers detect data loss."""
+        """Return whether a learner is known to have run before. If not, the handshake detects data loss."""
         return False
 
     async def diagnose(self, error: BaseException) -> BaseException:

@@ -1,8 +1,9 @@
 """Moves a replaced member's data into quarantine, and deletes it once it is proven to be redundant.
 
-A working majority does not prove that the majority has all of a member's data. So the data is moved to
-`quarantine/NAME` in the data directory. A quarantine is itself a data directory, which `oarlock inspect` can
-read and `oarlock member recover` can use. Its file QUARANTINE records the cause and the extent of the log.
+A working majority does not prove that the majority has all of a member's data. A replaced member's data is
+therefore moved to `quarantine/NAME` in the data directory. A quarantine is itself a data directory, which
+`oarlock inspect` can read and `oarlock member recover` can use. The file QUARANTINE in each quarantine
+records the cause, and where the log ends.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class Record(msgspec.Struct, frozen=True):
     """Unix time."""
     bytes: int
     extent: Extent | None
-    """None if the data is too damaged to determine its extent."""
+    """None if the data is too damaged to determine where its log ends."""
 
 
 def space_shortage(files: Files, directory: Path) -> str:
@@ -129,7 +130,7 @@ def quarantines(files: Files, directory: Path) -> dict[Path, Record]:
 
 
 def delete(files: Files, quarantine: Path) -> None:
-    """Delete a quarantine. Its record goes last, so that an interrupted deletion is retried.
+    """Delete a quarantine. The file QUARANTINE goes last, so an interrupted deletion is retried.
 
     Raises:
         StorageError: the quarantine is in use, or has files that no member has written.
@@ -204,7 +205,7 @@ def _names(files: Files, directory: Path) -> list[str]:
 def _data(
     files: Files, directory: Path, parts: tuple[str, ...] = (*_PARTS, "")
 ) -> Iterator[tuple[Files, Path]]:
-    """Yield each file of the data, with its file system."""
+    """Yield each of the member's data files, with its file system."""
     for part in parts:
         owner = _file_system(files, part)
         names = _names(owner, directory / part)

@@ -59,7 +59,7 @@ def cancel_replacement(path: Path) -> bool:
 
 
 def _is_alone(files: Files, path: Path) -> bool:
-    """Return whether the data lists no other member. False without data: the settings may list some."""
+    """Return whether the data lists no other member. False if there is no data."""
     try:
         return not examine(files, path).others
     except (StorageError, UsageError, OSError):

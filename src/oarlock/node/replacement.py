@@ -1,7 +1,7 @@
 """Gives new members their IDs, and replaces members that cannot use their data.
 
-`oarlock.runtime.replacement` explains how a member rejoins with a new ID. The member chooses that ID itself
-and retries until the cluster has accepted it, so the request is idempotent, whichever member handles it.
+`oarlock.runtime.replacement` explains how a member rejoins with a new ID. A member chooses its new ID itself
+and retries until the cluster has accepted that ID, so the request is idempotent, whichever member handles it.
 """
 
 from __future__ import annotations
@@ -153,7 +153,7 @@ class JoinHandler:
     def _is_up_to_date(self, join: Join) -> bool:
         """Return whether this member has applied everything committed before the server's first request.
 
-        Otherwise the server may already be a voter that has since lost its data.
+        A member with a stale configuration could mistake a voter that lost its data for a new learner.
         """
         check = self._checks.get(join)
         if check is not None and check.done():

@@ -29,11 +29,11 @@ from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, RealFiles
 T = TypeVar("T")
 
 UNFINISHED = ".oarlock-restoring"
-"""The staging directory. If it exists and there is no IDENTITY, all `_PARTS` are incomplete."""
+"""The staging directory. If it exists without IDENTITY, a restore was interrupted."""
 _PARTS = ("wal", "snapshots", "kv", "LAST_USE", HISTORY, FORCED, "IDENTITY")
 """The parts of a data directory, in the order in which they are moved. The lock file is not moved."""
 TERM = 1
-"""Term of the restored state. A new cluster also starts with it: see `oarlock.raft.bootstrap`."""
+"""Term of the restored state. A new cluster starts in the same term: see `oarlock.raft.bootstrap`."""
 
 
 def create_directory(target: Path, build: Callable[[Path], T], label: str, beside: Collection[str] = ()) -> T:

@@ -1,7 +1,7 @@
 """The decisions in a member's life cycle, as pure functions.
 
-`docs/internals/life-cycle.md` explains them. `oarlock.node.node` and `oarlock.node.admission` act on them,
-and the model check in `tests/model` explores them exhaustively.
+`docs/internals/life-cycle.md` explains them. `oarlock.node.node` and `oarlock.node.admission` act on these
+rules, and the model check in `tests/model` explores them exhaustively.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from oarlock.wire.handshake import History, Landmark, Origin
 
 LANDMARKS_MAX = 64
 INCARNATIONS_MAX = 16
-"""With these limits, a `History` fits into a handshake."""
+"""Size limits that let a `History` fit into a handshake message."""
 
 
 class State(enum.StrEnum):
@@ -63,7 +63,7 @@ class Side(NamedTuple):
 
 
 class Relation(enum.Enum):
-    """How the logs of two members relate. They exchange messages only if it is `SAME`."""
+    """How the logs of two members relate. Members exchange messages only if their relation is `SAME`."""
 
     SAME = "same"
     OTHER = "other"
@@ -109,7 +109,7 @@ def _agreements(one: History, other: History) -> list[bool]:
 
 
 def has_forked(one: Iterable[Landmark], other: Iterable[Landmark]) -> bool:
-    """Return whether no single log can contain all of these entries."""
+    """Return whether these entries conflict, so that no single log can contain them all."""
     for first, second in pairwise(sorted((*one, *other))):
         if first.term > second.term:
             return True
@@ -165,9 +165,9 @@ class Cause(enum.StrEnum):
     """Why a member does not use its data. The values are stored, and never change."""
 
     EMPTY = "empty"
-    """The member has no data, but its cluster knew it with data."""
+    """The member has no data, but has participated in its cluster before."""
     UNREADABLE = "unreadable"
-    """A part is damaged or missing."""
+    """Part of the data is damaged or missing."""
     STALE = "stale"
     """The data lacks a vote or an entry that a peer has seen."""
     REPLACED = "replaced"
@@ -179,7 +179,7 @@ class Cause(enum.StrEnum):
     DIVERGED = "diverged"
     """The state differs from the majority's, or is damaged, even after a rebuild."""
     MIXED = "mixed"
-    """The log and the other files belong to different histories or forks. Only an operator can choose."""
+    """The log and the other files belong to different histories or forks. An operator has to resolve this."""
     ORDERED = "ordered"
     """An operator has requested the member's replacement."""
 
@@ -198,8 +198,9 @@ class Position(NamedTuple):
 def is_stale(own: Position, mark: HighWaterMark) -> bool:
     """Return whether a member's data lacks a term, vote or entry that a peer has seen from it.
 
-    A leader of a later term may have replaced acknowledged entries, so the log only counts within the mark's
-    term. The length is not enough: the data may be from before a longer tail was truncated.
+    A leader of a later term may have replaced acknowledged entries, so logs are compared only within the term
+    of the high-water mark. Comparing log lengths is not enough, because stale data may have a longer tail
+    that was later truncated.
     """
     if own.term != mark.term:
         return own.term < mark.term
@@ -211,14 +212,14 @@ def is_stale(own: Position, mark: HighWaterMark) -> bool:
 
 
 def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool) -> Cause | None:
-    """Return why a member yields to a peer of another history. None: both continue and report the conflict.
+    """Return why a member must abandon its history for a peer's; None if both only report the conflict.
 
-    Only a history that was bootstrapped automatically, or superseded by an operator, ever yields.
+    Only a history that was bootstrapped automatically, or superseded by an operator, is ever abandoned.
 
     Args:
         has_data: whether the member has anything but the bootstrap entry.
-        alone: whether its cluster has never had another member. Such a member dials nobody, so the peer has
-            dialed it, and the peer's cluster has a member at its address.
+        alone: whether its cluster has never had another member. A lone member dials nobody, so any contact
+            shows that the peer's cluster expects a member at its address.
     """
     ours, theirs = own.history, peer.history
     if supersedes(theirs, ours):
@@ -235,7 +236,7 @@ def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool) -> Cause | 
 
 
 def is_proven(cause: Cause) -> bool:
-    """Return whether a suspicion rests on evidence that the peers may forget, and so has to be stored.
+    """Return whether a suspicion of data loss must be persisted, because peers may forget the evidence.
 
     Any other suspicion is rediscovered at the next start, if it still applies.
     """
@@ -254,7 +255,7 @@ def still_applies(cause: Cause, mark: HighWaterMark, own: Position | None) -> bo
 
 
 def history_to_rejoin(cause: Cause, own: History | None) -> History | None:
-    """Return the only history in which a member may be replaced; None for any."""
+    """Return the history that a member must rejoin under its new ID; None if any is acceptable."""
     if own is None or cause in (Cause.EMPTY, Cause.SPLIT, Cause.SUPERSEDED, Cause.ORDERED):
         return None
     return replace(own, landmarks=())
@@ -312,18 +313,18 @@ class Extent(msgspec.Struct, frozen=True):
     last: Landmark
     """The last entry of its log."""
     commit_index: Index
-    """The last entry that its log, a snapshot or its state shows to be committed."""
+    """The last entry known to be committed, according to the log, a snapshot or the state machine."""
 
 
 def is_redundant(cause: Cause, extent: Extent | None, current: History) -> bool:
     """Return whether the cluster is proven to have committed everything that quarantined data has.
 
     Two logs that have an entry with the same index and term are identical up to that entry (dissertation
-    3.5). An uncommitted tail does not count once a later term has replaced it, as it would have on any
-    follower.
+    3.5). An uncommitted tail is ignored if a later term has overwritten it, because any follower would have
+    truncated it.
 
     Args:
-        extent: None if the data is too damaged to determine its extent.
+        extent: None if the data is too damaged to determine where its log ends.
         current: the history of the replacement member, once it participates.
     """
     if extent is None or cause in (Cause.DIVERGED, Cause.ORDERED):

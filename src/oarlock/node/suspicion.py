@@ -1,8 +1,8 @@
-"""Records why a member must not use its data, and the peers that it needs to be replaced.
+"""Records why a member must not use its data, and the peer addresses needed to replace it.
 
-The file LOST holds a suspicion whose evidence is not in the data itself, such as a peer's high-water mark.
-Each start re-examines it (`oarlock.node.rules.still_applies`). The file PEERS holds the addresses of the
-other members, because the log that lists them may be lost, and the settings may be out of date.
+The file LOST records that the data is suspect, if the evidence is external, such as a peer's high-water mark.
+Each start re-examines the suspicion (`oarlock.node.rules.still_applies`). The file PEERS holds the addresses
+of the other members, because the log that lists them may be lost, and the settings may be out of date.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Suspicion(msgspec.Struct, frozen=True):
     mark: HighWaterMark = HighWaterMark()
     """The high-water mark that the stale data falls short of."""
     applied_index: int = 0
-    """The state machine's applied index. That entry is committed, even if the log does not say so."""
+    """The state machine's applied index. An applied entry is committed, whatever the log says."""
     quarantine: str = ""
     """The name of the quarantine to which the data is being moved, once the member has a new ID."""
     earlier: Suspicion | None = None
@@ -80,7 +80,7 @@ def clear_suspicion(files: Files, directory: Path) -> None:
 
 
 def _set_format(files: Files, directory: Path, version: int) -> None:
-    """Set the format version, which locks out releases that would ignore LOST, or readmits them."""
+    """Set the format version, which keeps out builds that would ignore the file LOST."""
     with suppress(DataDirError):  # those releases also reject a damaged file
         identity = DataDir.identity(directory, files)
         if identity is not None and identity.format_version != version and not identity.recovering:

@@ -1,4 +1,4 @@
-"""Accidents: correlated failures that hit many members at once, injected after a run's verdict.
+"""Accidents: correlated failures that hit many members at once, injected at the end of a run.
 
 Most accidents lose acknowledged writes or start a second history, so they have their own checks in
 `oarlock.sim.checks.accidents`. Afterwards, members with intact data must serve their keys again.
@@ -250,7 +250,7 @@ class Accidents:
         self._demand(lambda: len(keys) >= enough, lambda: "no key can be written;")
 
     def _serve(self, members: Sequence[SimMember], lineage: str, unless: Condition = lambda: False) -> None:
-        """Require that these members serve requests, with all keys of a lineage."""
+        """Require that these members serve requests, and have all keys of the given history."""
         lineages, since = self._lineages, self._world.now
 
         def silent() -> list[SimMember]:

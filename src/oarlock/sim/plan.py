@@ -1,7 +1,7 @@
 """Simulation plans. A plan fully determines a run, and can be saved and replayed.
 
-Each seed draws its own parameters, and enables only some kinds of faults ("swarm testing"): a run with few
-kinds explores them more deeply than a run with all. Because a run depends only on its plan, a failure is
+Each seed has its own random parameters, and enables only some kinds of faults ("swarm testing"): a run with
+few kinds explores them more deeply than a run with all. Because a run depends only on its plan, a failure is
 minimized by shrinking the plan (`oarlock.sim.campaigns.shrink`).
 """
 
@@ -50,10 +50,10 @@ Accident = Literal["late_volumes", "rewind", "restore", "force_flag", "poison", 
 ACCIDENTS: tuple[Accident, ...] = get_args(Accident)
 """See `oarlock.sim.accidents`."""
 _ACCIDENT_WEIGHTS = {"kv": (5, 3, 3, 3, 4, 4), "etcd": (2, 3, 3, 3, 6, 6), "sessions": (2, 1, 1, 1, 0, 0)}
-"""The last two need a store. Each accident follows at least one seed in seven."""
+"""Weights of `ACCIDENTS` by workload. Poison entries and store damage need a key-value store."""
 
 _DATA: tuple[FaultKind, ...] = ("lose_data", "old_copy", "small_disk")
-"""Kinds that are drawn from a separate random stream."""
+"""Fault kinds that are drawn from a separate random stream."""
 SAFETY_SECONDS = (4.0, 8.0, 15.0)
 LEADER = "leader"
 """Target that stands for the current leader."""
@@ -142,7 +142,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     faults: Annotated[tuple[Fault, ...], Meta(max_length=10_000)] = ()
     """Ordered by time."""
     accident: Accident | None = None
-    """The accident that follows the verdict."""
+    """The correlated failure that is injected after the linearizability check."""
     format: int = FORMAT
 
 
@@ -208,7 +208,7 @@ def _draw_faults(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...
 
 
 def _draw_losses(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...]:
-    """Draw a few faults of the kinds after which a member needs a while to recover."""
+    """Draw a few data-loss and disk-space faults, from which a member recovers slowly."""
     kinds = [kind for kind in _DATA if rng.random() < 0.3]
     return tuple(
         _draw_fault(kind, rng.uniform(0.0, parameters.safety_seconds), parameters, rng)

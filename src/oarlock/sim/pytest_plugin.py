@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 def _storm() -> Callable[..., Storm]:
     """Test a state machine under crashes, power cuts and partitions: `oarlock.sim.storm`.
 
-    `storm(Counter)` fails the test if Counter has a problem, and explains it. See
+    `storm(Counter)` fails the test with an explanation if Counter has a bug. See
     docs/guide/test-your-state-machine.md.
     """
     from oarlock.errors import UsageError

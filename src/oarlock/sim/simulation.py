@@ -37,7 +37,7 @@ LIVENESS_TIMEOUTS = 40
 """Minimum number of election timeouts that a cluster is given to recover after the faults end."""
 LIVENESS_SECONDS = 20.0
 PROGRESS_REQUESTS = 3
-"""Number of requests per client that must then succeed through a leader and a quorum."""
+"""Number of linearizable requests per client that must succeed after the faults end."""
 
 
 def _kv() -> Workload:
@@ -64,7 +64,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "sessions": SessionsWorkload,
     "recipes": _recipes,
 }
-"""The first two need LMDB and are imported lazily, because `storm` works without it. No seed draws
+"""`kv` and `etcd` need LMDB and are imported lazily, because `storm` works without it. No seed draws
 `recipes`, which has its own `plan_of`."""
 
 

@@ -18,11 +18,11 @@
     the state machine's store, derived from log and snapshot; only synced when it is closed
 
 **The store** in kv/ is kept after a clean shutdown, or if the process was killed but the machine stayed up
-(`oarlock.storage.dirty_marker` checks this). Otherwise `DataDir.open` deletes the store, and the member
-rebuilds it from the newest snapshot and the log, which retains every entry after that snapshot.
+(`oarlock.storage.dirty_marker` checks this). After any other shutdown, `DataDir.open` deletes the store, and
+the member rebuilds it from the newest snapshot and the log, which retains every entry after that snapshot.
 
 **The IDs** of the member and its cluster do not change while it belongs to this cluster. An existing member
-reads them from IDENTITY, because its command-line flags may be out of date.
+reads its IDs from IDENTITY, because its command-line flags may be out of date.
 """
 
 from __future__ import annotations
@@ -47,13 +47,15 @@ from oarlock.storage.snapshots import DiskSnapshots
 
 FORMAT_VERSION = 1
 GUARDED_VERSION = 2
-"""Format version of a directory whose data is quarantined, or whose forced recovery was interrupted. Releases
-that lack these features reject the directory."""
+"""Format version of a directory whose data is quarantined, or whose forced recovery was interrupted.
+
+Builds that predate these features reject such a directory.
+"""
 T = TypeVar("T")
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _FILE_BYTES_MAX = 64 << 10
-"""Limit for the small files, such as IDENTITY."""
+"""Size limit for metadata files, such as IDENTITY."""
 _log = logging.getLogger(__name__)
 
 
@@ -94,7 +96,7 @@ class Identity(msgspec.Struct, frozen=True):
 class LastUse(msgspec.Struct, frozen=True):
     """The content of the file LAST_USE in a data directory: how the directory was last used.
 
-    `boot_id` is the machine's boot ID when the directory was opened. It changes on every reboot.
+    `boot_id` is the machine's boot ID when the directory was opened. The boot ID changes on every reboot.
     """
 
     boot_id: str
@@ -109,7 +111,8 @@ class DataDir:
         path: the directory.
         wal_dir: the log's directory, for `DiskStorage`.
         snapshots_dir: the snapshots' directory, for `DiskSnapshots`.
-        kv_dir: the directory of the state machine's store. It is empty if the store has to be rebuilt.
+        kv_dir: the directory of the state machine's store. This directory is empty if the store has to be
+            rebuilt.
         created: whether the directory is new: no member had used it before.
         boot_id_matches: whether the machine has not rebooted since the directory was last used.
         clean_shutdown: whether the directory was closed cleanly after the last use.
@@ -147,10 +150,10 @@ class DataDir:
         """Lock the directory, and check that it belongs to this member.
 
         Args:
-            token: the cluster token given at bootstrap. It is stored in a new directory.
+            token: the cluster token given at bootstrap. Stored only if the directory is new.
             create: create the directory if it does not exist or is empty.
-            boot_id: the machine's boot ID. Only tests and the simulator set it; the store is then trusted
-                whenever the ID is the same.
+            boot_id: the machine's boot ID. Only tests and the simulator pass a boot ID; the store is then
+                trusted whenever it matches.
             files: the file system, except for `kv_dir`; None for the real one.
 
         Raises:
@@ -195,7 +198,7 @@ class DataDir:
 
     @staticmethod
     def in_use_before(path: Path, files: Files | None = None) -> bool:
-        """Return whether a member has used this directory before. An empty one does not count."""
+        """Return whether a member has used this directory before. An empty directory counts as unused."""
         files = RealFiles() if files is None else files
         try:
             return "IDENTITY" in files.list_dir(path) and not _first_start_interrupted(path, files)
@@ -361,7 +364,7 @@ class DataDir:
             raise unusable(self.path, error) from None
 
     def read(self, name: str, kind: type[T]) -> T | None:
-        """Return the content of a small file; None if there is none. Raises `DataDirError`."""
+        """Return the content of a metadata file; None if it does not exist. Raises `DataDirError`."""
         try:
             if _first_start_interrupted(self.path, self._files, name):
                 return None
@@ -424,7 +427,7 @@ def _damaged(path: Path, reason: object) -> DataLost:
 
 
 def read_file(files: Files, path: Path, kind: type[T]) -> T | None:
-    """Return the content of a small file; None if there is none. Raises DataLost or OSError."""
+    """Return the content of a metadata file; None if it does not exist. Raises DataLost or OSError."""
     content = _read(files, path)
     try:
         return None if content is None else json_decoder(kind).decode(content)

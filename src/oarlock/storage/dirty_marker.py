@@ -1,17 +1,18 @@
 """Decides whether a member whose process was killed can trust its key-value store.
 
 A server does not fsync its store while it runs. If only the process is killed, nothing is lost, because the
-writes are in the page cache. After other failures, the store may be damaged yet look intact. So the process
-keeps a small file in shared memory, the *dirty marker*, and the next process trusts the store only if:
+writes are in the page cache. After other failures, the store may be damaged yet look intact. The process
+therefore keeps a small file in shared memory, the *dirty marker*, and the next process trusts the store only
+if:
 
-- The marker still exists. Restarting the member's container, for example, deletes it.
+- The marker still exists. A container restart, for example, deletes the marker.
 - The machine has not rebooted, and the store's file system was not unmounted.
 - The store's file has not changed since the last process exited, for example by a restore from backup.
 - The kernel reports no writeback error for the store's file.
-- The last process was killed from outside. If it crashed in LMDB, the same store could crash the next process
-  too.
+- The last process was killed from outside. If a process crashed in LMDB, the same store could crash the next
+  process too.
 
-Otherwise the store is rebuilt from the snapshot and the log, which costs only time.
+A store that cannot be trusted is rebuilt from the snapshot and the log, which costs only time.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ MEMORY = ("/dev/shm", "/run")
 TRANSACTION_NS = 1_000_000_000
 """Maximum duration of a transaction that was in progress when the process was killed."""
 _MARKER_BYTES = 256
-"""Size of the marker. A traceback or a reason from `DirtyMarkerFile.doubt` may follow it."""
+"""Size of the marker. A traceback or a reason from `DirtyMarkerFile.doubt` may be appended."""
 _CRASH_BYTES = 4096
 _CRASH_LINES = 8
 """Lines of a traceback to report: the signal and the innermost frames."""
@@ -96,7 +97,7 @@ class DirtyMarkerFile:
             self._records_crashes = True
 
     def doubt(self, reason: str) -> None:
-        """Record why the store may be damaged. The next start rebuilds it, and logs the reason."""
+        """Record why the store may be damaged. The next start rebuilds the store, and logs the reason."""
         if self._fd is None:
             return
         try:
@@ -194,7 +195,7 @@ def _evict_oldest(place: Path) -> None:
 
 
 def _name(directory: Path) -> str:
-    """Return a marker's file name. It derives from the inode, because the directory may be moved."""
+    """Return a marker's file name. The name derives from the inode, because the directory may be moved."""
     found = directory.stat()
     return f"{found.st_dev:x}-{found.st_ino:x}"
 
@@ -219,9 +220,10 @@ def _fingerprint(directory: Path, boot_id: str) -> bytes:
 def _mounted(directory: Path) -> str:
     """Return a value that identifies the current mount of a file system; "" if there is none.
 
-    Mount IDs are reused. But the kernel creates a node in /sys for each mounted ext4, xfs or f2fs, and never
-    reuses its number. For other file systems, Linux 6.8 has unique mount IDs. Their drawback: a service with
-    its own mount namespace, such as a container or many systemd units, has different mounts after each start.
+    Mount IDs are reused. The kernel creates a node in /sys for each mounted ext4, xfs or f2fs, and never
+    reuses its inode number. For other file systems, Linux 6.8 has unique mount IDs. Mount IDs have a
+    drawback: a service with its own mount namespace, such as a container or many systemd units, has different
+    mounts after each start.
     """
     device = directory.stat().st_dev
     try:
@@ -244,7 +246,7 @@ def _mounted(directory: Path) -> str:
 def _write_failed(fd: int) -> bool:
     """Return whether the kernel has an unreported writeback error for the file.
 
-    This writes nothing, and waits for at most one page.
+    The check writes nothing, and waits for at most one page.
     """
     try:
         wait_for_pages(fd, 0, 1, write=False)

@@ -4,7 +4,7 @@ The event loop queues appends. A worker thread merges all queued appends into on
 it, and notifies the event loop.
 
 **A full disk is treated like a slow one.** Appends that fail with ENOSPC stay in memory and are retried. The
-member acknowledges them only once they are durable.
+member acknowledges entries only once they are durable.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ BATCH_BYTES_MAX = 64 << 20
 RETRY_SECONDS = 1.0
 """Retry interval while the disk is full."""
 FEW_APPENDS = 8
-"""Up to this number, appends are merged without checking their size: the core limits the size of each."""
+"""Number of appends that can be merged without a size check, since the core bounds each one."""
 
 
 class Append(msgspec.Struct, frozen=True):
@@ -60,7 +60,8 @@ class DiskStorage:
     """Stores a member's hard state and log in files (implements `oarlock.runtime.ports.LogStorage`).
 
     Args:
-        directory: created if it does not exist. Only one process may use it: `DataDir` holds the lock.
+        directory: created if it does not exist. Only one process may use the directory: `DataDir` holds the
+            lock.
         durable_index: index of the last entry that the state machine has applied. Entries are durable before
             they are applied, so the log is corrupt if neither it nor a snapshot includes this entry.
         snapshot_index: index of the newest snapshot. The log may end before this index, if a crash
@@ -71,7 +72,7 @@ class DiskStorage:
         space: limits how much of the disk the log may use; None: no limit.
         files: the file system; None for the real one.
         worker: runs the blocking writes and syncs; None for a new thread.
-        random: source of each segment's salt. Only tests and the simulator set it.
+        random: source of each segment's salt. Set only by tests and the simulator.
     """
 
     def __init__(
@@ -92,8 +93,11 @@ class DiskStorage:
         self._snapshot_index = snapshot_index
         self._entries_kept = entries_kept
         self._compact_to: Index = 0
-        """Owned by the worker. Must not run ahead of what is written: a queued append may replace entries
-        that a later append allows to be deleted, which would leave a gap in the log."""
+        """Owned by the worker.
+
+        The compaction index, which advances only as appends are written. Compacting ahead of a queued append
+        could leave a gap in the log.
+        """
         self._space = space
         usual = SEGMENT_BYTES if space is None else space.segment_bytes
         self._segment_bytes = usual if segment_bytes is None else segment_bytes
@@ -112,7 +116,7 @@ class DiskStorage:
         self.lacks_snapshot_space = False
         """The latest result of `lacks`."""
         self._failure: BaseException | None = None
-        """Set once, by the worker. All later appends fail with this error."""
+        """The worker's first fatal error, with which all later appends fail."""
 
     def load(self) -> Recovered:
         """Read the stored log, remove a torn write, and prepare for appending. Blocks.
@@ -154,7 +158,7 @@ class DiskStorage:
 
     @property
     def awaits_snapshot(self) -> bool:
-        """Whether deferrable requests must wait for the next snapshot, which barely fits on the disk."""
+        """Whether non-urgent requests must wait, to leave enough disk space for the next snapshot."""
         return self._space is not None and self._space.awaits_snapshot
 
     @property
@@ -186,7 +190,7 @@ class DiskStorage:
         self._worker.submit(append)
 
     def try_to_grow(self) -> bool:
-        """Return whether the log has space. If not, have the worker recheck before the next call."""
+        """Return whether the log has space. If the log is full, make the worker check again."""
         if self.full and self._started and not self._closed and self._writer is not None:
             self._writer.retry_preallocation()
             self._worker.submit(_WAKE_UP)
@@ -287,7 +291,7 @@ class DiskStorage:
 def batches(appends: Sequence[Append], bytes_max: int) -> Iterator[Sequence[Append]]:
     """Yield the appends in groups, each of which becomes one record with at most `bytes_max` of data.
 
-    Usually there is one group. But a leader's log keeps growing while its disk is stalled, and a record's
+    There is usually one group, but a leader's log keeps growing while its disk is stalled, and a record's
     size is limited. After ENOSPC, small records are better: once one is stored, its entries can be applied
     and snapshotted, which frees space for the next.
     """
@@ -341,7 +345,7 @@ def disk_failure(error: OSError, path: Path) -> DiskFailure:
 
 
 def _deliver(appends: list[Append], failure: BaseException | None) -> None:
-    """Run the callbacks on the event loop. An exception in one must not affect the others."""
+    """Run the callbacks on the event loop. One failing callback must not affect the others."""
     for append in appends:
         try:
             append.on_durable(failure)

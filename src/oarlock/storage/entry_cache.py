@@ -52,7 +52,7 @@ class EntryCache:
 
         Args:
             size: approximate size of the entries.
-            committed: the commit index. Entries after it may still be replaced, and are kept.
+            committed: the commit index. Uncommitted entries may still be replaced, and are kept.
         """
         del self.entries[entries[0].index - self._before.index - 1 :]
         self.entries += entries
@@ -81,7 +81,7 @@ class EntryCache:
             del self.entries[:begin]
 
     def left_out(self, base: CompactedPrefix) -> SkippedEntries | None:
-        """Describe the entries between `base` and the first one that is kept; None if there are none."""
+        """Describe the entries that were evicted from the cache; None if there are none."""
         if self._before.index <= base.index:
             return None
         return SkippedEntries(self._before, tuple(self._configurations), self._bytes)

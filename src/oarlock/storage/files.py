@@ -26,7 +26,7 @@ from oarlock.host.descriptors import with_descriptor
 _FULL_SYNC: int | None = getattr(fcntl, "F_FULLFSYNC", None)
 """The fcntl that flushes a file on macOS, where fsync leaves the data in the disk's volatile cache."""
 _NOT_SUPPORTED = frozenset({errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOTTY, errno.ENOSYS})
-"""Errno values for an unsupported system call, which has had no effect."""
+"""Errno values for an unsupported system call, which fails without side effects."""
 _ZEROS = bytes(1 << 20)
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
 """Errno values for a full disk."""
@@ -49,7 +49,7 @@ class File(Protocol):
         """Return `size` bytes, or fewer at the end of the file."""
 
     def pwrite(self, data: bytes, offset: int) -> None:
-        """Write all of `data`. It is durable only after `fdatasync`."""
+        """Write all of `data`. The data is durable only after `fdatasync`."""
 
     def write_through(self, data: bytes, offset: int) -> None:
         """Write all of `data`, and return when it is durable: `pwrite` and `fdatasync` in one call."""
@@ -88,7 +88,7 @@ class Files(Protocol):
         """Create an empty file, truncating any existing one."""
 
     def rename(self, source: Path, target: Path) -> None:
-        """Rename atomically. This is durable after `sync_dir`."""
+        """Rename atomically. The rename is durable after `sync_dir`."""
 
     def remove(self, path: Path) -> None: ...
 
@@ -232,8 +232,8 @@ class RealLock:
 class RealFiles:
     """The operating system's file system.
 
-    A volume may be mounted over a directory while this process holds its lock. The same paths would then lead
-    to another member's files, so access to them is rejected.
+    A volume may be mounted over a directory while this process holds its lock. After such a mount, paths
+    could lead to another member's files, so access is rejected.
     """
 
     _file: type[RealFile] = RealFile

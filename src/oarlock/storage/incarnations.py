@@ -1,10 +1,10 @@
 """Records the *incarnations* of a cluster's initial members, in the file FOUNDING.
 
 An incarnation is a random number in an initial member's data directory. A member that returns with a
-different one has lost its data, and is rejected: `oarlock.node.bootstrap` explains the rule.
+different incarnation has lost its data, and is rejected: `oarlock.node.bootstrap` explains the rule.
 
-The file is missing if the log was restored from a backup or created by an early build of 0.1. Without it, a
-member cannot detect that another initial member has lost its data.
+The file is missing if the log was restored from a backup or created by an early build of 0.1. Without the
+file FOUNDING, a member cannot detect that another initial member has lost its data.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Incarnations:
     Args:
         directory: this member's data directory, or None to keep everything in memory.
         others: IDs of the other initial members; empty if this member is not an initial member.
-        random: generates the incarnation. Only the simulator sets it.
+        random: generates the incarnation. Set only by the simulator.
 
     Raises:
         DataLost: this member has participated before, but its log is missing.
@@ -88,7 +88,7 @@ class Incarnations:
         """Record an initial member's incarnation on first sight, and return whether it matches the record.
 
         Args:
-            incarnation: 0 for a member that already participates. If that member loses its data, it returns
+            incarnation: 0 for a member that already participates. A member that later loses its data returns
                 with a nonzero incarnation.
         """
         content = self._content

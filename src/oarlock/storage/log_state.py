@@ -3,8 +3,8 @@
 Each segment starts with a *summary* of this state, so earlier segments can be deleted without copying
 anything from them. This raises two questions.
 
-**When are the earlier segments no longer needed?** Usually, as soon as a snapshot includes all their entries.
-`Segment.covered` explains the exception.
+**When are the earlier segments no longer needed?** A segment can usually be deleted once a snapshot includes
+all its entries. `Segment.covered` explains the exception.
 
 **Was a missing file lost, or deleted on purpose?** Each summary records the number of the first segment that
 the log needs. A missing file with a lower number was deleted on purpose; any other was lost.
@@ -33,7 +33,7 @@ class Summary(NamedTuple):
     last: CompactedPrefix
     """The log's last entry."""
     first_segment: int
-    """Number of the log's first segment. Earlier ones may have been deleted."""
+    """Number of the log's first segment. Earlier segments may have been deleted."""
 
 
 @dataclass
@@ -43,8 +43,10 @@ class Segment:
     number: int
     size: int
     covered: Index | None
-    """The log can start with this segment when a snapshot covers this index. None if it never can, because
-    the segment's summary names a last entry that was replaced later."""
+    """Earlier segments can be deleted once a snapshot covers this index.
+
+    None if the log can never start here, because the last entry before this segment was later overwritten.
+    """
 
 
 @dataclass
@@ -72,7 +74,7 @@ class LogState:
         self.segments.append(Segment(number, size, self.last.index))
 
     def problem(self, entries: Sequence[Entry], base: CompactedPrefix | None) -> str | None:
-        """Return why this batch cannot be appended, or None if it can."""
+        """Return why this batch cannot be appended, or None if it is valid."""
         before, last = (self.base, self.last) if base is None else (base, base)
         if entries and not before.index < entries[0].index <= last.index + 1:
             return f"entry {entries[0].index} does not fit entries {before.index + 1} to {last.index}"
@@ -81,7 +83,7 @@ class LogState:
     def add(
         self, hard_state: HardState | None, entries: Sequence[Entry], base: CompactedPrefix | None
     ) -> None:
-        """Update the state for a batch that was stored. It must not have a `problem`."""
+        """Update the state for a batch that was stored. The batch must be valid."""
         if hard_state is not None:
             self.hard_state = hard_state
             self.commit_index = max(self.commit_index, hard_state.commit_index)
@@ -127,12 +129,12 @@ def decode_summary(payload: bytes) -> Summary:
 
 
 def encode_base(base: CompactedPrefix) -> bytes:
-    """Encode the base of a reset, which precedes its batch."""
+    """Encode the index and term after which a log reset starts."""
     return _BASE.pack(base.index, base.term)
 
 
 def split_base(payload: bytes) -> tuple[CompactedPrefix, bytes]:
-    """Return the base of a reset, and its encoded batch. Raises `WireError`."""
+    """Split a log reset record into its base (index and term) and its encoded batch. Raises `WireError`."""
     if len(payload) < _BASE.size:
         raise WireError(f"a reset has {len(payload)} bytes")
     return CompactedPrefix(*_BASE.unpack_from(payload)), payload[_BASE.size :]

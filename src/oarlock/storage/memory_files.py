@@ -26,7 +26,7 @@ Before = Callable[[str, Path], None]
 
 
 class _Inode:
-    """The content of a file on the simulated disk. It outlives an unlink while the file is open."""
+    """The content of a file on the simulated disk. As in POSIX, an open file survives an unlink."""
 
     __slots__ = ("current", "durable", "unsynced")
 
@@ -62,7 +62,7 @@ class _NameChange(NamedTuple):
     removed: Path | None
     added: Path | None
     inode: _Inode | None
-    """The file that gets the added name."""
+    """The inode that the new name refers to."""
 
     @property
     def directory(self) -> Path | None:
@@ -155,7 +155,7 @@ class MemoryFile:
 
 
 class MemoryLock:
-    """A lock on a file of the simulated disk. It is released by `close`, or when its process ends."""
+    """A lock on a file of the simulated disk. The lock is released by `close`, or when its process ends."""
 
     def __init__(self, files: MemoryFiles, path: Path) -> None:
         self.files = files
@@ -320,7 +320,7 @@ class MemoryFiles:
 
 
 def _surviving(changes: list[_NameChange], dice: float) -> list[_NameChange]:
-    """Choose the names that survive: usually none or all, sometimes a few."""
+    """Choose which unsynced directory changes survive a crash: usually none or all."""
     if dice < 0.4:
         return []
     if dice < 0.8:

@@ -103,7 +103,7 @@ class MemoryReceiver:
         self._closed = False
 
     def add(self, chunk: bytes) -> None:
-        """Store the next chunk. If it exceeds the announced size, discard all and raise `WireError`."""
+        """Store the next chunk. If the announced size is exceeded, discard the data and raise `WireError`."""
         invariant(not self._closed, "add() is called before finish() and close()")
         if len(self._part) + len(chunk) > self._expected.size:
             self._abort()

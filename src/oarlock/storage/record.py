@@ -12,8 +12,8 @@
 All numbers are little-endian. The payload checksum covers the payload and its padding. The header checksum
 covers the fields after it in the header, the segment's salt (a random number at the start of the file) and
 the record's offset in the file. A record is therefore valid only at its original position, and a stray copy,
-such as one in a reused disk block, is not. Recovery relies on this when it scans for a valid record after an
-invalid one.
+such as one in a reused disk block, is not. Recovery relies on position-dependent checksums when it scans for
+a valid record after an invalid one.
 
 The header has its own checksum, so that it can be trusted even if the payload is damaged.
 """
@@ -30,12 +30,12 @@ from oarlock.errors import invariant
 
 _MAGIC = 0x524C4F89
 MAGIC = struct.pack("<I", _MAGIC)
-"""``\\x89OLR``: not text, so it is rare in users' values."""
+"""``\\x89OLR``: the record magic, which is not text and so is rare in user data."""
 _PREFIX = struct.Struct("<II")
 _CHECKED = struct.Struct("<IIB7xQQQQQ")
 _PLACE = struct.Struct("<QQ")
 _SHARED = struct.Struct("<IB7x")
-"""Length and kind: the bytes that are equal in all headers of records with the same kind and length."""
+"""The header's length and kind fields, which `find_last` searches for."""
 _SHARED_OFFSET = 12
 HEADER_BYTES = _PREFIX.size + _CHECKED.size
 ALIGNMENT = 8
@@ -59,7 +59,7 @@ class RecordKind(enum.IntEnum):
     SUMMARY = 3
     """The state after all earlier records (`oarlock.storage.log_state`). The first record of each segment."""
     RESET = 4
-    """A base and a batch, which replace the whole log."""
+    """Replaces the whole log with a new base index and term, followed by a batch of entries."""
 
 
 class RecordHeader(NamedTuple):
@@ -152,7 +152,7 @@ def find_header(data: bytes, begin: int, end: int, salt: int) -> int | None:
 def find_last(data: bytes, end: int, salt: int, kind: RecordKind, length: int) -> int | None:
     """Return the offset of the last valid record before `end` with this kind and payload length, or None.
 
-    This is fast, because it searches for the bytes that all these headers have in common.
+    For speed, this does a byte search for the encoded length and kind.
     """
     shared = _SHARED.pack(length, kind)
     position = data.rfind(shared, 0, end)

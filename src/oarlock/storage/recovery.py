@@ -2,13 +2,13 @@
 
 The writer syncs each record before it writes the next. Two rules follow:
 
-1. An invalid record that is followed by a valid one, or by another segment, was durable once. This is
-   **corruption**, and the files are not changed.
+1. An invalid record that is followed by a valid one, or by another segment, was durable once. Such a record
+   indicates **corruption**, and recovery leaves the files untouched.
 2. An invalid record with nothing valid after it is treated as **torn**: a crash interrupted the write, so it
-   was never acknowledged. It is zeroed, with a warning.
+   was never acknowledged. A torn record is zeroed, with a warning.
 
-A clean shutdown appends a final empty record, so rule 1 also detects damage to the last data record. After an
-unclean shutdown, such damage is indistinguishable from a torn write.
+A clean shutdown appends a final empty record, so that damage to the last data record is also detected as
+corruption. After an unclean shutdown, damage to the last record is indistinguishable from a torn write.
 
 The following also count as corruption:
 
@@ -106,8 +106,8 @@ def recover(
     """Read all segments, remove a torn write, and return what is stored. The tail is None without segments.
 
     Args:
-        durable_index: last entry known to be durable. If it is missing, the log is corrupt, unless a snapshot
-            covers it.
+        durable_index: last entry known to be durable. If that entry is missing, the log is corrupt, unless a
+            snapshot covers it.
         snapshot_index: last entry that the newest snapshot covers.
         entries_kept: number of unneeded entries that are kept in memory.
         repair: whether to remove a torn write and obsolete files. If False, nothing is modified, and the
@@ -335,7 +335,7 @@ def _add_batch(record: RecordHeader, base: CompactedPrefix | None, payload: byte
 
 
 def _check_end(segment: _Segment, path: Path, offset: int, broken: str) -> None:
-    """Apply rule 1 to the last segment, whose records end at `offset` for the reason `broken`."""
+    """Raise `CorruptLog` if a valid record follows the invalid one at `offset` in the last segment."""
     later = find_header(segment.data, offset + ALIGNMENT, segment.end, segment.header.salt)
     if later is not None:
         raise CorruptLog(path, offset, f"{broken}, with a valid record after it at offset {later}")
@@ -365,15 +365,15 @@ def _cut(file: File, path: Path, offset: int, broken: str, torn: int) -> None:
 def _rewrite_last_record(file: File, data: bytes, begin: int, end: int) -> None:
     """Rewrite and sync the last record, which, unlike earlier ones, may exist only in the page cache.
 
-    This happens if the previous process was killed during its last write, or exited because fsync failed.
-    Linux may then consider the pages clean, so fsync alone would do nothing.
+    The last record may be unsynced if the previous process was killed during its last write, or exited
+    because fsync failed. Linux may then consider the pages clean, so fsync alone would do nothing.
     """
     file.pwrite(data[begin:end], begin)
     file.fdatasync()
 
 
 def _end_of_data(data: bytes) -> int:
-    """Return the offset of the trailing zeros. They may fill most of a segment, so this has to be fast."""
+    """Return the offset of the trailing zeros. Zeros may fill most of a segment, so the scan must be fast."""
     end = len(data)
     while end > 0:
         begin = max(end - len(_ZEROS), 0)

@@ -1,17 +1,17 @@
 """Creates segments: the files that make up the log.
 
-Segments are named ``00000000000000000001.log`` and so on, without gaps. Each starts with a header::
+Segments are named ``00000000000000000001.log`` and so on, without gaps. Each segment starts with a header::
 
     offset  0       8         12    16     24       32               40            48     56
             | magic | version | crc | salt | number | first sequence | first index | size | zeros |
               8       u32       u32   u64    u64      u64              u64           u64    8
 
-A segment gets its final name only when its header, its first record and all earlier records are durable. So
-an invalid header or first record means corruption, never an interrupted creation, and so does an invalid
-record at the end of the previous segment.
+A segment gets its final name only when its header, its first record and all earlier records are durable. An
+invalid header or first record, or an invalid record at the end of the previous segment, therefore always
+means corruption.
 
-The first record is a summary of all earlier records (`oarlock.storage.log_state`). So earlier segments can
-simply be deleted when a snapshot covers them.
+The first record is a summary of all earlier records (`oarlock.storage.log_state`). Earlier segments can
+therefore be deleted when a snapshot covers them.
 
 Each segment is preallocated with fallocate, so that a full disk is detected early. Zeros are also written
 slightly ahead of the log: otherwise the first write to each block would change the file's metadata, and syncs
@@ -33,12 +33,12 @@ from oarlock.storage.files import FULL, File, Files, write_zeros
 from oarlock.storage.space import DiskSpace
 
 FORMAT_VERSION = 2
-"""Version 1 had no summaries, and was never released."""
+"""The segment format version. Version 1 was never released."""
 SEGMENT_HEADER_BYTES = 64
 ZEROS_AHEAD = 1 << 20
 """How far ahead of the log zeros are written, at most."""
 PREPARED_NAME = "next.tmp"
-"""Name of the next segment until it is complete. The file is deleted after a crash."""
+"""Name of the next segment until it is complete. Recovery deletes this file."""
 
 _MAGIC = b"OARLOCKW"
 _HEADER = struct.Struct("<8sIIQQQQQ8x")
@@ -98,7 +98,7 @@ def decode_segment_header(data: bytes, path: Path) -> SegmentHeader:
 
 
 class SegmentAllocator:
-    """Creates segment files. `prepare` preallocates the next one, to detect a full disk early.
+    """Creates segment files. `prepare` preallocates the next, to detect a full disk early.
 
     Args:
         space: keeps a reserve on the disk, which is freed if a new file does not fit. None: no reserve.

@@ -45,7 +45,7 @@ _CRC_BYTES = 4
 _MAGIC = b"OARLOCKS"
 _TRAILER = struct.Struct("<II8s")
 _FOOTER_BYTES_MAX = 16 << 20
-"""Bounds the read if the footer's length is corrupted. No configuration is this large."""
+"""Maximum footer size, which bounds the read if the length field is corrupt."""
 
 _crc32c = google_crc32c.value
 _extend = google_crc32c.extend
@@ -71,7 +71,7 @@ def block_crc(number: int, data: bytes) -> int:
 
 
 def data_bytes(size: int, block_bytes: int) -> int:
-    """Return how much space `size` bytes need with their checksums. The footer starts after them."""
+    """Return how much space `size` bytes need with their checksums. This is the footer's offset."""
     return size + -(-size // block_bytes) * _CRC_BYTES
 
 
@@ -126,7 +126,7 @@ class BlockWriter:
     Args:
         blocks: number of blocks that the file already has, from an interrupted transfer.
         checksum: the checksum of the data in these blocks.
-        sparse: whether to save space by leaving holes for zero pages. This requires a new file.
+        sparse: whether to save space by leaving holes for zero pages. Sparse writing requires a new file.
     """
 
     def __init__(
@@ -237,7 +237,7 @@ class BlockReader:
 
 
 def filled(data: bytes, offset: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the parts of `data` that are not pages of zeros, with their offsets in the file."""
+    """Yield the nonzero pages of `data`, with their offsets in the file."""
     begin = 0
     for page in range(-offset % _PAGE_BYTES, len(data) - _PAGE_BYTES + 1, _PAGE_BYTES):
         if data.startswith(_ZEROS, page):

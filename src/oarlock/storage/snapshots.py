@@ -1,4 +1,4 @@
-"""Stores snapshots in a directory. A crash never leaves an incomplete one in use.
+"""Stores snapshots in a directory. A crash never exposes an incomplete snapshot.
 
 ::
 
@@ -7,8 +7,8 @@
     00000000000186a0-3-5f5e100-8a9136aa.part   a snapshot that is being received: index, term, size, checksum
 
 A file is written with a temporary name, synced and renamed, and then the directory is synced. The previous
-snapshot is only deleted after that (`DiskSnapshots.keep`). `oarlock.storage.snapshot_file` describes the
-files.
+snapshot is deleted only once the new one is durable (`DiskSnapshots.keep`). `oarlock.storage.snapshot_file`
+describes the files.
 
 **A damaged snapshot is an error**, because the log entries that it covers were deleted. The member has to
 fetch its data from its peers again.
@@ -48,9 +48,10 @@ class DiskSnapshots:
     """Stores snapshots on disk (implements `oarlock.runtime.ports.SnapshotStorage`).
 
     Args:
-        directory: created if it does not exist. Only one process may use it: `DataDir` holds the lock.
+        directory: created if it does not exist. Only one process may use the directory: `DataDir` holds the
+            lock.
         files: the file system.
-        block_bytes: size of a checksummed block in new snapshots. Only tests set it.
+        block_bytes: size of a checksummed block in new snapshots. Set only by tests.
         space: keeps a reserve on the disk, which is freed if a snapshot does not fit. None: no reserve.
     """
 
@@ -73,7 +74,7 @@ class DiskSnapshots:
         self._receiving = threading.Lock()
         """Held while transfers are started or removed."""
         self._naming = threading.Lock()
-        """Held while snapshots are renamed or deleted. No other lock is acquired under it."""
+        """Held while snapshots are renamed or deleted. No other lock is acquired while this one is held."""
         self._loaded = False
 
     def newest_index(self) -> Index:
@@ -96,7 +97,7 @@ class DiskSnapshots:
     def load(self) -> StoredSnapshot | None:
         """Check and return the newest snapshot: see `oarlock.runtime.ports.SnapshotStorage.load`.
 
-        Everything else is deleted, except for the latest interrupted transfer of a newer snapshot.
+        All other files are deleted, except for the latest interrupted transfer of a newer snapshot.
         """
         invariant(not self._loaded, "load() is called once, before anything else")
         self._loaded = True
@@ -152,7 +153,7 @@ class DiskSnapshots:
             return
         try:
             if size > self._space.free and self._space.release():
-                _log.warning("%s: a snapshot needs the disk's reserve", self._directory)
+                _log.warning("%s: using the reserved disk space for a snapshot", self._directory)
             free = self._space.free
         except OSError as error:
             raise snapshot_failure(error, self._directory) from error
@@ -164,7 +165,7 @@ class DiskSnapshots:
     def write(self, snapshot: Snapshot, chunks: Iterable[bytes]) -> StoredSnapshot:
         """Write a snapshot: see `oarlock.runtime.ports.SnapshotStorage.write`.
 
-        If this fails, the unfinished file is deleted. Exceptions from `chunks` propagate.
+        On failure, the unfinished file is deleted. Exceptions from `chunks` propagate.
 
         Raises:
             DiskFull, DiskFailure: only this snapshot is lost.
@@ -295,7 +296,7 @@ class DiskSnapshots:
             self._stored[index] = stored, self._block_bytes
 
     def _discard(self, path: Path) -> None:
-        """Try to delete an unfinished file, to free its space. If this fails, `load` deletes it later."""
+        """Try to delete an unfinished file, to free its space. On failure, `load` deletes the file later."""
         try:
             self._files.remove(path)
         except OSError:

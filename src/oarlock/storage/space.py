@@ -1,14 +1,14 @@
 """Budgets the space on a member's disk, and keeps a reserve for when it fills up.
 
 A member must be able to write even on a full disk: deletions and compactions go through the log, and the log
-shrinks only after a new snapshot. So a ballast file, the *reserve*, holds some space. It is deleted when an
-essential write fails with ENOSPC, and recreated once there is enough space.
+shrinks only after a new snapshot. A ballast file, the *reserve*, therefore holds some space. The reserve is
+deleted when an essential write fails with ENOSPC, and recreated once there is enough space.
 
 ::
 
     |<------ the log: at most half ------>|<---- store, snapshots, reserve ---->|
 
-Usually, the log is much smaller: about an eighth of the disk, or 1 GiB if that is less.
+The log usually takes about an eighth of the disk, or 1 GiB if that is less.
 
 `oarlock.server.api.background.quota` decides when the server rejects requests.
 """
@@ -26,14 +26,17 @@ _log = logging.getLogger(__name__)
 RESERVE_NAME = "ffffffffffffffff.tmp"
 """Named like an unfinished snapshot, so that versions without a reserve delete the file at startup."""
 SEGMENT_BYTES = 64 << 20
-"""Segment size, as in etcd. The log is deleted in whole segments. Creating one takes a few syncs, which is
-negligible next to the thousand batches that it holds."""
+"""Segment size, as in etcd.
+
+The log is deleted in whole segments. Creating a segment takes a few syncs, which is negligible next to the
+thousand batches that it holds.
+"""
 SEGMENT_BYTES_MIN = 1 << 20
 USUAL_LOG_SHARE = 4
 USUAL_LOG_BYTES = 1 << 30
-"""While snapshots succeed, the log needs a quarter of its limit, and at most this size."""
+"""Upper bound on the log's usual size, which is otherwise a quarter of its limit."""
 LONG_LOG_SEGMENTS = 4
-"""A log with more segments can be shortened by a snapshot."""
+"""Number of segments above which a snapshot can shorten the log."""
 SEGMENTS_MIN = 64
 """Minimum number of segments per disk. Small disks get smaller segments."""
 RESERVE_BYTES_MAX = 64 << 20
@@ -71,7 +74,7 @@ class DiskSpace:
         """Whether a snapshot is being written."""
         self._lacking = False
         self.awaits_snapshot = False
-        """Whether the next snapshot barely fits. Deferrable requests must wait until it shortens the log."""
+        """Whether non-urgent requests must wait, because the next snapshot barely fits on the disk."""
 
     @property
     def free(self) -> int:
@@ -98,7 +101,7 @@ class DiskSpace:
         return self._lacking
 
     def refill(self) -> bool:
-        """Create the reserve if twice its size is free. Return whether it exists."""
+        """Create the ballast file, if the disk has twice its size free. Return whether it exists."""
         if not self.has_reserve:
             try:
                 if self.free < 2 * self.reserve_bytes:
@@ -116,7 +119,7 @@ class DiskSpace:
         return self.has_reserve
 
     def release(self) -> bool:
-        """Delete the reserve, to make space for an essential write. Return whether there was one."""
+        """Delete the ballast file to make space for an essential write, and return whether it existed."""
         existed, self.has_reserve = self.has_reserve, False
         return remove_reserve(self._files, self._directory) and existed
 

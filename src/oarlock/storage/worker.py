@@ -1,7 +1,7 @@
 """Runs the log's blocking work in a separate thread, or, for tests, on the event loop.
 
-Work accumulates while the thread waits for the disk. The thread then takes it as one batch, so that many
-writes share one sync (group commit).
+Work accumulates while the thread waits for the disk. The thread then handles all queued work as one batch, so
+that many writes share one sync (group commit).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Worker(Protocol[T]):
 class ThreadWorker(Generic[T]):
     """A `Worker` with a dedicated thread.
 
-    This is faster than an executor, which needs a future and two locks for each piece of work.
+    A dedicated thread is faster than an executor, which needs a future and two locks for each piece of work.
     """
 
     def __init__(self, name: str = "oarlock-log") -> None:
@@ -88,7 +88,7 @@ class ThreadWorker(Generic[T]):
 
 
 class LoopWorker(Generic[T]):
-    """A `Worker` on the event loop, for tests and the simulator. It blocks the loop, but is deterministic."""
+    """A `Worker` on the event loop, for tests and the simulator. Deterministic, but blocks the loop."""
 
     def __init__(self) -> None:
         self._items: list[T] = []

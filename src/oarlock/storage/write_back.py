@@ -1,10 +1,10 @@
 """Flushes a key-value store's dirty pages in small steps, so that they never stall the log.
 
 The store need not be durable, but the kernel writes its dirty pages back anyway, usually in one burst every
-30 seconds. The log's syncs queue behind that burst, and so does every client. So a thread sweeps the file
-repeatedly and leaves little for the kernel.
+30 seconds. The log's syncs queue behind the kernel's writeback, which stalls every client. A background
+thread therefore flushes the file continuously.
 
-The thread's share of disk time is limited. If the store changes faster, the kernel writes the rest.
+The thread's share of disk time is limited. The kernel writes back whatever the thread cannot keep up with.
 """
 
 from __future__ import annotations
@@ -25,10 +25,13 @@ _log = logging.getLogger(__name__)
 SHARE = 0.05
 """Fraction of the time for which the thread may keep the disk busy."""
 ENTRY_BYTES_MAX = 16 << 10
-"""Maximum bytes written per applied entry. Limits disk wear if the kernel caches the file in large folios,
-where one changed page dirties the whole folio."""
+"""Maximum bytes written per applied entry.
+
+This cap limits disk wear if the kernel caches the file in large folios, where one changed page dirties the
+whole folio.
+"""
 ENTRIES_PER_SECOND_MAX = 5000
-"""Above this rate the thread pauses: it would slow down clients and still not keep up."""
+"""Rate above which the flushing thread pauses, because it would only slow down clients."""
 POLL_SECONDS = 0.25
 """Minimum interval between two passes."""
 FEW_BYTES = 512 << 10
@@ -42,7 +45,7 @@ PAUSE_SECONDS_MAX = 2.0
 _WRITE, _WAIT_AFTER = 2, 4
 """Flags of sync_file_range."""
 _UNSUPPORTED = frozenset({errno.ENOSYS, errno.EPERM, errno.EINVAL, errno.ESPIPE, errno.EOPNOTSUPP})
-"""Errno values that mean sync_file_range is unavailable. Any other value may be a disk error."""
+"""Errno values that mean sync_file_range is unavailable. Any other errno may be a disk error."""
 
 
 class PagesLost(OSError):
@@ -50,12 +53,13 @@ class PagesLost(OSError):
 
 
 class WriteBack:
-    """A thread that flushes a store's dirty pages. It does nothing except on Linux.
+    """A thread that flushes a store's dirty pages. Has no effect except on Linux.
 
-    Create it in the thread that modifies the store: passes are triggered by that thread's I/O counters.
+    Create this object in the thread that modifies the store: passes are triggered by that thread's I/O
+    counters.
 
     Args:
-        file: the store's file. A snapshot may replace it at any time.
+        file: the store's file. A snapshot may replace the file at any time.
         applied_index: returns the store's applied index.
         on_lost: called in the flushing thread, which then exits, after a writeback error. The kernel reports
             such an error only once, so the next start would miss it.

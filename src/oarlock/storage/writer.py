@@ -72,7 +72,7 @@ class LogWriter:
         self._offset: int
         """Where the next record goes."""
         self._zeroed: int
-        """End of the zeros that were written, not just preallocated."""
+        """Offset up to which the segment is zero-filled, rather than just preallocated."""
         if tail is None:
             self._number = 0
             self._begin_segment(0)
@@ -113,7 +113,7 @@ class LogWriter:
     def compact(self, index: Index) -> bool:
         """Delete the oldest segment, if a snapshot up to `index` makes it unnecessary.
 
-        Only one is deleted at a time, because deleting a large file can take as long as several batches.
+        Segments are deleted one at a time, because deleting a large file can take as long as several batches.
 
         Returns:
             whether there are more segments to delete.
@@ -148,10 +148,10 @@ class LogWriter:
         return True
 
     def prepare(self) -> None:
-        """Write zeros ahead, preallocate the next segment when this one is half full, and update `full`.
+        """Zero-fill ahead of the log, and preallocate the next segment once this one is half full.
 
         Raises:
-            OSError: zeros could not be written. This is fatal, as in `append`.
+            OSError: zeros could not be written. Such an error is fatal, as in `append`.
         """
         lacks_zeros = False
         if self._zeroed - self._offset < ZEROS_AHEAD // 2:
@@ -236,7 +236,7 @@ class LogWriter:
         )
 
     def _begin_segment(self, record_size: int, reset: bool = False) -> None:
-        """Start a new segment with space for a record of this size. If that fails, nothing has changed.
+        """Start a new segment with space for a record of this size. A failure leaves the log unchanged.
 
         With `reset`, the segment will replace all others, so the limit for the log's size does not apply.
         """

@@ -1,8 +1,8 @@
 """Contract tests for custom storages and transports, and a disk that hangs on demand.
 
 To test an implementation, inherit from one of the suites. Oarlock's own implementations and the simulator's
-pass them, too. The suites do not depend on pytest, but their `async` test methods need a runner, such as
-pytest-asyncio in "auto" mode.
+pass the same suites. The suites do not depend on pytest, but their `async` test methods need a runner, such
+as pytest-asyncio in "auto" mode.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A disk that hangs on demand, on top of real files, to test how a process copes with it.
 
 A dying disk or a frozen network mount often reports no errors: syncs just never return. `HangingFiles`
-simulates this while a certain file exists::
+simulates such a hang while a trigger file exists::
 
     storage = DiskStorage(directory, files=HangingFiles(RealFiles(), Path("/tmp/hang")))
 

@@ -136,7 +136,7 @@ class TransportSuite:
     ) -> list[Message]:
         """Send until something arrives, because messages may be dropped until a connection exists.
 
-        Returns what arrived, and empties the inbox.
+        Returns the received messages, and empties the inbox.
         """
         before = len(inbox.messages)
         async with asyncio.timeout(_TIMEOUT_SECONDS):
@@ -152,7 +152,10 @@ class TransportSuite:
         return seen
 
     async def pair(self, **callbacks: Callable[[int], None]) -> tuple[Any, Any, Inbox, Inbox]:
-        """Return members 1 and 2, connected both ways, and their inboxes. Member 1 gets the callbacks."""
+        """Return members 1 and 2, connected both ways, and their inboxes.
+
+        The callbacks are registered on member 1.
+        """
         one, two = await self.make(77, 1), await self.make(77, 2)
         members = [self.member(one, 1), self.member(two, 2)]
         inboxes = Inbox(), Inbox()

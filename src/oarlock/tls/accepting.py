@@ -1,9 +1,9 @@
 """Accepts TLS connections: performs the handshake, then passes decrypted data to an asyncio protocol.
 
-Outgoing connections use asyncio's own TLS. For accepted connections, asyncio falls short: it drops the alert
-that tells a rejected client why, does not report which client was rejected, and does not limit concurrent
-handshakes. This module limits their number and duration, and logs each failure with the client's address and
-the reason.
+Outgoing connections use asyncio's own TLS. For accepted connections, asyncio is not sufficient: it drops the
+TLS alert for a rejected client, does not report which client was rejected, and does not limit concurrent
+handshakes. This module limits the number and duration of handshakes, and logs each failure with the client's
+address and the reason.
 
 ::
 
@@ -28,8 +28,11 @@ from oarlock.tls.reasons import reason
 _log = logging.getLogger(__name__)
 
 HANDSHAKES_MAX = 1000
-"""Maximum concurrent handshakes per port, at about 15 KiB each. Beyond this, or if descriptors run short, the
-oldest is aborted: a legitimate client needs only milliseconds."""
+"""Maximum concurrent handshakes per port, at about 15 KiB each.
+
+Above the limit, or if descriptors run short, the oldest handshake is aborted: a legitimate client needs only
+milliseconds.
+"""
 LINGER_SECONDS = 1.0
 """How long a rejected client has to read the reason before the connection is aborted."""
 REPEAT_SECONDS = 60.0
@@ -49,8 +52,9 @@ class Acceptor:
         context: the TLS context, made by `oarlock.tls.server_context`.
         factory: creates the asyncio protocol that handles a connection after its handshake.
         seconds: the handshake timeout.
-        refusal: encodes a rejection in the port's application protocol. It is sent instead of a TLS alert to
-            clients that do not speak TLS, and to those whose certificate is valid but not allowed.
+        refusal: encodes a rejection in the port's application protocol. The rejection is sent instead of a
+            TLS alert to clients that do not speak TLS, and to those whose certificate is valid but not
+            allowed.
     """
 
     def __init__(
@@ -112,7 +116,7 @@ async def stop_listening(servers: Collection[asyncio.Server]) -> None:
 
     The event loop accepts a socket in one iteration, creates its transport in the next, and calls the
     protocol in a third. If the server were closed or the loop ended in between, that socket would never be
-    closed. So the ports stop accepting first.
+    closed. The listeners therefore stop accepting first.
     """
     loop = asyncio.get_running_loop()
     for server in servers:
@@ -213,7 +217,10 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             self._timer = None
 
     def _reject(self, why: str) -> None:
-        """Log the reason and half-close. Closing outright could send a reset that overtakes the reason."""
+        """Log the reason and half-close.
+
+        Closing outright could send a reset before the client has read the reason.
+        """
         self._log_failure(why)
         self._closing = True
         if self._timer is not None:

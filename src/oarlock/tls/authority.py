@@ -35,7 +35,7 @@ class Authority:
         client = authority.issue("alice", hosts=())
 
     Args:
-        directory: the directory for all files. It is created if it does not exist.
+        directory: the directory for all files. Created if missing.
         name: the common name in the authority's own certificate.
         above: the authority that signs this one's certificate; None for a root authority.
     """
@@ -86,7 +86,7 @@ class Authority:
 
 
 def self_signed(directory: Path, hosts: Sequence[str], days: float) -> Certificates:
-    """Return a self-signed certificate. It is created only if the directory does not have one yet."""
+    """Return a self-signed certificate. An existing certificate in the directory is reused."""
     files = directory / "cert.pem", directory / "key.pem"
     if not all(file.exists() for file in files):
         directory.mkdir(parents=True, exist_ok=True)

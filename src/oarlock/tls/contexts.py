@@ -1,8 +1,8 @@
 """Creates TLS contexts that use renewed certificate files without a restart.
 
-Certificates are rotated while a member runs, often every few weeks. So a context checks its files' timestamps
-for every new connection, and reloads them if they have changed. If the new files are unusable, for example
-because the key is still missing, the old certificates stay in use and the error is logged. Existing
+Certificates are rotated while a member runs, often every few weeks. A context therefore checks its files'
+timestamps for every new connection, and reloads them if they have changed. If the new files are unusable, for
+example because the key is still missing, the old certificates stay in use and the error is logged. Existing
 connections are not affected.
 """
 
@@ -26,11 +26,11 @@ from oarlock.tls.revocation import Revoked
 _log = logging.getLogger(__name__)
 
 VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
-"""The versions as etcd's flags name them, the oldest first."""
+"""The TLS versions by their names in etcd's flags, oldest first."""
 
 
 class Certificates(msgspec.Struct, frozen=True, kw_only=True):
-    """The certificates that one end of a TLS connection presents and trusts. Their files may be renewed.
+    """The certificates that one end of a TLS connection presents and trusts. The files may be rotated.
 
     A member uses the same certificates for inbound and outbound connections.
     """
@@ -52,7 +52,10 @@ class Certificates(msgspec.Struct, frozen=True, kw_only=True):
     allowed_hostname: str = ""
     """The host name or IP address that client certificates must be for, or several, separated by commas."""
     verify: bool = True
-    """Whether to verify the server. Without it, connections are encrypted but open to a man in the middle."""
+    """Whether to verify the server.
+
+    Without verification, connections are encrypted but open to a man in the middle.
+    """
     server_name: str = ""
     """The name for which servers' certificates must be valid; "" means the host that we connect to."""
     min_version: str = "TLS1.2"
@@ -60,8 +63,10 @@ class Certificates(msgspec.Struct, frozen=True, kw_only=True):
     max_version: str = ""
     """The newest version of TLS to accept; "" means the newest one available."""
     ciphers: tuple[str, ...] = ()
-    """The ciphers to accept with TLS 1.2, by their standard names and in order of preference. Empty: those
-    that Python chooses."""
+    """The ciphers to accept with TLS 1.2, by their standard names and in order of preference.
+
+    If empty, Python's default ciphers apply.
+    """
 
     @property
     def demanded(self) -> bool:
@@ -70,7 +75,7 @@ class Certificates(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def files(self) -> tuple[str, ...]:
-        """The files that are given."""
+        """The paths of all configured certificate files."""
         return tuple(filter(None, (self.cert_file, self.key_file, self.trusted_ca_file, self.crl_file)))
 
     def absolute(self) -> Certificates:

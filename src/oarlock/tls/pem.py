@@ -1,7 +1,7 @@
 """Reads PEM files even if they are in UTF-16, are indented, or have foreign line endings.
 
 OpenSSL silently skips what it does not recognise, so an indented certificate in a bundle would be missing.
-For such a file, OpenSSL gets a clean copy, which stays in memory.
+OpenSSL therefore gets a normalized, in-memory copy of any irregular file.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from oarlock.host import marked_encoding
 
 _BEGIN = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----$", re.MULTILINE)
 _BINARY = re.compile(rb"\x30[\x80-\x84]")
-"""The start of DER files and PKCS #12 archives: an ASN.1 sequence."""
+"""The first bytes of DER files and PKCS #12 archives: an ASN.1 sequence."""
 
 
 class Content(NamedTuple):

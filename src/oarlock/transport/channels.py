@@ -28,7 +28,7 @@ class ChannelNetwork:
     def transport(
         self, cluster_id: int, node_id: NodeId, *, queue_bytes_max: int = QUEUE_BYTES_MAX
     ) -> ChannelTransport:
-        """Create a transport for one member. It replaces a stopped one with the same IDs."""
+        """Create a transport for one member. A stopped transport with the same IDs is replaced."""
         return ChannelTransport(self, cluster_id, node_id, queue_bytes_max)
 
     def attach(self, transport: ChannelTransport) -> None:
@@ -50,8 +50,8 @@ class ChannelNetwork:
 class ChannelTransport(BaseTransport[None]):
     """One member's transport in a `ChannelNetwork` (implements `oarlock.runtime.ports.Transport`).
 
-    Messages are immutable, so they are not copied. As with a socket, they are delivered in a later iteration
-    of the event loop, never from within `send`.
+    Messages are immutable, so they are not copied. As with a socket, messages are delivered in a later
+    iteration of the event loop, never from within `send`.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class ChannelTransport(BaseTransport[None]):
         self._queue_bytes_max = queue_bytes_max
         super().__init__()
         self._inbound_peers: dict[NodeId, None] = {}
-        """Peers that have sent us a message. We reply to them even if they are not in our configuration."""
+        """Peers that have sent us a message. They get replies even if they are not in our configuration."""
         self._inbox: deque[tuple[int, Message]] = deque()
         self._inbox_bytes: dict[NodeId, int] = {}
         """Bytes queued by each sender: in effect, each sender has a queue of its own."""

@@ -30,7 +30,7 @@ from oarlock.wire.handshake import (
 HANDSHAKE_SECONDS_MAX = 5.0
 """Handshake timeout: from dial to reply for the dialer, from accept to `Hello` for the listener."""
 SOCKET_BUFFER_BYTES = 1 << 20
-"""High-water mark of the write buffer. Above it, sending pauses until the buffer drains."""
+"""High-water mark of the write buffer. Sending pauses while the buffer is above this mark."""
 UNACKNOWLEDGED_SECONDS_MAX = 10
 """A connection is closed if sent data stays unacknowledged for this long: the peer lost power or network."""
 
@@ -101,7 +101,7 @@ class OutboundConnection(asyncio.Protocol):
         return self._transport.is_closing()
 
     def write(self, data: bytes) -> None:
-        """Send bytes. Not allowed while `closing`, where uvloop would raise."""
+        """Send bytes. Must not be called while `closing`, or uvloop raises."""
         self._transport.write(data)
 
     def close(self) -> None:

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 HANDSHAKES_MAX = 64
-"""Maximum concurrent handshakes. Each takes one round trip, so more indicate an attack or a
+"""Maximum concurrent handshakes. A handshake takes one round trip, so a backlog indicates an attack or a
 misconfiguration."""
 CLOSE_SECONDS_MAX = 2.0
 """How long `wait_closed` waits for disk reads, which may hang."""
@@ -58,7 +58,7 @@ class Inbound:
         self._transfers: dict[tuple[int, int], InboundConnection] = {}
         """Connections for snapshots, by peer and group."""
         self._ending: dict[asyncio.Task[None], None] = {}
-        """Transfers whose connection is gone but whose disk is still being read."""
+        """Snapshot transfers whose connection is closed, but whose disk read is still in flight."""
         self._drained = asyncio.Event()
         self._closed = False
         self.received: Counter[int] = Counter()
@@ -66,7 +66,7 @@ class Inbound:
         self.failures: Counter[int] = Counter()
         """How often each peer sent invalid data."""
         self._refusals: dict[str, None] = {}
-        """Reasons that were already logged. Bounded, because they contain text from unidentified peers."""
+        """Reasons that were already logged. The set is bounded, because any client can add to it."""
 
     def accept(self) -> asyncio.Protocol:
         """Create the protocol for a new connection."""
@@ -94,7 +94,7 @@ class Inbound:
             await asyncio.wait(list(self._ending), timeout=CLOSE_SECONDS_MAX)
 
     def drop(self, sender: int) -> None:
-        """Close all connections from a peer. If its next handshake is rejected, it learns the reason."""
+        """Close all connections from a peer. The peer learns the reason in its next handshake."""
         if sender in self._peers:
             self._peers[sender].abort()
         for (peer, _), connection in list(self._transfers.items()):
@@ -157,7 +157,7 @@ class Inbound:
             self._drained.set()
 
     def forget(self, sender: int) -> None:
-        """Drop the counters of a non-member. Anybody can connect, with a new ID each time."""
+        """Drop the counters of a non-member, so that arbitrary sender IDs cannot exhaust memory."""
         del self.received[sender], self.failures[sender]
 
     def warn_once(self, address: str, reason: str) -> None:

@@ -4,8 +4,9 @@ The operator first adds the server to the membership, along with its peer URLs (
 server then requests the cluster ID, its own ID and the member list from any member.
 
 Only learners are given their identity, and every new member starts as a learner. A voter that asks to join
-has lost its data, and must not rejoin with its old ID, because it could vote twice in one term. So each
-request also proposes a new ID, under which such a server rejoins: see `oarlock.node.replacement`.
+has lost its data, and must not rejoin with its old ID, because it could vote twice in one term. Each join
+request therefore also proposes a new ID, in case the server has lost its data: see
+`oarlock.node.replacement`.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ async def ask_to_join(
     Args:
         addresses: peer URLs of members.
         peer_urls: this server's peer URLs, as registered by the operator.
-        name: the name of this server. It is used only if there are no `peer_urls`.
+        name: the name of this server. Used only if there are no `peer_urls`.
         ssl_client: for https addresses.
         timeout: seconds for each address.
         successor: the new ID to use if the member with these URLs has lost its data.
@@ -136,8 +137,8 @@ def invitation_for(configuration: Configuration, cluster_id: int, join: Join) ->
 def member_for(configuration: Configuration, join: Join) -> Member | HelloRejected:
     """Return the member that a join request refers to, or a rejection if there is none.
 
-    The server is identified by any of its peer URLs. Its name is used only if it gives no URL, because names
-    need not be unique.
+    The server is identified by any of its peer URLs. The server's name is used only if the request has no
+    URL, because names need not be unique.
     """
     try:
         urls = {_canonical_url(url) for url in join.peer_urls}

@@ -6,14 +6,14 @@ States of a link::
          ▲                     │                             │
          └────────────────the connection fails───────────────┘
 
-Messages go into a bounded queue while the link is *connecting* or *connected*. While it is *disconnected*,
-the link backs off and drops messages: they would be stale when the peer returns, and Raft sends new ones. A
-link carries messages in one direction only; the peer dials its own connection for replies.
+Messages go into a bounded queue while the link is *connecting* or *connected*. A *disconnected* link backs
+off and drops messages: they would be stale when the peer returns, and Raft sends new ones. A link carries
+messages in one direction only; the peer dials its own connection for replies.
 
 **Detecting that a peer's process has exited.** A closed connection proves little, because the network may
-have dropped it. But once the process has exited, its host refuses new connections immediately. So after
-losing a connection, the link redials without backoff. If all of the peer's addresses refuse, the process is
-gone, and an election need not wait for a timeout. Any other result is inconclusive.
+have dropped it. Once a process has exited, however, its host refuses new connections immediately. After
+losing a connection, the link therefore redials without backoff. If all of the peer's addresses refuse, the
+process is gone, and an election need not wait for a timeout. Any other result of the redial is inconclusive.
 """
 
 from __future__ import annotations
@@ -40,8 +40,11 @@ BACKOFF_SECONDS_MIN = 0.05
 BACKOFF_SECONDS_MAX = 1.0
 """Upper bound on the time to find a restarted peer. A peer that dials us is found immediately."""
 PROBES_MAX = 5
-"""Number of immediate redials after a lost connection. One is not enough: an exiting process closes its
-sockets one by one, so its host may accept the first probe and then reset it."""
+"""Number of immediate redials after a lost connection.
+
+One redial is not enough: an exiting process closes its sockets one by one, so its host may accept the first
+probe and then reset it.
+"""
 PROBE_SECONDS_MIN = 0.002
 CLOSING_SECONDS_MAX = 0.5
 """Timeout for flushing the last messages on close."""
@@ -115,7 +118,7 @@ class Link:
 
     @property
     def accepts(self) -> bool:
-        """Whether messages can be queued. If not, the caller drops them without encoding them."""
+        """Whether messages can be queued. Callers can drop messages early, without encoding them."""
         return self._connection is not None or self._connecting
 
     @property
@@ -166,7 +169,7 @@ class Link:
         self._wake.set()
 
     def inbound_lost(self) -> None:
-        """Handle the loss of the peer's inbound connection. Probe the peer unless ours is still open."""
+        """Handle the loss of the peer's inbound connection. Probe it unless the outbound one is open."""
         if self._connection is None:
             self._probe()
 

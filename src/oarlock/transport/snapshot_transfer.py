@@ -40,11 +40,13 @@ CHUNK_BYTES_MAX = 1 << 20
 BUFFER_BYTES = 2 * CHUNK_BYTES
 """High-water mark of the write buffer."""
 TRANSFERS_MAX = 4
-"""Maximum concurrent outbound transfers. More would only slow each other down, and each may block a thread
-while the disk hangs."""
+"""Maximum concurrent outbound transfers.
+
+More transfers would compete for bandwidth, and each may block a thread while the disk hangs.
+"""
 CONNECT_SECONDS_MAX = 5.0
 IDLE_SECONDS_MAX = 30.0
-"""A transfer is aborted after this many seconds without progress. Even a slow disk is faster than that."""
+"""A transfer is aborted after this many seconds without progress."""
 
 
 class SnapshotReader(Protocol):

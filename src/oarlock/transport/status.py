@@ -22,9 +22,9 @@ class PeerStatus(NamedTuple):
     snapshot_sent: int = 0
     """Bytes sent in the current transfer of a snapshot to the peer; 0 without one."""
     snapshot_size: int = 0
-    """Total bytes of that snapshot; 0 without one."""
+    """Size of the snapshot that is being sent; 0 if there is none."""
     sent_bytes: int = 0
-    """Bytes of messages, on all connections so far."""
+    """Total bytes of messages sent to the peer, across reconnections."""
     received_bytes: int = 0
     receive_failures: int = 0
     """Connections from the peer that were closed because it sent invalid data."""

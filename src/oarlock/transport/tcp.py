@@ -42,7 +42,7 @@ from oarlock.wire.handshake import (
 from oarlock.wire.messages import encode_messages
 
 QUEUE_BYTES_MAX = 64 << 20
-"""Limit of each peer's queue, and so of the memory that a slow peer can cost. The largest frame must fit."""
+"""Size limit of each peer's send queue, which bounds memory use. It must fit the largest frame."""
 PEER_URLS_MAX = 8
 """Maximum number of URLs accepted from a peer that is not a known member, and so is untrusted."""
 
@@ -93,8 +93,11 @@ class TcpTransport(BaseTransport[_Addresses]):
         self._own_urls: tuple[str, ...] = ()
         """This member's peer URLs, announced in each `Hello`."""
         self._inbound_peers: dict[NodeId, _Addresses] = {}
-        """Inbound peers and the addresses that they announced. We reply to them even if they are unknown or
-        have moved, so that a member that was down for a long time can catch up."""
+        """Inbound peers and the addresses that they announced.
+
+        Inbound peers get replies even if they are unknown or have moved, so that a member that was down for a
+        long time can catch up.
+        """
         self._links: dict[NodeId, Link] = {}
         self._closing: dict[asyncio.Task[None], None] = {}
         """Tasks that close links that are no longer needed."""
@@ -160,9 +163,9 @@ class TcpTransport(BaseTransport[_Addresses]):
         self._inbound.drop(peer)
 
     def set_members(self, group: int, members: Iterable[Member]) -> None:
-        """Set the members of a group. Connections to other peers are closed, unless they are connected to us.
+        """Set the members of a group. Links to non-members are closed, unless they have dialed in.
 
-        If this member is listed with URLs, they are announced to the peers that it dials.
+        If this member is listed with URLs, those URLs are announced in each handshake.
 
         Raises:
             UsageError: a peer URL is invalid, or is https without certificates. Nothing was changed.

@@ -1,8 +1,8 @@
 """Saves a failed simulation to a file: its plan, the error, and the software versions.
 
-For example, `seed-17.json` describes the failure of seed 17. It contains the whole plan, because a later
-simulator version may derive a different plan from the same seed. `seed-17.log` holds the tail of the event
-log, and `seed-17.html` visualizes a linearizability violation, if there is one.
+For example, `seed-17.json` describes the failure of seed 17. The file contains the whole plan, because a
+later simulator version may derive a different plan from the same seed. `seed-17.log` holds the tail of the
+event log, and `seed-17.html` visualizes a linearizability violation, if there is one.
 
 Failure files are untrusted input, so they are validated against the types of `Plan` before use.
 """
@@ -153,7 +153,7 @@ _PREFIX = re.compile(rf"(?:(?:n#|a client|the simulator itself|{_EXCEPTION}): )*
 def kind(failure: str) -> str:
     """Return the kind of a failure: its message without numbers, names and details.
 
-    Details are everything after the first colon.
+    Everything after the first colon counts as detail.
     """
     text = re.sub(r"'[^']*'|\"[^\"]*\"|b'[^']*'", "'…'", failure)
     text = re.sub(r"\bn\d+(?:(?:,| and) n\d+)*\b", "n#", text)

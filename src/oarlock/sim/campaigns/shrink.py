@@ -34,7 +34,7 @@ from oarlock.sim.plan import LEADER, Parameters, Plan
 OTHER_SEEDS = 3
 """Number of additional seeds tried for each candidate in the final rounds."""
 _KEPT = frozenset({"workload", "members", "clients", "keys", "safety_seconds"})
-"""Parameters that have their own passes, or that must not change."""
+"""Parameters that are not reset to their defaults, because they are fixed or shrunk separately."""
 _replace = msgspec.structs.replace
 
 
@@ -101,7 +101,7 @@ class Shrinker:
     # ---- Running candidates
 
     async def _first(self, candidates: Iterable[Plan]) -> bool:
-        """Keep the first of these plans that fails in the same way; returns whether one did."""
+        """Adopt the first candidate plan that reproduces the failure, and return whether there was one."""
         waiting = self._new(candidates)
         while plans := list(islice(waiting, self._jobs)):
             if self._stop():

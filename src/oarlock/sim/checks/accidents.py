@@ -1,10 +1,10 @@
 """Checks a cluster during an accident, which may split it into several histories.
 
-The simulator tracks where each member's data came from, its *lineage*, independently of the history IDs under
-test. Probes write unique keys through all members and verify that
+The simulator tracks where each member's data came from, its true *history*, independently of the history IDs
+under test. Probes write unique keys through all members and verify that
 
-- members of different lineages exchange no messages;
-- a member that responds has every key that its lineage acknowledged, so no lineage has two clusters;
+- members of different histories exchange no messages;
+- a member that responds has every key acknowledged in its history, which rules out split brain;
 - each acknowledged key is still on some disk, if only in quarantine.
 """
 
@@ -46,7 +46,7 @@ class _Undecodable(bytes):
 
 
 class _Buggy(WatchedMachine):
-    """A state machine that fails on each probe."""
+    """A state machine with an injected bug: it raises on every probe write."""
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         commands = [
@@ -60,8 +60,8 @@ class AccidentChecker(Checkers):
     """Replaces the Raft safety checkers, whose properties hold only within one history.
 
     Attributes:
-        of: each member's lineage, by name; "" until a new member receives a message from its leader.
-        keys: by lineage, the keys that each of its members must have.
+        of: each member's history, by name; "" until a new member receives a message from its leader.
+        keys: by history, the keys that each of its members must have.
         acknowledged: the keys that must be on some disk, each with an index at or after that of its entry.
         answered: by member, the start time of the latest probe that it answered.
         damaged: the members with a corrupt store, which may return wrong results until they detect it.
@@ -127,7 +127,7 @@ class AccidentChecker(Checkers):
         if member.fork or (status is not None and any(each.forked for each in status.conflicts)):
             self.forked = True
             if not self.may_fork:
-                self._on_violation(f"{member.name} reports a fork that no accident explains")
+                self._on_violation(f"{member.name} reports a fork that the accident cannot cause")
         self._probes += 1
         key, expected, asked = b"probe-%d-" % self._probes, set(self.keys[lineage]), member.world.now
 
@@ -173,7 +173,7 @@ def _state(member: SimMember) -> Any:
 
 
 def _remove_compacted(store: Any) -> None:
-    """Do the work of `SpaceReclaimer`, for which the consistency check of a store waits."""
+    """Remove compacted revisions as `SpaceReclaimer` would, because the consistency check waits for that."""
     if isinstance(store, Store):
         with suppress(StorageError):  # the store reports corruption itself
             store.remove_compacted()

@@ -39,7 +39,7 @@ class Checkers:
 
     Args:
         log: the simulation's event log, which gets a line for most events.
-        on_violation: called with a description of each violation. The first one ends the simulation.
+        on_violation: called with a description of each violation. The first violation ends the run.
 
     Attributes:
         logs: checks the members' logs, and records which entries are committed.

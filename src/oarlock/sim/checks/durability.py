@@ -1,4 +1,4 @@
-"""Checks that a member keeps its promises, such as votes and acknowledgements, after a restart.
+"""Checks that a member's term, vote and acknowledged entries survive a restart.
 
 A member makes these promises:
 
@@ -9,8 +9,8 @@ A member makes these promises:
 
 A leader commits an entry once a quorum has promised to keep it, so everything a member promised must survive
 a restart (dissertation 3.8), except entries that a later leader replaced. A broken promise does harm only if
-an unlucky election follows, so other checks rarely notice it. This check detects it as soon as the member
-restarts.
+an unlucky election follows, so other checks rarely notice one. This checker detects the loss as soon as the
+member restarts.
 
 Only the index and term of the last acknowledged entry are checked here; `LogChecker` compares the entries
 themselves.
@@ -92,7 +92,7 @@ class DurabilityChecker:
         self._keep(promise, raft, raft.log.stored_index)
 
     def truncated(self, name: str, index: Index) -> None:
-        """Drop the promises from `index` on, because a leader has replaced those entries."""
+        """Forget the acknowledgements from `index` on, because a leader has overwritten those entries."""
         promise = self._promises[name]
         if promise.index >= index:
             promise.index = index - 1
@@ -124,7 +124,7 @@ class DurabilityChecker:
             promise.index, promise.index_term = index, raft.log.term_at(index) or 0
 
     def committed(self, name: str, raft: Raft, index: Index) -> None:
-        """Check that a quorum has promised everything up to the leader's commit index."""
+        """Check that a quorum has acknowledged everything up to the leader's commit index."""
         for half in (raft.configuration.voters, raft.configuration.outgoing):
             marks = {voter: self._promises[f"n{voter}"].index for voter in half}
             there = sum(1 for mark in marks.values() if mark >= index)
@@ -154,7 +154,7 @@ class DurabilityChecker:
     # ---- Checking promises
 
     def started(self, name: str, raft: Raft) -> None:
-        """Check that a member has recovered everything that it promised."""
+        """Check that a restarted member still has its term, its vote and all acknowledged entries."""
         if raft.configuration_index == 1:  # initial members vote without catching up
             self._voters |= {*raft.configuration.voters}
         promise = self._promises[name]

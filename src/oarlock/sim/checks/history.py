@@ -1,6 +1,6 @@
 """Records the simulated clients' requests and responses, and checks them for linearizability.
 
-There are two ways to check this (Herlihy and Wing 1990):
+There are two ways to check linearizability (Herlihy and Wing 1990):
 
 - `judge_history` searches for an order of the requests that explains every response.
 - If the log gives the order in which the requests took effect, no search is needed. A reference model checks
@@ -19,7 +19,7 @@ from oarlock.linearizability import HistoryError, Model, Operation, Verdict, che
 from oarlock.linearizability.page import render_page
 
 STEPS_MAX = 400_000
-"""A budget of one or two seconds. A typical history needs a hundredth of that."""
+"""Step budget of the linearizability search: one or two seconds, 100 times the typical need."""
 
 
 class Call(msgspec.Struct):
@@ -27,7 +27,7 @@ class Call(msgspec.Struct):
 
     client: str
     """The client's name, which changes after a request with an unknown outcome.
-    That request may still be in flight, concurrently with the client's next one.
+    A request with an unknown outcome may still be in flight when the client sends the next one.
     """
     key: str | None
     name: str
@@ -140,7 +140,7 @@ def find_reversed(operations: Sequence[LoggedOperation]) -> tuple[LoggedOperatio
         (each.returned, 1, number) for number, each in enumerate(operations) if each.returned is not None
     ]
     last: LoggedOperation | None = None
-    """Of all operations that have returned, the one that comes last in the log."""
+    """The completed operation with the highest log position so far."""
     for _, returned, number in sorted(events):
         each = operations[number]
         if returned:

@@ -127,7 +127,7 @@ class LogChecker:
                 self._commit(entry, raft, now)
             elif index > len(committed):
                 self._on_violation(
-                    f"{name} knows of a commit at {index}, but no member knows of one at {index - 1}"
+                    f"{name} has committed index {index}, but no member has committed {index - 1}"
                 )
                 return
             elif committed[index] != entry:
@@ -146,7 +146,7 @@ class LogChecker:
     def installed(self, name: str, raft: Raft, index: Index, term: Term) -> None:
         """Check a snapshot that replaces a member's log."""
         if raft.role is Role.LEADER:
-            self._on_violation(f"leader append-only: {name} leads and replaces its log with a snapshot")
+            self._on_violation(f"leader append-only: the leader {name} replaces its log with a snapshot")
         if index > self.commit_index or self.committed[index].term != term:
             self._on_violation(
                 f"state machine safety: {name} installs a snapshot up to {index} of term {term}, which was "

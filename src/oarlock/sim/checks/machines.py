@@ -1,8 +1,8 @@
 """Checks that state machines that apply the same commands reach the same state (dissertation, figure 3.2).
 
-`WatchedMachine` sits between a member's runtime and its state machine. It compares each command's result with
-that of the first member to execute it. It also compares whole states: a `StateMachine` after every command,
-the key-value store every `STORE_EVERY` entries.
+`WatchedMachine` sits between a member's runtime and its state machine. The wrapper compares each command's
+result with that of the first member to execute it. Whole states are compared too: after every command for a
+`StateMachine`, and for the key-value store every `STORE_EVERY` entries.
 
 If two members diverge, the report names the first command after which they differ.
 """
@@ -169,7 +169,7 @@ class WatchedMachine:
             return await another.beside(in_thread)
 
     def _note(self, parts: _Parts, results: list[Any], given: list[Any]) -> None:
-        """Compare the results of the first part."""
+        """Check the results of the batch's next part, which was just applied."""
         some, index = parts.popleft()
         self._checker.applied(self._name, some, given)
         results += given
@@ -180,7 +180,7 @@ class WatchedMachine:
             self._on_applied(index)
 
     def _cuts(self, commands: Sequence[Command], applied_index: int) -> Iterable[tuple[int, int]]:
-        """Return where to stop and compare: the number of commands applied by then, and the index."""
+        """Yield the points at which to split a batch to compare states, as (command count, log index)."""
         every = self._every
         for position, command in enumerate(commands):
             due = -(-command.index // every) * every
@@ -238,7 +238,7 @@ def unequal(members: Iterable[SimMember]) -> str | None:
             name, known = first.setdefault(member.machine.applied_index, (member.name, digest))
             if known != digest:
                 return (
-                    f"in the end {name} and {member.name} have both applied everything up to "
+                    f"in the end {name} and {member.name} have both applied the log up to "
                     f"{member.machine.applied_index}, but are in different states"
                 )
     return None

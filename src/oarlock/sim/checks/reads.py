@@ -1,7 +1,7 @@
 """Checks that a read sees everything that was committed before it was requested (dissertation 6.4).
 
 When a member serves a read, its state must include every entry that any member knew to be committed when the
-read was requested. This detects a stale read even if the returned value happens to be right.
+read was requested. Comparing indexes detects a stale read even if the returned value happens to be right.
 
 The module also checks **read leases** (dissertation 6.4.1). A leader with a lease serves reads without
 contacting its peers, so no other member may be leader until the lease expires.

@@ -1,4 +1,4 @@
-"""Bit rot: which bits on a disk may be flipped.
+"""Selects the bits on a simulated disk that bit rot may flip.
 
 The simulator flips only bits whose corruption a member is guaranteed to detect at its next start, with an
 error that names the file. Corruption in a file that the member no longer needs is harmless. Bits may be

@@ -31,7 +31,7 @@ class Cluster:
             self._add(member.id, founding)
 
     def add(self) -> Member:
-        """Create a machine for a joining member. Start it once the cluster has added the member.
+        """Create a machine for a joining member. The caller starts it after the membership change.
 
         The member has no name until it starts and publishes one.
         """
@@ -50,7 +50,7 @@ class Cluster:
 
     @property
     def bootstrapped(self) -> bool:
-        """Whether bootstrap is complete. Until then, losing one initial member would block the others."""
+        """Whether bootstrap is complete. Before that, losing an initial member would block the rest."""
         return all(member.participated for member in list(self.members.values())[: self.parameters.members])
 
     def configuration(self) -> Configuration | None:
@@ -77,6 +77,6 @@ class Cluster:
         return [member for member in self.running() if member.id in ids]
 
     def end(self) -> None:
-        """Release the real files."""
+        """Kill all members, which closes their stores."""
         for member in self.members.values():
             member.kill()

@@ -1,12 +1,12 @@
 """A simulated disk, on which the production code stores logs and snapshots.
 
-`MemoryFiles` holds the files. This module adds everything that depends on time:
+`MemoryFiles` holds the files. This module adds latency and faults:
 
 - **Latency.** A write takes virtual time, and changes the files only when it completes (`DiskWorker`). No
   write completes while the disk is stalled.
 - **Killed processes.** Each process accesses the disk through its own `Mount`. When the process is killed,
-  `Mount.cut_short` executes a random prefix of the write in flight. Later writes by that process, for example
-  from a finalizer, have no effect.
+  `Mount.cut_short` executes a random prefix of the write in flight. Later writes by a killed process, for
+  example from a finalizer, have no effect.
 - **Power cuts.** `Disk.lose_power` loses data that was not synced.
 - **Bit rot.** `Disk.flip` corrupts durable data and records where. The simulation checks that the member
   detects the corruption at startup.
@@ -57,7 +57,7 @@ class Disk:
         clock: returns the simulation's virtual time.
 
     Attributes:
-        files: all files on the disk. Only the simulator uses them directly; processes use `mount`.
+        files: all files on the disk. Only the simulator accesses the files directly; processes use `mount`.
         full: whether writes fail with ENOSPC.
         failing: whether the next fsync fails and drops the dirty data. Later fsyncs succeed.
         slow_by: additional seconds for every operation.

@@ -5,8 +5,8 @@ A line has the time in seconds, the member or client, the kind of event (see `LE
        1.204512 n2   role     leader of term 3: elected
 
 `EventLog` keeps all lines or only the tail, and computes a digest for comparing runs. Verbose kinds, such as
-individual messages, are logged only on request. They are excluded from the digest, so a verbose replay has
-the same digest as the original run.
+individual messages, are logged only on request. Verbose lines are excluded from the digest, so a verbose
+replay has the same digest as the original run.
 """
 
 from __future__ import annotations
@@ -55,8 +55,8 @@ class EventLog:
 
     Args:
         keep_all: keep all lines instead of only the last ones.
-        chatty: also collect the verbose kinds in `CHATTY`, such as individual messages. This slows the
-            simulation.
+        chatty: also collect the verbose kinds in `CHATTY`, such as individual messages. Verbose logging slows
+            the simulation.
         sink: called with every line as soon as it is added.
 
     Attributes:
@@ -69,7 +69,7 @@ class EventLog:
     ) -> None:
         self.chatty = chatty
         self.count = 0
-        """Number of lines so far, without chatty ones."""
+        """Number of lines so far, excluding verbose ones."""
         self.hidden = ""
         self._lines: deque[str] = deque(maxlen=None if keep_all else _KEPT)
         self._digest = hashlib.blake2b(digest_size=16)
@@ -91,7 +91,7 @@ class EventLog:
 
     @property
     def digest(self) -> str:
-        """Digest of all lines so far that are not chatty."""
+        """Digest of all non-verbose lines so far."""
         return self._digest.hexdigest()
 
     def lines(self) -> Iterator[str]:
@@ -114,7 +114,7 @@ class Line(NamedTuple):
         return cls(float(time), who, kind, text[0] if text else "")
 
     def concerns(self, names: Iterable[str]) -> bool:
-        """Whether the line concerns or names one of these members or clients, or concerns the whole run."""
+        """Whether the line is about the whole run, or mentions one of the given members or clients."""
         if self.who == NOBODY and self.kind != "fault":
             return True
         words = self.text.split()

@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from oarlock.sim.engine.member import SimMember
 
 DRIFT_MAX = 0.33
-"""Largest clock drift without lease reads, where safety does not depend on clocks."""
+"""Maximum clock drift in runs without lease reads, whose safety does not depend on clocks."""
 LEASE_DRIFT_MAX = Config(id=1).clock_drift_bound / 2
 """Largest clock drift with lease reads: half the bound, since two clocks may drift in opposite directions."""
 _SIGTERM_BELOW = 0.2

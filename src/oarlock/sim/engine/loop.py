@@ -5,8 +5,8 @@ a process just stops its loop, so its coroutines never resume, as after `kill -9
 paused (SIGSTOP), and its clock can drift or jump.
 
 **Blocking work**, such as a function passed to `asyncio.to_thread`, takes virtual time, and the function is
-called when that time has elapsed. If the process is killed earlier, the function is called at that moment,
-and the simulated disk may abort it at any file operation.
+called when that time has elapsed. If the process is killed first, the pending function runs at the moment of
+the kill, and the simulated disk may abort it at any file operation.
 
 **Killed processes.** Python runs a coroutine's `finally` blocks when it destroys the coroutine, which a real
 `kill -9` would not. A dead loop therefore keeps its coroutines suspended until the simulation is over
@@ -38,7 +38,7 @@ _CLOSINGS_MAX = 20
 class Killed(BaseException):
     """Interrupts the code of a simulated process when the process is killed.
 
-    `except Exception` does not catch it.
+    `except Exception` does not catch this exception.
     """
 
 
@@ -120,7 +120,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         """Whether the current code is blocking work, which a real process would run in another thread."""
         self.paused = False
         self._backlog: deque[Callable[[], object]] = deque()
-        """Callbacks that arrived during a pause. New callbacks queue behind them until all have run."""
+        """Callbacks that arrived during a pause. New callbacks queue behind this backlog."""
         self._catching_up = False
         self._number = 0
         self._jobs: dict[int, Callable[[], None]] = {}
@@ -186,7 +186,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
                 finish_job(work)
 
     def dispose(self) -> None:
-        """Close the dead coroutines once the simulation is over and they can no longer affect it."""
+        """Close a dead process's coroutines after the simulation, when their cleanup can do no harm."""
         invariant(self.dead, "only a dead process can be disposed of")
         for task in self._tasks:  # the list may grow
             if not task.done():
@@ -196,8 +196,8 @@ class ProcessLoop(asyncio.AbstractEventLoop):
     def unretrieved(self) -> Iterator[BaseException]:
         """Yield the unretrieved task exceptions of a live process.
 
-        Asyncio reports them only when a task is garbage-collected, which never happens while its owner keeps
-        a reference.
+        Asyncio reports an unretrieved exception only when a task is garbage-collected, which never happens
+        while its owner keeps a reference.
         """
         for task in [*self._tasks, *(reference() for reference in self._failed)]:
             if not self.dead and task is not None and _is_unretrieved(task):

@@ -6,11 +6,11 @@ like a real member. A process ends in one of these ways:
 - `kill` ends it immediately. `kill(power=True)` simulates a power cut: unsynced data may be lost, and the
   state machine's store is torn (`oarlock.sim.engine.torn_store`).
 - `stop` shuts it down cleanly, as on SIGTERM.
-- It exits when its disk fails, and a simulated supervisor restarts it.
-- It exits permanently when the member is removed from the cluster.
+- The process exits when its disk fails, and a simulated supervisor restarts it.
+- The process exits permanently when the member is removed from the cluster.
 
 Each process runs a `Node`, as a server does, so a member whose data is lost, stale or corrupt rejoins from
-the same machine with a new ID. The member learns of the loss from its peers, not from the simulator.
+the same machine with a new ID. A member learns of its data loss from its peers, not from the simulator.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class SimMember(Application):
         participated: whether the member has ever participated in its cluster.
         lost: whether the member's data is lost or stale. Cleared when it rejoins with a new ID.
         force_flag: whether its processes get `--force-new-cluster`.
-        expected: the errors that an accident explains.
+        expected: the error types that are expected during the current accident.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class SimMember(Application):
         self.removed = False
         self.starts = 0
         self.openings = 0
-        """How often the member was opened. A process reopens it to rebuild or replace its data."""
+        """How often the member was opened. Rebuilding or replacing its data reopens it."""
         self.wanted = True
         """Whether the supervisor restarts the process when it exits."""
         self._setting = setting
@@ -212,7 +212,7 @@ class SimMember(Application):
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def _tear_store(self) -> int:
-        """Tear the store, if the state machine has one. Return the number of lost changes."""
+        """Drop recent writes from the store, as a power cut would, and return how many were lost."""
         directory = self.directory / "kv"
         if not (directory / STORE_FILE).exists():
             return 0
@@ -279,7 +279,7 @@ class SimMember(Application):
     # ---- Process
 
     def spawn(self, task: Coroutine[Any, Any, None]) -> None:
-        """Run a background task until the process exits. Call this from the process once it is ready."""
+        """Run a background task until the process exits. The member must be ready."""
         self._parts.callback(asyncio.get_running_loop().create_task(task).cancel)
 
     async def _run(self, loop: ProcessLoop) -> None:
@@ -397,7 +397,8 @@ class SimMember(Application):
     def _check_staleness(self, runtime: Runtime) -> None:
         """Restore the latest data if the member starts with a stale directory that no peer detected.
 
-        Such a member can violate safety in any system, because only its peers remember what it acknowledged.
+        A member with undetected stale data can violate safety in any Raft system, because only its peers
+        remember what it acknowledged.
         """
         process = self.host.process
         if self._newest is None or self.transport is None or process is None:

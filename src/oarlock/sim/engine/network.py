@@ -4,15 +4,15 @@ The network carries immutable values between ports on hosts. A cut link drops ev
 to arrive.
 
 `Network.send` sends one packet. `Network.call` sends a request on its own connection and awaits the response.
-If none arrives, the caller learns as much as from a real socket:
+If no response arrives, the caller has the same information as with a real socket:
 
 - The connection was refused: no process is listening, so the request was definitely not executed.
 - The connection was reset or timed out: the outcome is unknown.
 
 **Process exit.** When a process exits, a real machine closes its connections, which its peers notice. A
 simulated machine reports the exit to all hosts that listen on `ENDED_PORT`, and to clients with requests in
-flight. It then refuses packets until a new process listens. A machine without power, or behind a cut link,
-reports nothing.
+flight. The machine then refuses packets until a new process listens. A machine without power, or behind a cut
+link, reports nothing.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Broken(TimeoutError):
 
 
 class Host:
-    """A machine on the simulated network. It may run a process, or be without power.
+    """A machine on the simulated network. A host runs at most one process, and can lose power.
 
     Attributes:
         listened: number of processes that have listened on this host so far.

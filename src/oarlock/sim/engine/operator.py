@@ -106,7 +106,7 @@ class Operator:
         self._ask(asked, _described(change), request, partial(self._start, change))
 
     def _start(self, change: Change) -> None:
-        """Start the machines that a completed change has added."""
+        """Start the machines that a completed membership change has added."""
         new = [member.id for member in change.add]
         for machine in self._cluster.members.values():
             if machine.id in new:
@@ -167,7 +167,7 @@ class ChangePicker:
         self._rng = rng
 
     def choose(self) -> Change | None:
-        """Choose a change that stays within the operator's bounds, or None."""
+        """Choose a membership change that keeps the cluster recoverable, or return None."""
         kinds = list(_CHANGE_KINDS)
         self._rng.shuffle(kinds)
         if self._rng.random() < 0.3:
@@ -194,7 +194,7 @@ class ChangePicker:
         return {node_id for replacement, lost in slots.items() if lost for node_id in (replacement, *lost)}
 
     def _replace(self) -> Change | None:
-        """Replace a member whose data is lost or corrupt, before it rejoins automatically.
+        """Replace a member whose data is lost or corrupt, before it can rejoin by itself.
 
         With few voters, the new member is added first.
         """
@@ -253,7 +253,7 @@ class ChangePicker:
 
 
 def voters_after(configuration: Configuration, change: Change) -> tuple[NodeId, ...]:
-    """Return the voters after the change, as far as the change determines them."""
+    """Return the voters after a membership change, excluding members that it adds."""
     gone = {*change.remove, *change.demote}
     return tuple(sorted({*configuration.voters, *change.promote} - gone))
 

@@ -1,7 +1,7 @@
-"""Temporary directories for the real files of simulations, in memory where the system supports that.
+"""Temporary directories for the real files of simulations, on tmpfs if available.
 
-The key-value store uses LMDB, which needs real files and fsyncs them on close. On a real disk, that would
-dominate the cost of starting and stopping a simulated member.
+The key-value store uses LMDB, which needs real files and fsyncs them on close. On a real disk, those fsyncs
+would dominate the cost of starting and stopping a simulated member.
 
 A killed process leaves its directory behind, so stale directories could fill the memory. Each directory is
 therefore locked while in use, and creating a new one removes the unlocked ones.

@@ -1,9 +1,9 @@
 """Simulates the effect of a power cut on a key-value store.
 
 The store is never fsynced while in use, so the kernel decides which pages reach the disk. After a power cut,
-the store may open normally but lack changes that it claims to have applied. A member must discard such a
-store, or it would silently serve stale values. `tear` does this damage through LMDB's own API, so the file
-stays valid.
+the store may open normally but lack changes that it claims to have applied. A member must discard its store
+after a power cut, or it would silently serve stale values. `tear` damages the store through LMDB's own API,
+so the file stays valid.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ RECENT = 50
 
 
 def tear(directory: Path, rng: random.Random) -> int:
-    """Undo some of the latest changes in the store of a directory, each as if it had never been made.
+    """Delete a random subset of the latest changes from the store in a directory.
 
     Returns:
         The number of lost changes: at least one, if there were any.

@@ -3,14 +3,15 @@
 Simulated members use `SimTransport` in place of `TcpTransport`. Messages are encoded by `oarlock.wire`, as on
 a real connection, which exposes unencodable values and keeps members from sharing objects.
 
-**Harsher than TCP.** Individual messages may be lost, reordered or duplicated, because Raft must tolerate
-that. Only `Propose` is never duplicated: the protocol relies on TCP for this.
+**Harsher than TCP.** Individual messages may be lost, reordered or duplicated, all of which Raft must
+tolerate. Only `Propose` is never duplicated: the protocol relies on TCP to prevent that.
 
 **Connections.** The transport sends a hello to every peer once a second. The peer responds as on a real
 connection (`oarlock.transport.handshake`), which is how a member learns that it was removed or has lost its
 data. Messages are accepted only from a process whose latest hello was accepted, and sent only to peers whose
-latest response was not a rejection. When a peer's process exits, its machine reports that, and the transport
-immediately repeats the handshake. If no new process is listening, the transport reports the peer as lost.
+latest response was not a rejection. When a peer's process exits, its machine reports the exit, and the
+transport immediately repeats the handshake. If no new process is listening, the transport reports the peer as
+lost.
 
 **Snapshots** are fetched in chunks, so a slow or dead receiver delays nothing else.
 """
@@ -126,13 +127,13 @@ class SimTransport(BaseTransport[str]):
         self._callers: dict[NodeId, str] = {}
         """The hosts of connected peers, which get replies even if they are not known members."""
         self._present: dict[NodeId, int] = {}
-        """The number of each peer's connected process, unless it is known to have exited."""
+        """By peer: the serial number of its connected process, unless that is known to have exited."""
         self._accepted: dict[NodeId, int] = {}
-        """The number of each peer's process whose hello was accepted."""
+        """By peer: the serial number of the process whose hello was accepted."""
         self._rejecting: dict[NodeId, None] = {}
         """The peers whose latest handshake response counts as a rejection."""
         self._unlogged: dict[NodeId, int] = {}
-        """Number of each peer's latest process that renews leases without the log."""
+        """By peer: the serial number of its latest process with unlogged lease renewals."""
         self.remembered = (0, 0)
         """The highest term and index that any peer has recorded for this member."""
         self._number = 0
@@ -373,12 +374,12 @@ class SimTransport(BaseTransport[str]):
                 self._send_hello(peer)
 
     def _refused(self, peer: NodeId, number: int) -> None:
-        """Handle a refused connection to a peer, whose last process had this number."""
+        """Handle a refused connection to a peer. `number` identifies the peer's last process."""
         self._lost(peer, number)
         self.introductions.guard.unreachable(peer)
 
     def _lost(self, peer: NodeId, number: int) -> None:
-        """Handle the exit of a peer's process with this or a lower number."""
+        """Handle the exit of a peer's process, unless a later process is already connected."""
         if 0 < self._present.get(peer, 0) <= number:
             del self._present[peer]
             self._callers.pop(peer, None)

@@ -88,8 +88,8 @@ LAN = Setup(
 )
 """The cluster of figure 9.8, except for the timeouts. Two of the four live servers have outdated logs.
 
-Latency, disk time and timer delay were not published separately. They were fitted once for all curves: see
-docs/internals/figures.md.
+Latency, disk time and timer delay were not published separately. These parameters were fitted once for all
+curves: see docs/internals/figures.md.
 """
 
 

@@ -4,15 +4,15 @@ This reproduces the experiments of the Raft dissertation (chapter 9) on virtual 
 without an event loop or sockets, and each message has a random latency. An election takes about a millisecond
 of real time, so ten thousand are practical.
 
-The dissertation's servers did not use PreVote (9.6). Oarlock's core always does, so a `Setup` is simulated in
-two ways. *As shipped*, PreVote takes a round trip. *Like for like*, PreVote is instantaneous, so the core
-behaves like Raft without it.
+The dissertation's servers did not use PreVote (9.6). Oarlock's core always uses PreVote, so a `Setup` is
+simulated in two ways. In the variant *as shipped*, PreVote takes a round trip. In the variant *like for
+like*, PreVote is instantaneous, so the core behaves like Raft without it.
 
 Two differences remain:
 
 - *From the dissertation's measurements.* After contact with a leader, a simulated server denies votes for the
-  minimum election timeout (4.2.3). The dissertation's servers had no such rule.
-- *From a real Oarlock cluster.* A simulated server always waits for its election timeout. A real one
+  minimum election timeout (4.2.3). The dissertation's servers had no leader stickiness.
+- *From a real Oarlock cluster.* A simulated server always waits for its election timeout. A real member
   campaigns earlier if it detects that the leader's process has exited (`Raft.peer_lost`).
 """
 
@@ -66,7 +66,7 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     The leader crashes at a random time within one interval after a heartbeat that reached all servers.
     """
     lengths: tuple[int, ...] = ()
-    """By how many entries each running server's log is longer than the shortest. Empty: all are equal."""
+    """Number of extra log entries for each running server; empty if all logs are equal."""
     until_heard: bool = False
     """Whether the election ends only when all servers know the new leader, rather than when it wins."""
     pre_vote: bool = False
@@ -83,8 +83,9 @@ class Outcome(NamedTuple):
 class NarrowedRandom(random.Random):
     """A random number generator that narrows the range of the core's election timeouts.
 
-    The core computes each timeout as T × (1 + random()), where T is the shortest timeout. So timeouts are
-    normally between T and 2 T. Here, random numbers are below `share`, so timeouts are below T × (1 + share).
+    The core computes each timeout as T × (1 + random()), where T is the shortest timeout. Timeouts are
+    therefore normally between T and 2 T. This generator returns numbers below `share`, so timeouts are below
+    T × (1 + share).
     """
 
     share = 1.0
@@ -159,7 +160,8 @@ class Election:
     def _leader_of_all(self) -> NodeId:
         """Return the leader that all servers follow in one term, or 0.
 
-        This leader is stable: a later election would require some server to be in a later term already.
+        A leader that all servers follow is stable: a later election would require some server to be in a
+        later term already.
         """
         leader = next(iter(self.servers.values())).raft.leader_id
         if leader not in self.servers or self.servers[leader].raft.role is not Role.LEADER:
@@ -207,7 +209,7 @@ class _Server:
         self._planned = float("inf")
         """The deadline for which `_wake_at` was scheduled."""
         self._queue: deque[Ready] = deque()
-        """Everything that is not durable yet, in order."""
+        """The `Ready` batches that are not durable yet, in order."""
         self._syncing = 0
         """How many elements of the queue the current write covers."""
         self._synced_at = 0.0
@@ -231,7 +233,7 @@ class _Server:
         self.arm()
 
     def arm(self) -> None:
-        """Schedule a wake-up at the deadline; a postponed deadline is noticed when the old one arrives."""
+        """Arm the timer for the core's deadline, unless it is already set to fire earlier."""
         if self._wake_at == float("inf") or self.raft.deadline < self._planned:
             self._planned = self.raft.deadline
             self._wake_at = max(self._planned, self._election.now) + self._election.delay()

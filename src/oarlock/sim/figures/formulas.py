@@ -19,9 +19,9 @@ def earliest_timeout(servers_up: int, time: float) -> float:
 def time_without_split_vote(servers_up: int, latency: float, write: float = 0.0) -> float:
     """Mean time from the leader's crash to the next leader if the first candidate wins (section 9.1).
 
-    It is the minimum timeout, the smallest of the random parts, a round trip and the write of the vote, minus
-    a quarter, because the leader crashes on average half-way between two heartbeats, which are half a timeout
-    apart.
+    The mean is the sum of the minimum timeout, the smallest random addition, a round trip and the disk write
+    of the vote. A quarter timeout is subtracted, because the leader crashes on average half-way between two
+    heartbeats.
     """
     return 1 + 1 / (servers_up + 1) + 2 * latency + write - 1 / 4
 
@@ -30,8 +30,8 @@ def split_vote_rate(servers: int, servers_up: int, latency: float) -> float:
     """Probability that a term has no winner, if all messages take the same time (figure 9.5).
 
     The first candidate gets the votes of all servers that do not time out before its request arrives. The
-    vote is split if `c` or more become candidates within one latency, the first included, because too few
-    voters are left.
+    vote is split if `c` or more become candidates within one latency, counting the first, because too few
+    voters remain.
     """
     invariant(
         0 < servers_up <= servers and 0 <= latency <= 1, "give the running servers, and a share of the range"

@@ -1,4 +1,4 @@
-"""Plots the results of simulated elections together with those that the Raft dissertation published."""
+"""Plots simulated election times alongside the results published in the Raft dissertation."""
 
 from __future__ import annotations
 

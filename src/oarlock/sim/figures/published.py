@@ -1,8 +1,8 @@
-"""How long elections took in the Raft dissertation's measurements, as numbers (figures 9.8 and 9.9).
+"""The election times measured in the Raft dissertation (figures 9.8 and 9.9).
 
 The dissertation's text gives only a few numbers; the rest were extracted from its vector graphics. The
-numbers in the text (287, 513, 35 and 152 ms) match the curves exactly, so the others should be accurate to
-about one percent.
+numbers in the text (287, 513, 35 and 152 ms) match the curves exactly, so the extracted numbers should be
+accurate to about one percent.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ class Published(msgspec.Struct, frozen=True):
     trials: int
     mean: float
     quantiles: tuple[float, ...]
-    """Times at `SHARES`. Those that the curve does not resolve are missing at the end."""
+    """Times at the quantiles in `SHARES`, omitting high quantiles that the plot does not show."""
     max: float | None = None
-    """None: beyond the edge of the plot."""
+    """The longest election; None if it lies beyond the edge of the plot."""
 
     @property
     def curve(self) -> tuple[tuple[float, float], ...]:

@@ -17,7 +17,7 @@ _FONT = 'font-family="sans-serif" font-size="12"'
 
 
 class Axis(msgspec.Struct, frozen=True):
-    """One axis of a chart, from `low` to `high`. These two must differ."""
+    """One axis of a chart, from `low` to `high`. The bounds must differ."""
 
     label: str
     low: float

@@ -9,8 +9,8 @@ only the positions of the queries must be found. The conditions are that
 - each query has a log position at which the machine returns the response that the client received, after all
   calls that completed before the query started, and before all calls that started after it completed.
 
-Each query takes the earliest valid position. That constrains later queries least, so a valid order is always
-found if one exists.
+Each query takes the earliest valid position. The earliest position constrains later queries least, so a valid
+order is always found if one exists.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ def _set_bounds(commands: Sequence[Request], queries: Sequence[Request], end: in
 
 
 def _place_queries(replica: ReplicaUnderTest, waiting: Sequence[Request], place: int) -> list[Request]:
-    """Place the queries that fit at this position, and return the rest in call order."""
+    """Linearize the queries that are valid at this log position, and return the rest in call order."""
     left: list[Request] = []
     first_return = float("inf")
     for query in waiting:
@@ -136,7 +136,7 @@ def _unexplained(
 
     return Finding(
         f"the query {query.text} was answered on {query.response.member} with "
-        f"{show(query.response.value)}, which the machine does not return at any moment when it may "
+        f"{show(query.response.value)}, which the machine does not return at any point when the query may "
         "have been executed",
         [
             f"called after {name(query.lowest)}, and answered before anything after {name(query.highest)}",

@@ -10,8 +10,8 @@ command that depends on the environment then diverges between replicas, and is d
 - The process ID and the host name differ.
 - `os.urandom`, `uuid`, `secrets` and `id()` keep their real results, which differ between replicas anyway.
 
-The module records which of these the user's code calls, as the likely cause of any divergence. Other threads
-see the real values.
+The module records which of these functions the user's code calls, as the likely cause of any divergence.
+Other threads see the real values.
 
 Names are patched in the standard modules, and in the user's own modules that import them
 (``from time import time``). Names that other modules have imported are not patched.

@@ -92,7 +92,7 @@ class Ledger:
     def note(
         self, replica: str, command: Command, result: Canonical, state: Canonical, used: Iterable[str]
     ) -> None:
-        """Record a command that a replica has executed; raises `Finding` if it differs from the others."""
+        """Record a command's outcome on one replica. Raises `Finding` if other replicas disagree."""
         index = command.index
         mark = digest((result, state))
         if command.request is not None:
@@ -112,7 +112,7 @@ class Ledger:
             raise self._differs(known, replica, result, state, used)
 
     def executed(self, tag: int) -> int:
-        """Return the index at which a command was executed: that of its first copy in the log."""
+        """Return the log index at which a command was executed, ignoring duplicates from retries."""
         index = self._tags[tag]
         data = self._done[index].data
         return self._first[data] if _calls.decode(data).session else index

@@ -69,7 +69,7 @@ class Operations:
 
     @property
     def queries(self) -> list[tuple[Method, Draw]]:
-        """Queries that can be drawn on their own."""
+        """The queries that can be generated independently of the user's `operations` function."""
         return [] if self._drawn is not None else self._queries
 
     def draw(self, rng: random.Random) -> tuple[Method, tuple[Any, ...]]:

@@ -3,7 +3,7 @@
 All replicas of a simulation run in one Python process, where equal sets of strings usually iterate in the
 same order. A command that depends on set order is therefore caught only by replaying it with a different
 ``PYTHONHASHSEED``. The fresh process imports the class by module name, or from its test or script file. A
-class defined inside a function cannot be imported, so this check is skipped for it.
+class defined inside a function cannot be imported, so it is not replayed in fresh processes.
 
 In addition, the machine is replaced at random points by a new one restored from its snapshot. If `snapshot`
 omits part of the state, a later result differs.
@@ -29,14 +29,14 @@ from oarlock.errors import UsageError
 from oarlock.machine import Command, StateMachine
 from oarlock.machine.bytes_adapter import adapter_for
 from oarlock.sim.machine_tests.canonical_form import Canonical, digest
-from oarlock.sim.machine_tests.ledger import CAUSES, Finding, Ledger, compare, hints
+from oarlock.sim.machine_tests.ledger import CAUSES, ExecutedCommand, Finding, Ledger, compare, hints
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest, modules_of
 
 HASH_SEEDS = (1, 2, 3)
 """Hash seeds of the fresh processes. Two strings in a set have the same order in half of all processes."""
 _SECONDS = 120.0
 _FIRST_NUMBER = 100
-"""The environment number of the first replayed machine, above those of the members."""
+"""First `FakeEnvironment` number for replays, chosen so that it differs from every member's."""
 
 
 Make = Callable[[], StateMachine]

@@ -1,7 +1,7 @@
 """Runs a user's state machine as one simulated replica, and compares it with the others.
 
-Each replica sees its own clock, random numbers and process ID, so commands that depend on them diverge.
-Otherwise the machine runs in a `MachineAdapter`, as in a real member.
+Each replica sees its own clock, random numbers and process ID, so commands that depend on them diverge. Apart
+from this fake environment, the machine runs in a `MachineAdapter`, as in a real member.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ class ReplicaUnderTest:
                 raise Finding(f"{self.name}.snapshot raised {type(error).__name__}: {error}") from error
 
     def _snapshot(self) -> Any:
-        """Return the result of `snapshot`; for a `Machine`, those of its queries without parameters."""
+        """Return the result of `snapshot` or, for a `Machine`, the results of its parameterless queries."""
         if not isinstance(self.adapter, BytesAdapter):
             return self.adapter.ask(self.machine.snapshot)
         queries = [
@@ -185,7 +185,7 @@ class ReplicaUnderTest:
             )
 
     def ask(self, query: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
-        """Return the result of a query; raises `CommandFailed` if the query did, and `Finding`."""
+        """Run a query, and return its result or exception. Raises `Finding` if it changes the state."""
         before = self.state()
         self.environment.forget()
         try:

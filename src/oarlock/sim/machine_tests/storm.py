@@ -95,23 +95,23 @@ def storm(
         machine: the class, or a factory function.
         upgrade_to: a new class to deploy in a rolling upgrade, with rollbacks. Commands come from both
             classes; queries and `check` apply to the new one.
-        commands: the commands to call, or None for all. Each is a method, whose arguments are generated from
-            its annotations, or a pair of a method and a function that takes a `random.Random` and returns an
-            argument tuple.
+        commands: the commands to call, or None for all. Each item is a method, whose arguments are generated
+            from its annotations, or a pair of a method and a function that takes a `random.Random` and
+            returns an argument tuple.
         queries: which queries to call, in the same form.
         operations: an alternative to `commands` and `queries`: a function that takes a `random.Random` and
             returns a call such as ``(Counter.add, 5)``, or bytes for a `Machine`.
-        check: called with the machine after every command on every member. It fails if it returns False or
-            raises.
+        check: called with the machine after every command on every member. The check fails if it returns
+            False or raises.
         seeds: the number of seeds, or a list of seeds.
         first_seed: the first seed, if `seeds` is a number; random by default.
         members: the cluster size; by default three to seven, depending on the seed.
         seconds: the simulated duration of the faults, which is followed by recovery.
-        sessions: whether clients use sessions to retry commands exactly-once. Otherwise they send each
-            command once, and may not learn its outcome.
+        sessions: whether clients use sessions to retry commands exactly-once. Without sessions, clients send
+            each command once, and may not learn its outcome.
         faults: the kinds of faults to allow (see `oarlock.sim.engine.faults`), or None for all.
         fresh_processes: whether to replay all commands in processes with different hash seeds. By default,
-            they are replayed if the class is importable (not defined inside a function), except in an
+            commands are replayed if the class is importable (not defined inside a function), except in an
             upgrade.
         atomic: whether a command that raises must leave the state unchanged.
 
@@ -260,7 +260,7 @@ def _message(name: str, plan: Plan, finding: Finding, log: EventLog | None = Non
 
 
 def _last_lines(log: EventLog) -> list[str]:
-    """Return the last events, without those that ended the run."""
+    """Return the last lines of the event log, excluding the run's teardown."""
     lines = [line for line in log.lines() if " vote     " not in line]
     while lines and (lines[-1].endswith(" stop     killed") or " check    " in lines[-1]):
         lines.pop()

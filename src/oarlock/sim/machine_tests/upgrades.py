@@ -27,7 +27,7 @@ _DOWN_SECONDS = 0.1
 
 
 class Overlap:
-    """The results and parts that two classes have in common, which must be equal until the switch.
+    """The results and state shared by an old and a new class, which must match during an upgrade.
 
     A result or part is common if it has the same annotated type in both classes.
     """
@@ -75,7 +75,7 @@ class Upgrade:
         self._over = False
 
     def begin(self, cluster: Cluster) -> None:
-        """Schedule the restarts. Until then, all members have the old class."""
+        """Schedule the rolling restarts. Before this call, all members run the old class."""
         if self._cluster is not None:
             return
         self._cluster, self._rng = cluster, cluster.world.stream("upgrade")

@@ -1,7 +1,7 @@
 """Draws random arguments for the methods of a tested state machine, by the types in their annotations.
 
 Values come from a deliberately small set, because clients that contend for the same keys find more bugs. Some
-are boundary values of their type.
+arguments are boundary values of their type.
 """
 
 from __future__ import annotations

@@ -71,8 +71,8 @@ class MachineWorkload:
         make: returns a new instance of the user's state machine.
         operations: draws the commands and queries that the clients call.
         sessions: whether clients use sessions. With a session, a client retries a command until it gets a
-            response, and the command executes only once. Without one, it sends each command once and may not
-            learn the outcome.
+            response, and the command executes only once. Without a session, a client sends each command once
+            and may not learn the outcome.
         check: the user's own check, called with the machine after every command on every member.
         atomic: whether a command that raises must leave the state unchanged.
         old: returns an instance of the class that the cluster starts with, before it is upgraded to `make`.
@@ -289,7 +289,7 @@ class MachineWorkload:
 class _Replica(ReplicaUnderTest):
     """A replica under test that also reports findings to the `MachineWorkload`.
 
-    Otherwise, the runtime would treat a finding as a failure of the member.
+    Without such a report, the runtime would treat a finding as a failure of the member.
     """
 
     def __init__(

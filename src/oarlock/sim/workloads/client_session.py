@@ -1,6 +1,6 @@
 """A simulated client's session: each command is executed once, whichever members it is sent to.
 
-This is the client side of a session (dissertation 6.3). It follows the same rules as
+This is the client side of a session (dissertation 6.3). `ClientSession` follows the same rules as
 `oarlock.library.session.Session`, but can use any member, and can send one command to two members
 concurrently.
 """

@@ -1,7 +1,7 @@
 """Simulates clients that put, get, delete and swap a few keys in the production store, `oarlock.server.kv`.
 
 Values are unique, so a read shows which write it saw. A swap puts a key if the key is unchanged since the
-client last saw it. Otherwise, the swap gets the key. There are three kinds of gets:
+client last saw it. A failed swap reads the key instead. There are three kinds of gets:
 
 - A *linearizable* get returns the latest value.
 - A *serializable* get returns the member's local value, however stale.
@@ -62,7 +62,7 @@ class Delete(msgspec.Struct, frozen=True):
 
 
 class Cas(msgspec.Struct, frozen=True):
-    """Compare and swap: puts a key if its value, version or revision is as expected; otherwise gets it."""
+    """Compare-and-swap: writes a key if its value, version or revision matches, and reads it otherwise."""
 
     key: str
     target: Target
@@ -87,7 +87,7 @@ class Response(msgspec.Struct, frozen=True):
     pair: Pair | None = None
     """The key-value pair read by a get or a failed swap or, if requested, the one that was replaced."""
     done: int = 1
-    """Number of changed keys, where the request does not determine it."""
+    """Number of keys that a delete or a compare-and-swap has changed."""
 
 
 class ServedRead(msgspec.Struct, frozen=True):

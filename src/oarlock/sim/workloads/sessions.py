@@ -1,11 +1,11 @@
 """Simulates clients that use a `StateMachine` through client sessions, and checks their responses.
 
-Each client has several commands in flight in one session. It retries each command at other members until it
-gets a response, and sometimes sends it to two members concurrently. Some sessions expire, and some are
-closed.
+Each client has several commands in flight in one session. A client retries each command at other members
+until it gets a response, and sometimes sends it to two members concurrently. Some sessions expire, and some
+are closed.
 
-The state machine is `Vault`. It has registers, a list of notes, and accounts with money. After the run, the
-workload checks that
+The state machine is `Vault`. `Vault` has registers, a list of notes, and accounts with money. After the run,
+the workload checks that
 
 - the registers' history is linearizable (`oarlock.linearizability` checks this);
 - a note appears once if the client got a response, never if the request definitely failed, and at most once

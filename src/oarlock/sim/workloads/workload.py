@@ -6,9 +6,9 @@ the run, `Workload.judge` checks these records.
 
 A request has one of three outcomes:
 
-- It succeeds with a response.
-- It fails and definitely has no effect.
-- It gets no response, so its outcome is unknown.
+- The request succeeds with a response.
+- The request fails and definitely has no effect.
+- The request gets no response, so its outcome is unknown.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from oarlock.sim.engine.network import Refused, Reply
 
 CLIENT_PORT = "client"
 CLIENTS = "c"
-"""The clients' host. Faults may partition it from members, but never stop it."""
+"""The clients' host. Faults may partition this host, but never stop it."""
 
 
 class Answer(msgspec.Struct, frozen=True):

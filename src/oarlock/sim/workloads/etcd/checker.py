@@ -95,7 +95,7 @@ def _compare_answers(recorder: Recorder, logged: Logged) -> str | None:
     later, earlier = found
     return (
         f"{later.what} took effect at index {later.index}, but it was called when {earlier.what}, at index "
-        f"{earlier.index}, had been answered"
+        f"{earlier.index}, had already completed"
     )
 
 
@@ -119,7 +119,7 @@ def _wrong(served: ServedRead, model: EtcdModel) -> str | None:
 
 
 def _not_removed(member: SimMember, model: EtcdModel, index: int) -> str | None:
-    """Describe compacted changes that a member kept, or uncompacted ones that it lost.
+    """Describe revisions that a member wrongly kept or removed in a compaction, or return None.
 
     Args:
         index: the last log index that the model applied.

@@ -112,7 +112,7 @@ class EtcdModel(KvModel):
     def kept(self) -> set[tuple[int, str]]:
         """Return revision and key of each change that compaction keeps.
 
-        These are the changes that produced the key-value pairs at the compacted revision, and all later
+        Compaction keeps the latest change of each key that exists at the compacted revision, and all later
         changes.
         """
         made = {(pair.mod_revision, key) for key, pair in self.states[self.compacted].items()}

@@ -44,7 +44,7 @@ SETUP: tuple[UserChange, ...] = (
 
 
 def who_asks(rng: Random) -> str:
-    """Draw the user of a request: mostly one with all permissions, so that most requests succeed."""
+    """Draw the user of a request: usually root, so that most requests succeed."""
     return ROOT if rng.random() < 0.85 else rng.choice(USERS)
 
 

@@ -16,13 +16,13 @@ from oarlock.sim.workloads.etcd.users import request_of as user_request_of
 from oarlock.sim.workloads.model_kv import Pair
 
 VALUE_BYTES = 1500
-"""Size of a large value. Enough of them exhaust the quota, until a compaction frees space."""
+"""Size of a large value. Large values exhaust the quota, until a compaction frees space."""
 
 
 class Txn(msgspec.Struct, frozen=True):
     """A transaction that changes keys only if the keys in `expected` still have the given revisions.
 
-    Otherwise, it reads the keys in `expected`.
+    If the comparison fails, the transaction reads the keys in `expected`.
     """
 
     expected: tuple[tuple[str, int], ...]
@@ -59,7 +59,7 @@ class Revoke(msgspec.Struct, frozen=True):
 
 
 class ExpireLeases(msgspec.Struct, frozen=True):
-    """A command that revokes those of the given leases that have expired."""
+    """A command that revokes each of the given leases if it has expired."""
 
     leases: tuple[int, ...]
 
@@ -98,7 +98,7 @@ class ExpireDueLeases(msgspec.Struct, frozen=True):
     """A client's request that a member revoke the expired leases."""
 
     early: bool = False
-    """Whether the member names all leases, as if its clock were wrong."""
+    """Whether the member proposes to expire all leases, as if its clock were wrong."""
 
 
 class WatchAll(msgspec.Struct, frozen=True):

@@ -5,7 +5,8 @@ These parts of `oarlock.server.api` do most of the work:
 - `WatchHub` notifies the watchers.
 - `Quota` raises NOSPACE when the store has reached its quota, and clears the alarm when there is space again.
 - `CorruptionCheck` compares the members' data, and must never find a difference.
-- `UnloggedRenewals` renews and expires leases in half of the runs. In the others, clients trigger expiry.
+- `UnloggedRenewals` renews and expires leases in half of the runs. In the other runs, clients trigger lease
+  expiry.
 
 This module does the rest, like the real services: it signs each command with the user's name, checks
 permissions on reads, and removes compacted data.
@@ -56,7 +57,7 @@ from oarlock.sim.workloads.workload import Answer, failed, read
 STEP, STEP_SECONDS = 3, 0.2
 """Number of records that a member examines per sweep step, and the seconds between steps."""
 QUOTA_BYTES = 140 << 10
-"""An empty store has 20 KiB, and one after a compaction up to 60. Some forty large values fill it."""
+"""The storage quota, which about 40 large values exhaust. A compacted store takes 20 to 60 KiB."""
 COMPARE_SECONDS = TIMEOUT_SECONDS = 1.0
 
 _KINDS: dict[int, str] = {number: kind for kind, number in rpc_pb2.AlarmType.items()}
@@ -103,7 +104,7 @@ class Evidence:
         self.renewals: list[Renewal] = []
 
     def change(self, command: bytes) -> tuple[Change | None, Signature]:
-        """Return the change that a logged command makes, or None if the command is purely informational."""
+        """Return the change that a logged command makes, or None if the model ignores the command."""
         if command in self.asked:
             return self.asked[command]
         request = decode(command)

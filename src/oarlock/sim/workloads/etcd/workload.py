@@ -3,7 +3,7 @@
 - *Transactions* change several keys atomically, if one of them is unchanged since the client last saw it.
 - *Leases.* Clients grant, attach keys to, renew, revoke or abandon leases. Members propose expiring the
   leases that are due. Sometimes a member proposes expiring all leases, as if its clock were wrong; even then,
-  only those that are due may expire.
+  only overdue leases may expire.
 - *Compaction* deletes old revisions, while clients read old and current ones.
 - *Watches* deliver all changes from a start revision. When the member's process dies, the client resumes at
   another member: see `watches`.
@@ -186,7 +186,7 @@ class EtcdWorkload:
         return Revoke(lease) if dice < 0.3 else Renew(lease)
 
     def _leader(self, client: Client) -> str | None:
-        """Return a member that believes it is the leader, if renewals are unlogged and so need one."""
+        """Return a member that believes it is the leader, if unlogged renewals require one."""
         leaders = [
             member.name
             for member in client.cluster.running()
