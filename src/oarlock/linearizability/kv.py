@@ -61,7 +61,7 @@ the key does not exist, and the mod revision is a lower bound for its deletion.
 """
 
 
-class KeyValue(Model[State]):
+class KeyValueModel(Model[State]):
     """Model of a key-value store that checks each key separately."""
 
     name = "kv"
@@ -72,8 +72,8 @@ class KeyValue(Model[State]):
         for revision in sorted(taken, reverse=True):
             self._free[revision] = self._free.get(revision + 1, revision + 1)
 
-    def informed(self, operations: Sequence[Operation]) -> KeyValue:
-        return KeyValue(kv_sweep.revisions_written(operations))
+    def informed(self, operations: Sequence[Operation]) -> KeyValueModel:
+        return KeyValueModel(kv_sweep.revisions_written(operations))
 
     def too_late(self, state: State, order: int) -> bool:
         return (order + 1) // 2 <= abs(state[2])
@@ -257,4 +257,4 @@ def _use_seen_values(operations: Sequence[Operation]) -> list[Operation | None]:
     return simpler
 
 
-KV = KeyValue()
+KV = KeyValueModel()

@@ -25,7 +25,7 @@ State = tuple[int, tuple[tuple[str, Kv], ...]]
 """The store's revision, and its key-value pairs with create revision, mod revision and version."""
 
 
-class WholeKeyValue(Model[State]):
+class WholeStoreModel(Model[State]):
     """Model of a key-value store for which the checker searches one order of the operations on all keys."""
 
     name = "kv-whole"
@@ -90,4 +90,4 @@ def _delete(state: State, key: str, result: Any, before: Kv | None) -> State | N
     return (state[0] + 1, tuple(pair for pair in state[1] if pair[0] != key)) if there else state
 
 
-KV_WHOLE = WholeKeyValue()
+KV_WHOLE = WholeStoreModel()

@@ -29,7 +29,7 @@ State = tuple[Any, int]
 """The owner or None, and the last token. A token of -n is unknown, but at least n."""
 
 
-class Lock(Model[State]):
+class LockModel(Model[State]):
     """Model of a lock with fencing tokens."""
 
     name = "lock"
@@ -101,4 +101,4 @@ def _acquire(state: State, who: Any, result: Any) -> State | None:
     return (who, new) if token < 0 and new >= -token else None
 
 
-LOCK = Lock()
+LOCK = LockModel()

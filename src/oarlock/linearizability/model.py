@@ -34,7 +34,7 @@ from oarlock.linearizability.history import Operation
 State = TypeVar("State", bound=Hashable)
 
 
-class Unknown(enum.Enum):
+class UnknownResult(enum.Enum):
     """The result of an operation that was not answered."""
 
     UNKNOWN = "unknown"
@@ -43,7 +43,7 @@ class Unknown(enum.Enum):
         return "UNKNOWN"
 
 
-UNKNOWN = Unknown.UNKNOWN
+UNKNOWN = UnknownResult.UNKNOWN
 
 
 class Conflict(msgspec.Struct, frozen=True):

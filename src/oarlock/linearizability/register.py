@@ -44,7 +44,7 @@ from oarlock.linearizability.values import UNOBSERVED, arguments, freeze, show
 State = tuple[Any]
 
 
-class Register(Model[State]):
+class RegisterModel(Model[State]):
     """Model of a register with compare-and-swap."""
 
     name = "register"
@@ -160,4 +160,4 @@ def _drop_unseen_writes(operations: list[Operation | None]) -> None:
             operations[index] = msgspec.structs.replace(operation, args=args) if a_cas_failed else None
 
 
-REGISTER = Register()
+REGISTER = RegisterModel()

@@ -52,7 +52,7 @@ DEAD_ENDS_MAX = 8
 """Number of partial linearizations that are kept for the HTML report."""
 
 
-class Frame:
+class SearchFrame:
     """A point to which the search can backtrack.
 
     A frame holds the operations placed so far, and those that may come next.
@@ -110,7 +110,7 @@ class Search:
         self._trail: list[int] = []
         """The order so far: n for answered operation number n, ~n for an unanswered one."""
         self._low = self._ahead = self._used = self._placed = 0
-        self._frames: list[Frame] = []
+        self._frames: list[SearchFrame] = []
         self._enter(model.init())
 
     # ---- Events
@@ -249,7 +249,7 @@ class Search:
         if self._known(state):
             return
         moves.sort(key=lambda move: -self._return_at[move[0]])
-        frame = Frame(state, len(self._trail), self._low, self._ahead, self._used, first_return)
+        frame = SearchFrame(state, len(self._trail), self._low, self._ahead, self._used, first_return)
         frame.moves = moves
         self._frames.append(frame)
 
@@ -297,7 +297,7 @@ class Search:
         self.points += 1
         return False
 
-    def _unanswered_moves(self, frame: Frame) -> list[tuple[int, Any]]:
+    def _unanswered_moves(self, frame: SearchFrame) -> list[tuple[int, Any]]:
         """Return the unanswered operations that can come next, one from each group of equal ones."""
         moves = []
         for group in self._groups:
@@ -357,7 +357,7 @@ class Search:
             while not self._left[self._rank]:
                 self._rank += 1
 
-    def _undo(self, frame: Frame) -> None:
+    def _undo(self, frame: SearchFrame) -> None:
         """Backtrack to a frame, recording the current order if it is among the longest."""
         stuck = len(self._trail) > frame.mark or not frame.moves
         if stuck and self._placed >= self._longest:

@@ -26,7 +26,7 @@ from oarlock.machine.fingerprints import Fingerprints
 from oarlock.machine.parts import parts_of
 from oarlock.machine.ports import Capture, CaptureFailed, Command
 from oarlock.machine.sessions import CLOSE, FAILED, MANAGEMENT, OPEN, VALUE, WRONG_RESULT, Outcome, Sessions
-from oarlock.machine.snapshot import Restored, SnapshotMethods, StateCapture
+from oarlock.machine.snapshot import DecodedSnapshot, SnapshotMethods, StateCapture
 from oarlock.machine.versions import SWITCH, ClusterVersion, NewerVersion, current_version, mark_of
 
 T = TypeVar("T")
@@ -226,17 +226,17 @@ class MachineAdapter:
         with suppress(CaptureFailed):  # the next snapshot will report it
             self._wanted_state = index, self._encoded_state()
 
-    def prepare(self, chunks: Iterable[bytes]) -> Restored:
+    def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         """Decode a snapshot. Raises `StorageError` if the snapshot does not match the machine's class."""
         return self._require_methods().decode(chunks)
 
-    def install(self, prepared: Restored, applied_index: int) -> None:
+    def install(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         """Replace the state. Raises `StorageError`, which is fatal, if `restore` fails."""
         self._version.number = prepared.version
         self._restore(prepared, applied_index)
         self._replace(prepared, applied_index)
 
-    def _replace(self, prepared: Restored, applied_index: int) -> None:
+    def _replace(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         self._sessions = prepared.sessions
         self._wanted = 0  # the snapshot may have skipped that index
         self.fingerprints.restart(applied_index)
@@ -250,7 +250,7 @@ class MachineAdapter:
         self.install(self._require_methods().blank(), 0)
         self.last_run.clear()
 
-    def _restore(self, prepared: Restored, applied_index: int) -> None:
+    def _restore(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         self._as_machine(lambda: self._require_methods().restore(prepared))
 
     def _require_methods(self) -> SnapshotMethods:

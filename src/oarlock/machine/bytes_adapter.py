@@ -19,7 +19,7 @@ from oarlock.machine.calls import Call, Spec, encode_call
 from oarlock.machine.declare import StateMachine, command
 from oarlock.machine.ports import Capture, Command, Machine, TakesLong
 from oarlock.machine.sessions import SessionRecord, Sessions
-from oarlock.machine.snapshot import Restored
+from oarlock.machine.snapshot import DecodedSnapshot
 
 _MAGIC = b"\xc1\x01"
 """The snapshot prefix: a byte that MessagePack never uses, then the format number."""
@@ -28,7 +28,7 @@ _METHODS = ("applied_index", "apply", "can_snapshot", "capture", "prepare", "ins
 _decode_head = msgspec.msgpack.Decoder(tuple[int, list[SessionRecord]]).decode
 
 
-class _Facade(StateMachine):
+class _BytesStateMachine(StateMachine):
     """A stand-in `StateMachine` that defines the log encoding of a `Machine`'s commands."""
 
     @command
@@ -57,7 +57,7 @@ def encode_bytes(machine: object, data: bytes, *more: object) -> bytes:
         raise UsageError(f"a command of {type(machine).__name__} is one of its methods, not bytes")
     if any(more):
         raise UsageError("a Machine command takes no arguments: encode them in its bytes")
-    return encode_call(_Facade.apply, (data,), {})
+    return encode_call(_BytesStateMachine.apply, (data,), {})
 
 
 class BytesAdapter(MachineAdapter):
@@ -68,7 +68,7 @@ class BytesAdapter(MachineAdapter):
     """
 
     def __init__(self, inner: Machine) -> None:
-        super().__init__(_Facade())
+        super().__init__(_BytesStateMachine())
         self.inner = inner
         self.commands.label = type(inner).__name__
         self._closed = False
@@ -88,7 +88,7 @@ class BytesAdapter(MachineAdapter):
         first = _MAGIC + len(head).to_bytes(_SIZE_BYTES) + head
         return ChunkSource(lambda: chain([first], capture.chunks()), capture.close)
 
-    def prepare(self, chunks: Iterable[bytes]) -> Restored:
+    def prepare(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         left, data, start = iter(chunks), bytearray(), len(_MAGIC) + _SIZE_BYTES
         end = start
         for chunk in left:
@@ -103,12 +103,12 @@ class BytesAdapter(MachineAdapter):
         except DECODE_ERRORS as error:
             raise IncompatibleCode(f"the snapshot is not a {self.commands.label} snapshot: {error}") from None
         state = self.inner.prepare(filter(None, chain([bytes(data[end:])], left)))
-        return Restored(Sessions.from_records(now, records), state)
+        return DecodedSnapshot(Sessions.from_records(now, records), state)
 
     def reset(self) -> None:
-        self._replace(Restored(Sessions(), None), 0)  # `inner` is rewound before the first entry
+        self._replace(DecodedSnapshot(Sessions(), None), 0)  # `inner` is rewound before the first entry
 
-    def _restore(self, prepared: Restored, applied_index: int) -> None:
+    def _restore(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         self.inner.install(prepared.state, applied_index)
 
     def _execute(self, call: Call, command: Command) -> tuple[Spec, Any]:

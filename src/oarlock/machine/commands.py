@@ -21,7 +21,7 @@ from oarlock.machine.sessions import MANAGEMENT
 from oarlock.machine.versions import check_version, declared_by
 
 
-class Target(NamedTuple):
+class BoundCommand(NamedTuple):
     """A command of a state machine or of one of its parts."""
 
     name: str
@@ -45,7 +45,7 @@ class Commands:
     def __init__(self, machine: StateMachine, parts: Mapping[str, StateMachine]) -> None:
         self.label = type(machine).__name__
         self.declared = declared_by(type(machine))
-        self.by_name: dict[str, Target] = {}
+        self.by_name: dict[str, BoundCommand] = {}
         self.upgrades: list[tuple[int, Callable[[], Any]]] = []
         for name, part in parts.items():
             self._add(part, f"{name}.")
@@ -60,7 +60,7 @@ class Commands:
         for function in queries_of(kind):
             spec_of(function, machine)
         for name, function in commands_of(kind).items():
-            target = Target(prefix + name, MethodType(function, machine), spec_of(function, machine))
+            target = BoundCommand(prefix + name, MethodType(function, machine), spec_of(function, machine))
             check_version(max(target.spec.since), f"{function.__qualname__}: since", highest)
             for each in (name, *target.spec.former_names):
                 if self.by_name.setdefault(prefix + each, target) is not target:
@@ -69,7 +69,7 @@ class Commands:
             check_version(version, f"{function.__qualname__}: to", highest)
             self.upgrades.append((version, MethodType(function, machine)))
 
-    def find(self, name: str) -> Target:
+    def find(self, name: str) -> BoundCommand:
         """Return the command with this name. Raises `UsageError`."""
         found = self.by_name.get(name)
         if found is None:

@@ -23,7 +23,7 @@ _OPTIONS = "__oarlock_options__"
 _EXTENSION = "__oarlock_extension__"
 
 
-class Options(NamedTuple):
+class CommandOptions(NamedTuple):
     """The arguments of the `command` or `upgrade` decorator."""
 
     since: int | Mapping[str, int] = 1
@@ -105,7 +105,7 @@ def command(
         check_version(each, "since")
 
     def mark(function: Function) -> Function:
-        setattr(_mark(function, "command"), _OPTIONS, Options(since, former))
+        setattr(_mark(function, "command"), _OPTIONS, CommandOptions(since, former))
         return function
 
     return mark if function is None else mark(function)
@@ -122,7 +122,7 @@ def upgrade(to: int) -> Callable[[Function], Function]:
         raise UsageError("@oarlock.upgrade(to=1) would never run, because every cluster starts at version 1")
 
     def mark(function: Function) -> Function:
-        setattr(_mark(function, "upgrade"), _OPTIONS, Options(to))
+        setattr(_mark(function, "upgrade"), _OPTIONS, CommandOptions(to))
         if len(inspect.signature(function).parameters) != 1:
             raise UsageError(f"{function.__qualname__}: an upgrade takes no arguments besides self")
         return function
@@ -174,9 +174,9 @@ def kind_of(function: object) -> str | None:
     return getattr(function, _KIND, None)
 
 
-def options_of(function: object) -> Options:
+def options_of(function: object) -> CommandOptions:
     """Return the arguments of a method's decorator."""
-    return getattr(function, _OPTIONS, Options())
+    return getattr(function, _OPTIONS, CommandOptions())
 
 
 def check_method(machine: object, function: Callable[..., Any]) -> None:

@@ -19,7 +19,7 @@ _ARGUMENTS_MAX = 200
 """Argument lists longer than this many characters are omitted from the error message."""
 
 
-class Runner(Protocol):
+class CommandRunner(Protocol):
     """The only object that may execute commands on a state machine.
 
     Attributes:
@@ -38,12 +38,12 @@ _runners: list[weakref.ref[Any]] = []
 """The runners of all guarded state machines, in a list because machines may be unhashable."""
 
 
-def refuse_direct_calls(runner: Runner) -> None:
+def refuse_direct_calls(runner: CommandRunner) -> None:
     """Reject calls to the state machine's commands, except from the runner."""
     _runners.append(weakref.ref(runner, _runners.remove))
 
 
-def allow_direct_calls(runner: Runner) -> None:
+def allow_direct_calls(runner: CommandRunner) -> None:
     """Undo the effect of `refuse_direct_calls`."""
     _runners[:] = [each for each in _runners if each() is not runner]
 

@@ -37,10 +37,10 @@ from oarlock.machine.round_trip import (
 from oarlock.machine.schema import Defaults, Schema, checksum
 from oarlock.machine.sessions import SessionRecord, Sessions
 from oarlock.machine.unordered import in_order, unordered
-from oarlock.machine.versions import Declared, NewerVersion, at_version, declared_by
+from oarlock.machine.versions import NewerVersion, VersionDeclaration, at_version, declared_by
 
 FORMAT = 1
-"""The format of `Stored` while the cluster is at version 1 of its state machine."""
+"""The format of `SnapshotContent` while the cluster is at version 1 of its state machine."""
 VERSIONED_FORMAT = 2
 """The snapshot format from state machine version 2 on, which Oarlock 0.1 rejects."""
 EXTENDED_FORMAT = 3
@@ -53,7 +53,7 @@ StateSums = dict[str, int]
 """A checksum of each part of a state. The key is the part's name and shape: see `Schema.shape`."""
 
 
-class Stored(msgspec.Struct, array_like=True, frozen=True):
+class SnapshotContent(msgspec.Struct, array_like=True, frozen=True):
     """The contents of a state machine snapshot: the state, the client sessions and the cluster clock."""
 
     format: int
@@ -68,7 +68,7 @@ class Stored(msgspec.Struct, array_like=True, frozen=True):
     extensions: StoredExtensions | None = None
 
 
-class Restored(msgspec.Struct, frozen=True):
+class DecodedSnapshot(msgspec.Struct, frozen=True):
     """A decoded snapshot: the state and the client sessions that replace a state machine's current ones."""
 
     sessions: Sessions
@@ -78,7 +78,7 @@ class Restored(msgspec.Struct, frozen=True):
     extensions: StoredExtensions | None = None
 
 
-class _Piece(typing.NamedTuple):
+class _CapturedPart(typing.NamedTuple):
     """The captured state of one state machine or part: encoded bytes, or a copy-on-write view."""
 
     methods: SnapshotMethods
@@ -89,8 +89,8 @@ class _Piece(typing.NamedTuple):
 class StateCapture:
     """The state of a `StateMachine` at one index, as the source of a snapshot or of checksums."""
 
-    def __init__(self, pieces: Sequence[bytes | _Piece]) -> None:
-        self._pieces: Sequence[bytes | _Piece] | None = pieces
+    def __init__(self, pieces: Sequence[bytes | _CapturedPart]) -> None:
+        self._pieces: Sequence[bytes | _CapturedPart] | None = pieces
 
     def chunks(self) -> Iterator[bytes]:
         for piece in self._open():
@@ -102,7 +102,7 @@ class StateCapture:
     def add_checksums(self, sums: StateSums) -> Iterator[None]:
         """Compute the checksums incrementally, yielding between steps. Raises `CaptureFailed`."""
         for piece in self._open():
-            if isinstance(piece, _Piece):
+            if isinstance(piece, _CapturedPart):
                 for total in piece.methods.checksums(piece.state):
                     sums[piece.methods.key] = total
                     yield
@@ -110,10 +110,10 @@ class StateCapture:
     def close(self) -> None:
         pieces, self._pieces = self._pieces, None
         for piece in pieces or ():
-            if isinstance(piece, _Piece):
+            if isinstance(piece, _CapturedPart):
                 piece.reading.clear()
 
-    def _open(self) -> Iterator[bytes | _Piece]:
+    def _open(self) -> Iterator[bytes | _CapturedPart]:
         if self._pieces is None:
             raise CaptureFailed("the captured state was released before it was read")
         return iter(self._pieces)
@@ -133,7 +133,9 @@ class SnapshotMethods:
         UsageError: The methods have wrong parameters or annotations, or the initial state cannot be stored.
     """
 
-    def __init__(self, machine: StateMachine, path: str = "", declared: Declared | None = None) -> None:
+    def __init__(
+        self, machine: StateMachine, path: str = "", declared: VersionDeclaration | None = None
+    ) -> None:
         self._machine = machine
         self._name = type(machine).__qualname__
         self._declared = declared or declared_by(type(machine))
@@ -150,7 +152,7 @@ class SnapshotMethods:
         self._checked: set[type] = set()
         """The model classes already checked for the current snapshot."""
         self._encode = msgspec.msgpack.Encoder(enc_hook=self._fields_of).encode
-        self._stored = msgpack_decoder(Stored)
+        self._stored = msgpack_decoder(SnapshotContent)
         self._label = f"{self._name}.snapshot" + (f" of the part {path}" if path else "")
         parts = parts_of(machine) if isinstance(machine, Parts) else {}
         self._parts = {
@@ -234,18 +236,18 @@ class SnapshotMethods:
         finally:
             capture.close()
 
-    def _pieces(self, check: Callable[[SnapshotMethods, bytes], None]) -> list[bytes | _Piece]:
+    def _pieces(self, check: Callable[[SnapshotMethods, bytes], None]) -> list[bytes | _CapturedPart]:
         self._checked.clear()
         if self._incremental:
-            return [_Piece(self, *freeze(self._machine))]
+            return [_CapturedPart(self, *freeze(self._machine))]
         if not self._parts:
             try:
                 encoded = self._with_zones(self._snapshot())
             except Exception as error:
                 raise self._failed(error) from error
             check(self, encoded)
-            return [_Piece(self, encoded, [])]
-        pieces: list[bytes | _Piece] = [_map_header(len(self._parts))]
+            return [_CapturedPart(self, encoded, [])]
+        pieces: list[bytes | _CapturedPart] = [_map_header(len(self._parts))]
         try:
             for name, part in self._parts.items():
                 pieces += [encode_value(name), *part._pieces(check)]
@@ -374,11 +376,11 @@ class SnapshotMethods:
 
     # ---- Decoding
 
-    def blank(self) -> Restored:
+    def blank(self) -> DecodedSnapshot:
         """Return the initial state."""
-        return Restored(Sessions(), self._decode_state(self._blank, lambda name, value: None))
+        return DecodedSnapshot(Sessions(), self._decode_state(self._blank, lambda name, value: None))
 
-    def decode(self, chunks: Iterable[bytes]) -> Restored:
+    def decode(self, chunks: Iterable[bytes]) -> DecodedSnapshot:
         """Decode a snapshot. Raises `IncompatibleCode` if the snapshot does not match the class."""
         data = bytearray()
         for chunk in chunks:
@@ -396,7 +398,7 @@ class SnapshotMethods:
         sessions = Sessions.from_records(stored.now, stored.sessions)
         return Restored(sessions, state, stored.version, stored.defaults, stored.extensions)
 
-    def restore(self, restored: Restored) -> None:
+    def restore(self, restored: DecodedSnapshot) -> None:
         """Set the state. Raises `StorageError` if `restore` fails or drops a field."""
         state = restored.state
         given = dict(state) if self._fields and not self._parts and isinstance(state, dict) else {}
@@ -468,7 +470,7 @@ class SnapshotMethods:
         return total == crc32(encoded)
 
 
-def check_header(stored: Stored, name: str, declared: Declared) -> None:
+def check_header(stored: SnapshotContent, name: str, declared: VersionDeclaration) -> None:
     """Raise `IncompatibleCode` if a snapshot is too new for this code or for this release of Oarlock."""
     plain = FORMAT if stored.version == 1 else VERSIONED_FORMAT
     if stored.format != (plain if stored.extensions is None else EXTENDED_FORMAT):
@@ -480,12 +482,13 @@ def check_header(stored: Stored, name: str, declared: Declared) -> None:
         )
 
 
-def _joined(pieces: Iterable[bytes | _Piece]) -> list[bytes | _Piece]:
+def _joined(pieces: Iterable[bytes | _CapturedPart]) -> list[bytes | _CapturedPart]:
     """Concatenate the leading pieces that are already encoded, so that chunks have their full size."""
     left = [
-        each.state if isinstance(each, _Piece) and isinstance(each.state, bytes) else each for each in pieces
+        each.state if isinstance(each, _CapturedPart) and isinstance(each.state, bytes) else each
+        for each in pieces
     ]
-    count = next((place for place, each in enumerate(left) if isinstance(each, _Piece)), len(left))
+    count = next((place for place, each in enumerate(left) if isinstance(each, _CapturedPart)), len(left))
     return [b"".join(typing.cast("list[bytes]", left[:count])), *left[count:]]
 
 

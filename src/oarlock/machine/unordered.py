@@ -30,7 +30,7 @@ def unordered(encoded: bytes | msgspec.Raw, optional: Defaults | None = None) ->
     Args:
         optional: Fields to ignore when they have these values.
     """
-    sums = _Sums(optional or {})
+    sums = _Checksummer(optional or {})
     try:
         return sums.of(sums.decode(encoded))
     except (TypeError, *DECODE_ERRORS):  # objects used as dict keys cannot be decoded without a type
@@ -42,14 +42,14 @@ def in_order(encoded: bytes, optional: Defaults) -> list[int]:
     return [unordered(item, optional) for item in _split(encoded)]
 
 
-class _Summed(NamedTuple):
+class _ContainerChecksum(NamedTuple):
     """A large container, represented only by its checksum."""
 
     is_map: bool
     total: int
 
 
-class _Sums(NamedTuple):
+class _Checksummer(NamedTuple):
     """Computes the checksums of plain values."""
 
     optional: Defaults
@@ -79,7 +79,7 @@ class _Sums(NamedTuple):
                     total += self._total({plain: self.decode(item)})
             else:
                 total += sum(self._total([self.decode(item)]) for item in some)
-        return _Summed(is_map, total)
+        return _ContainerChecksum(is_map, total)
 
     def _total(self, items: Any) -> int:
         """Add up the checksums of the items of a list or a dictionary."""
@@ -101,8 +101,8 @@ class _Sums(NamedTuple):
         """Normalize an integral float to an int, and a container to a list holding its checksum."""
         kind = type(value)
         if kind is list or kind is dict:
-            value, kind = _Summed(kind is dict, self._total(value)), _Summed
-        if kind is _Summed:
+            value, kind = _ContainerChecksum(kind is dict, self._total(value)), _ContainerChecksum
+        if kind is _ContainerChecksum:
             return [crc32(b"%d %d" % value)]
         return int(value) if kind is float and value.is_integer() and abs(value) < 2**63 else value
 

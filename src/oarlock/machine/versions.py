@@ -27,7 +27,7 @@ class NewerVersion(IncompatibleCode):
     """The cluster has switched to a version that this code does not have."""
 
 
-class Declared(msgspec.Struct, frozen=True):
+class VersionDeclaration(msgspec.Struct, frozen=True):
     """The keywords in the class statement of a state machine: see `StateMachine`."""
 
     version: int = 1
@@ -40,9 +40,9 @@ class Declared(msgspec.Struct, frozen=True):
         return any(self.retired.get(each, version + 1) <= version for each in names)
 
 
-def declared_by(machine: type) -> Declared:
+def declared_by(machine: type) -> VersionDeclaration:
     """Return the `version`, `retired` and `skip` settings of a state machine's class."""
-    return getattr(machine, _DECLARED, Declared())
+    return getattr(machine, _DECLARED, VersionDeclaration())
 
 
 def declare(
@@ -62,7 +62,7 @@ def declare(
                 f"{label}: skip={mark!r}: name the entry as `oarlock inspect` or the member's log does, with "
                 'its index and checksum, for example "1234:0a1b2c3d"'
             )
-    found = Declared(version, {**inherited.retired, **(retired or {})}, inherited.skip.union(marks))
+    found = VersionDeclaration(version, {**inherited.retired, **(retired or {})}, inherited.skip.union(marks))
     setattr(machine, _DECLARED, found)
 
 

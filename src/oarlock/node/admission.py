@@ -54,7 +54,7 @@ _SEEN_BEFORE = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)
 """Rejection codes that show that an empty initial member was in the cluster before."""
 
 
-class IncarnationRecord(Protocol):
+class IncarnationStore(Protocol):
     """A member's record of the initial members' *incarnations*: see `oarlock.storage.Incarnations`."""
 
     @property
@@ -122,7 +122,7 @@ class Admission(HandshakePolicy):
 
     def __init__(
         self,
-        record: IncarnationRecord,
+        record: IncarnationStore,
         transport: NodeTransport,
         *,
         patience: float = 0.5,
@@ -256,16 +256,16 @@ class Admission(HandshakePolicy):
         return replace(hello, history=self._own_history(), has_leader=self._has_leader())
 
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
-        refusal = self._check_hello(hello)
+        rejection = self._check_hello(hello)
         if self._position is None:
             self._early_hello = hello
         else:
-            self._on_hello(hello, refusal is None)
-        if refusal is not None:
+            self._on_hello(hello, rejection is None)
+        if rejection is not None:
             is_stranger = hello.cluster_id != self._transport.introductions.cluster_id
-            if is_stranger and isinstance(usual, HelloRejected) and refusal.code == RejectionCode.HISTORY:
-                refusal = replace(refusal, reason=usual.reason)  # that reason names the flags to check
-            return refusal
+            if is_stranger and isinstance(usual, HelloRejected) and rejection.code == RejectionCode.HISTORY:
+                rejection = replace(rejection, reason=usual.reason)  # that reason names the flags to check
+            return rejection
         if isinstance(usual, HelloAccepted):
             usual = self._bind(hello, usual)
         mark = self._marks.of(hello.sender)
@@ -281,14 +281,14 @@ class Admission(HandshakePolicy):
     def review(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
         self._replies[peer] = answer
         self._changed.set()
-        refusal = self._check_reply(peer, answer)
+        rejection = self._check_reply(peer, answer)
         if self._position is None:
             self._early[peer] = max(self._early.get(peer, answer), answer, key=_evidence)
-        elif refusal is None:
+        elif rejection is None:
             self._on_reply(peer, answer)
         elif answer.history is not None:
             self._yield_to(Side(peer, answer.history))
-        return refusal or answer
+        return rejection or answer
 
     def unreachable(self, peer: NodeId) -> None:
         self._replies[peer] = None
@@ -544,19 +544,19 @@ class Admission(HandshakePolicy):
                 "this member has no data, and too few initial members are left to confirm that it is new",
             )
 
-    def _bind(self, hello: Hello, welcome: HelloAccepted) -> HelloAccepted | HelloRejected:
+    def _bind(self, hello: Hello, accepted: HelloAccepted) -> HelloAccepted | HelloRejected:
         """Record an initial member's incarnation, and reject the member if it has changed."""
         try:
             bound = self._record.bind(hello.sender, hello.incarnation)
-            refusal = HelloRejected(
+            rejection = HelloRejected(
                 f"member {hello.sender:x} was in the cluster before and has lost its data",
                 RejectionCode.FORGOTTEN,
             )
         except StorageError as error:
-            bound, refusal = (
+            bound, rejection = (
                 False,
                 HelloRejected(f"cannot store its incarnation: {error}", RejectionCode.BUSY),
             )
         if not hello.incarnation:
-            return welcome
-        return replace(welcome, bound=True, takes_part=self._record.takes_part) if bound else refusal
+            return accepted
+        return replace(accepted, bound=True, takes_part=self._record.takes_part) if bound else rejection

@@ -42,12 +42,12 @@ class BootstrapQuorum:
 
     Args:
         own: ID of the empty member.
-        founders: IDs of all initial members, including `own`.
+        initial_members: IDs of all initial members, including `own`.
     """
 
-    def __init__(self, own: NodeId, founders: Iterable[NodeId]) -> None:
-        everyone = sorted(founders)
-        self._others = [founder for founder in everyone if founder != own]
+    def __init__(self, own: NodeId, initial_members: Iterable[NodeId]) -> None:
+        everyone = sorted(initial_members)
+        self._others = [member for member in everyone if member != own]
         self._losses = (len(everyone) - 1) // 2
         """How many initial members may lose their directories: n - quorum."""
         self._bound: dict[NodeId, bool] = {}
@@ -57,16 +57,16 @@ class BootstrapQuorum:
         self._new: dict[NodeId, None] = {}
         """The members whose messages show that their log ends at the bootstrap entry."""
 
-    def bound(self, founder: NodeId, takes_part: bool) -> None:
+    def bound(self, member: NodeId, takes_part: bool) -> None:
         """Record that an initial member has confirmed this incarnation."""
-        if founder in self._others:
-            self._bound[founder] = takes_part or self._bound.get(founder, False)
-            self._unaware.pop(founder, None)
+        if member in self._others:
+            self._bound[member] = takes_part or self._bound.get(member, False)
+            self._unaware.pop(member, None)
 
-    def unaware(self, founder: NodeId) -> None:
+    def unaware(self, member: NodeId) -> None:
         """Record that an initial member does not support incarnations (compat: 0.1)."""
-        if founder in self._others and founder not in self._bound:
-            self._unaware[founder] = None
+        if member in self._others and member not in self._bound:
+            self._unaware[member] = None
 
     def heard(self, message: Message) -> None:
         """Record a message that shows that its sender participates, as a candidate or leader."""
@@ -89,7 +89,7 @@ class BootstrapQuorum:
         # known to be new: either a member bound to this incarnation participates, or the old member's log
         # ends at the bootstrap entry.
         cluster_is_new = any(self._bound.values())
-        excused = sum(cluster_is_new or founder in self._new for founder in self._unaware)
+        excused = sum(cluster_is_new or member in self._new for member in self._unaware)
         return not self._others or len(self._bound) >= self._needed(excused)
 
     @property
@@ -101,7 +101,7 @@ class BootstrapQuorum:
     @property
     def missing(self) -> list[NodeId]:
         """The other initial members that have not confirmed this incarnation yet."""
-        return [founder for founder in self._others if founder not in self._bound]
+        return [member for member in self._others if member not in self._bound]
 
     def _needed(self, excused: int) -> int:
         """Return the number of confirmations needed if `excused` initial members cannot give one."""

@@ -43,10 +43,10 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
         return
     try:
         with locked(files, path) as directory:
-            survivor = await to_completion(in_thread(examine, files, path))
-            if not (survivor.others or survivor.given_up):
+            recovered = await to_completion(in_thread(examine, files, path))
+            if not (recovered.others or recovered.given_up):
                 return
-            answering = await _probe(survivor, environment)
+            answering = await _probe(recovered, environment)
             if not obeys(others_answer=bool(answering)):
                 _log.error("--force-new-cluster has no effect: %s still answers", answering)
                 return
@@ -56,16 +56,16 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
     except (StorageError, UsageError) as error:
         _log.error("--force-new-cluster has no effect: %s", error)
         return
-    if survivor.given_up:
-        _log.warning("this member's data was suspect, and may be incomplete: %s", survivor.given_up)
+    if recovered.given_up:
+        _log.warning("this member's data was suspect, and may be incomplete: %s", recovered.given_up)
     _log.warning(
         "--force-new-cluster: this member is now the only one of the new cluster %x, with its data up to "
         "term %d, index %d. Add the other members again with `oarlock member add`",
-        *(cluster_id, survivor.term, survivor.index),
+        *(cluster_id, recovered.term, recovered.index),
     )
 
 
-async def _probe(survivor: RecoveredMember, environment: Environment) -> str:
+async def _probe(recovered: RecoveredMember, environment: Environment) -> str:
     """Describe a peer that responds within `PROBE_SECONDS`; "" if none does.
 
     This member also listens during the probe, so that members started together with the flag detect each
@@ -83,13 +83,13 @@ async def _probe(survivor: RecoveredMember, environment: Environment) -> str:
                 found = f"{member.label} at {url}"
             await asyncio.sleep(_PAUSE_SECONDS)
 
-    transport = await environment.make_transport(survivor.cluster_id, survivor.member.id, lambda *_: None)
-    transport.introductions.guard = _Unavailable()
+    transport = await environment.make_transport(recovered.cluster_id, recovered.member.id, lambda *_: None)
+    transport.introductions.guard = _RejectAllPeers()
     try:
         await transport.start()
         with suppress(TimeoutError):
             async with asyncio.timeout(PROBE_SECONDS), asyncio.TaskGroup() as probes:
-                for member in survivor.others:
+                for member in recovered.others:
                     for url in member.peer_urls:
                         probes.create_task(probe_url(member, url))
     finally:
@@ -97,7 +97,7 @@ async def _probe(survivor: RecoveredMember, environment: Environment) -> str:
     return found
 
 
-class _Unavailable(HandshakePolicy):
+class _RejectAllPeers(HandshakePolicy):
     """Rejects all peers, because this member has not opened its data."""
 
     def answer(self, hello: Hello, usual: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:

@@ -69,7 +69,7 @@ _CONNECT_SECONDS = 2.0
 class RecoveredMember(msgspec.Struct, frozen=True):
     """The result of `recover`: a member that has survived the loss of a majority, and how recent its data is.
 
-    Among several survivors, the one with the highest `term` has the most recent data; `index` breaks ties.
+    Among several members, the one with the highest `term` has the most recent data; `index` breaks ties.
     """
 
     member: Member
@@ -114,12 +114,12 @@ def recover(data_dir: Path | str, *, force: bool = False, dry_run: bool = False)
     except OSError as error:
         raise unusable(path, error) from None
     with locked(files, path) as directory:
-        survivor = examine(files, path)
-        if dry_run or not (survivor.others or survivor.given_up):
-            return survivor
+        recovered = examine(files, path)
+        if dry_run or not (recovered.others or recovered.given_up):
+            return recovered
         if not force:
-            _check_unreachable(survivor.others)
-        return replace(survivor, cluster_id=begin_new_cluster(files, directory, SystemRandom(), time.time()))
+            _check_unreachable(recovered.others)
+        return replace(recovered, cluster_id=begin_new_cluster(files, directory, SystemRandom(), time.time()))
 
 
 @contextmanager
@@ -195,7 +195,7 @@ def _complete(directory: DataDir, files: Files, identity: Identity, random: Rand
     directory.write("IDENTITY", identity.changed(recovering=False, format_version=FORMAT_VERSION))
 
 
-class Forced(msgspec.Struct, frozen=True):
+class ForcedFileContent(msgspec.Struct, frozen=True):
     """The content of the file FORCED. Only the file's existence matters."""
 
 
@@ -205,19 +205,19 @@ def mark_as_restored(
     """Start a new history in a restored data directory, and disarm `--force-new-cluster`. Raises OSError."""
     incarnations = ((member_id, random.getrandbits(64) or 1),)
     write_history(files, path, member_id, History(cluster_id, 0, Origin.RESTORE, int(now), incarnations))
-    write_file(files, path, FORCED, Forced())
+    write_file(files, path, FORCED, ForcedFileContent())
 
 
 def remember_flag(files: Files, directory: DataDir, given: bool) -> None:
     """Record whether this start has `--force-new-cluster`. Raises `StorageError`."""
     try:
         if given != (FORCED in files.list_dir(directory.path)):
-            directory.write(FORCED, Forced()) if given else files.remove(directory.path / FORCED)
+            directory.write(FORCED, ForcedFileContent()) if given else files.remove(directory.path / FORCED)
     except OSError as error:
         raise unusable(directory.path, error, f"cannot write {FORCED}") from error
 
 
-class _Stored(NamedTuple):
+class _StoredLog(NamedTuple):
     """The log in a data directory, made consistent with the newest snapshot."""
 
     log: Log
@@ -244,18 +244,18 @@ class _Stored(NamedTuple):
         return Landmark(index, self.term_at(index) or 0)
 
 
-def _read(path: Path, files: Files, *, repair: bool) -> _Stored:
+def _read(path: Path, files: Files, *, repair: bool) -> _StoredLog:
     snapshot = DiskSnapshots(path / "snapshots", files=files).newest() or NO_SNAPSHOT
     log, tail = read_log(files, path / "wal", snapshot_index=snapshot.index, repair=repair)
     recovered = log.recovered
     history = ConfigurationHistory(snapshot)
     if not recovered.includes(snapshot):
         last = CompactedPrefix(snapshot.index, snapshot.term)
-        return _Stored(log, tail, last, last, snapshot.time, history.current)
+        return _StoredLog(log, tail, last, last, snapshot.time, history.current)
     before = () if recovered.left_out is None else recovered.left_out.configurations
     history.appended(entry for entry in (*before, *recovered.entries) if entry.index > history.index)
     time = recovered.entries[-1].time if recovered.entries else snapshot.time
-    return _Stored(log, tail, None, log.state.last, time, history.current)
+    return _StoredLog(log, tail, None, log.state.last, time, history.current)
 
 
 def read_position(files: Files, path: Path) -> Position | None:
@@ -269,7 +269,7 @@ def read_position(files: Files, path: Path) -> Position | None:
     return Position(term, term == state.term and state.voted_for != NOBODY, stored.last.index, stored.term_at)
 
 
-def _read_only(path: Path, files: Files) -> _Stored:
+def _read_only(path: Path, files: Files) -> _StoredLog:
     stored = _read(path, files, repair=False)
     if stored.tail is not None:
         stored.tail.file.close()

@@ -101,11 +101,11 @@ class MemberInstance:
         self._quarantines = quarantines
         self._background: BackgroundFiles
 
-    async def open(self, application: Application, invitation: JoinResponse | None) -> None:
+    async def open(self, application: Application, join_response: JoinResponse | None) -> None:
         """Open everything except the application's services. Raises like `Runtime.start`.
 
         Args:
-            invitation: the join response, if the member has just received its ID.
+            join_response: the join response, if the member has just received its ID.
         """
         settings, environment, parts = self._settings, self._environment, self.parts
         cluster_id, member_id = self._identity
@@ -115,7 +115,7 @@ class MemberInstance:
         others = () if initial is None else [voter for voter in initial.voters if voter != member_id]
         incarnations = Incarnations(directory, others, environment.random)
         is_new = initial is not None and (directory is None or not directory.has_log())
-        history = stored or self._new_history(invitation, incarnations, is_new)
+        history = stored or self._new_history(join_response, incarnations, is_new)
         known = incarnations.known(member_id) | dict(history.incarnations)
         self.history = self._track_history(
             directory, rules.with_incarnations(history, member_id, known), stored
@@ -146,7 +146,7 @@ class MemberInstance:
             storage=self.storage,
             snapshots=snapshots,
             transport=transport,
-            peers=(itself, *settings.peers) if invitation is None else invitation.members,
+            peers=(itself, *settings.peers) if join_response is None else join_response.members,
             own=settings.own,
             policy=settings.policy,
             group=GROUP,
@@ -236,11 +236,11 @@ class MemberInstance:
         return stored
 
     def _new_history(
-        self, invitation: JoinResponse | None, incarnations: Incarnations, is_new: bool
+        self, join_response: JoinResponse | None, incarnations: Incarnations, is_new: bool
     ) -> History:
         cluster_id, member_id = self._identity
-        if invitation is not None and invitation.history is not None:
-            return replace(invitation.history, cluster_id=cluster_id, landmarks=())
+        if join_response is not None and join_response.history is not None:
+            return replace(join_response.history, cluster_id=cluster_id, landmarks=())
         if not is_new:
             return History(cluster_id)  # compat: 0.1
         incarnation = incarnations.unconfirmed or self._environment.random.getrandbits(64) or 1

@@ -153,7 +153,7 @@ class Node:
         seconds = ROUND_SECONDS
         while True:
             suspicion = None if error is None else await self._handle(error)
-            invitation = error = None
+            join_response = error = None
             if self._stopping:
                 raise Stopped("the member was stopped during startup")
             if (path := self._settings.data_dir) is not None:
@@ -164,12 +164,12 @@ class Node:
                     # known to be wrong, so only the next start re-examines these causes.
                     is_known = is_fresh and suspicion.cause in (Cause.SUPERSEDED, Cause.DIVERGED)
                     limit = None if is_known else seconds
-                    invitation = await self._seek_replacement(path, suspicion, limit)
-                    if invitation is None:
+                    join_response = await self._seek_replacement(path, suspicion, limit)
+                    if join_response is None:
                         seconds = min(2 * seconds, ROUND_SECONDS_MAX)
                         continue
             try:
-                return await self._open(invitation)
+                return await self._open(join_response)
             except (Exception, asyncio.CancelledError) as failure:
                 error = (
                     await self._application.diagnose(failure) if isinstance(failure, Exception) else failure
@@ -297,7 +297,7 @@ class Node:
         kept = "" if suspicion.cause is Cause.EMPTY else "keeps its data without using it, and "
         self._log_once(logging.ERROR, f"{why}This member {kept}needs a new ID from its cluster")
         self._enter(State.SUSPECT, suspicion.reason)
-        invitation = None
+        join_response = None
         # The lock keeps `oarlock member recover` from using the data while the cluster may accept a new ID.
         with locked(self._files, path, create=True):
             wanted = rules.history_to_rejoin(suspicion.cause, self._stored_history(path))
@@ -306,16 +306,16 @@ class Node:
                     self._waiting = why + obstacle
                     self._log_once(logging.WARNING, obstacle)
                     await asyncio.sleep(_OBSTACLE_SECONDS)
-                invitation = await self._request_join(others, why, lost=True, history=wanted)
-            if invitation is not None:
+                join_response = await self._request_join(others, why, lost=True, history=wanted)
+            if join_response is not None:
                 await self._quarantine(path, suspicion)
                 _log.warning(
-                    "this member returns as %x, and gets its data from the others", invitation.member_id
+                    "this member returns as %x, and gets its data from the others", join_response.member_id
                 )
             elif not rules.is_proven(suspicion.cause):
                 clear_suspicion(self._files, path)
-        self._enter(State.STARTING, "" if invitation else self._waiting)
-        return invitation
+        self._enter(State.STARTING, "" if join_response else self._waiting)
+        return join_response
 
     def _stored_history(self, path: Path) -> History | None:
         with suppress(StorageError):
@@ -371,9 +371,9 @@ class Node:
             if clock() > warn_at:
                 self._log_once(logging.WARNING, f"{reason}. This member keeps retrying")
 
-        invitation = await retry_join(ask, on_wait, forever=lost)
+        join_response = await retry_join(ask, on_wait, forever=lost)
         self._new_id = 0
-        return invitation
+        return join_response
 
     async def _quarantine(self, path: Path, suspicion: Suspicion) -> None:
         in_thread, now = self._environment.host().in_thread, int(self._environment.date())
@@ -386,30 +386,30 @@ class Node:
 
     # ---- Opening
 
-    async def _open(self, invitation: JoinResponse | None) -> Runtime:
+    async def _open(self, join_response: JoinResponse | None) -> Runtime:
         """Determine the member's identity, and open it.
 
         Args:
-            invitation: the member's new ID, if it was just replaced.
+            join_response: the member's new ID, if it was just replaced.
         """
         settings = self._settings
         self.instance = None
         stored = None if settings.data_dir is None else DataDir.identity(settings.data_dir, self._files)
-        if invitation is None and stored is not None:
+        if join_response is None and stored is not None:
             self.identity = MemberIds(*stored.ids)
-        elif invitation is None and settings.bootstrap is not None:
+        elif join_response is None and settings.bootstrap is not None:
             self.identity = MemberIds(settings.bootstrap.cluster_id, settings.bootstrap.member_id)
         else:
-            invitation = invitation or await self._join()
-            self.identity = MemberIds(invitation.cluster_id, invitation.member_id)
+            join_response = join_response or await self._join()
+            self.identity = MemberIds(join_response.cluster_id, join_response.member_id)
         self.instance = instance = MemberInstance(
             settings, self._environment, self.identity, self._quarantines
         )
-        await instance.open(self._application, invitation)
+        await instance.open(self._application, join_response)
         runtime = instance.runtime
         runtime.describe = self._describe
         runtime.failed.add_done_callback(self._remember_failure)
-        if invitation is None and not runtime.configuration.voters:
+        if join_response is None and not runtime.configuration.voters:
             # It crashed after joining but before writing a log, so it does not know its peers.
             await self._find_others(instance)
         self.runtime = runtime
@@ -448,9 +448,9 @@ class Node:
     async def _join(self, own: NodeId = 0) -> JoinResponse:
         self._enter(State.JOINING, f"this member asks {', '.join(self._settings.join)} to join their cluster")
         async with self._waiting_for(None):
-            invitation = await self._request_join(self._settings.join, "", lost=False, own=own)
+            join_response = await self._request_join(self._settings.join, "", lost=False, own=own)
         self._enter(State.STARTING)
-        return invitation
+        return join_response
 
     def _remember_failure(self, failed: asyncio.Future[BaseException]) -> None:
         """Mark the data as suspect on disk now, because the process may exit before `recover`."""

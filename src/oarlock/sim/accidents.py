@@ -60,19 +60,19 @@ class Accidents:
         voters = (cluster.configuration() or Configuration()).voters
         self._voters = [member for member in self._members if member.id in voters]
         self._unmounted: list[MemoryFiles] = []
-        self._lineages = AccidentChecker(cluster.world.log, fail)
+        self._checker = AccidentChecker(cluster.world.log, fail)
 
     def run(self, kind: str) -> None:
         for member in self._cluster.members.values():
             if member not in self._members:
                 member.kill()
             member.expected = (StorageError,)
-        self._lineages.take_over(self._members)
+        self._checker.take_over(self._members)
         self._probe()
         self._write(2)
         getattr(self, kind)()
         self._let_sweep()
-        self._lineages.check_copies([*self._unmounted, *(member.disk.files for member in self._members)])
+        self._checker.check_copies([*self._unmounted, *(member.disk.files for member in self._members)])
 
     # ---- Accidents
 
@@ -102,29 +102,29 @@ class Accidents:
 
     def rewind(self) -> None:
         """All members are restored from disk snapshots taken at different times."""
-        lineages, copies = self._lineages, {}
-        common = set(lineages.keys[ORIGINAL])
+        checker, copies = self._checker, {}
+        common = set(checker.keys[ORIGINAL])
         for member in self._some(self._members, len(self._members)):
             copies[member] = member.disk.files.copy()
             self._write(self._rng.choice((0, 0, 2, 4)))
         self._stop(self._members, "are restored from their disk snapshots")
         # A member cannot protect an entry that it does not know to be committed.
-        histories = [examine(copy, member.directory).history for member, copy in copies.items()]
-        known = max(history.index for history in histories if history is not None)
-        lineages.acknowledged = {key: index for key, index in lineages.acknowledged.items() if index <= known}
-        lineages.keys[ORIGINAL], lineages.may_fork = common, True
+        stored = [examine(copy, member.directory).history for member, copy in copies.items()]
+        known = max(each.index for each in stored if each is not None)
+        checker.acknowledged = {key: index for key, index in checker.acknowledged.items() if index <= known}
+        checker.keys[ORIGINAL], checker.may_fork = common, True
         for member, copy in reversed(copies.items()) if self._rng.random() < 0.3 else copies.items():
             member.replace_data(copy)
             member.start()
             self._wait(self._rng.choice((0, 0, 3)) * self._timeout)
         self._wait(5 * self._timeout)
-        self._serve(self._members, ORIGINAL, unless=lambda: lineages.forked)
+        self._serve(self._members, ORIGINAL, unless=lambda: checker.forked)
         self._wait(3 * self._timeout)
 
     def restore(self) -> None:
         """A backup is restored on most machines, while the other members still run."""
         rng, source = self._rng, self._rng.choice(self._members)
-        machine, keys = cast(Machine, source.machine), set(self._lineages.keys[ORIGINAL])
+        machine, keys = cast(Machine, source.machine), set(self._checker.keys[ORIGINAL])
         self._serve([source], ORIGINAL)
         with closing(machine.capture()) as capture:
             backup, index = list(capture.chunks()), machine.applied_index
@@ -134,7 +134,7 @@ class Accidents:
         listed = self._members if 2 * len(new) > count and rng.random() < 0.7 else new
         snapshot = Snapshot(index, 1, _configuration(listed), index, int(1000 * self._world.now))
         self._stop(new, f"are restored from a backup, as a cluster of {len(listed)}")
-        self._lineages.keys["the restored cluster"] = keys
+        self._checker.keys["the restored cluster"] = keys
         for member in new:
             self._mount(member, self._restored(member, snapshot, backup), "", "the restored cluster")
             member.force_flag = rng.random() < 0.3
@@ -154,24 +154,24 @@ class Accidents:
         self._note(flagged, "get --force-new-cluster")
         for member in flagged:
             member.force_flag = True
-        serving, lineage = (flagged, "the forced cluster") if needed else (self._members, ORIGINAL)
+        serving, history = (flagged, "the forced cluster") if needed else (self._members, ORIGINAL)
         for member in flagged if needed else ():
-            self._lineages.of[member.name] = lineage
-            self._lineages.keys[lineage] = keys_on(member.disk.files) & self._lineages.keys[ORIGINAL]
+            self._checker.of[member.name] = history
+            self._checker.keys[history] = keys_on(member.disk.files) & self._checker.keys[ORIGINAL]
         self._start(flagged)
-        self._serve(serving, lineage)
+        self._serve(serving, history)
         self._stop(self._members, "stop, and the first one starts long before the others")
         flagged[0].start()
         self._wait(PROBE_SECONDS + self._timeout)
         self._start(self._members)
         self._wait(2 * self._timeout)
-        self._serve(serving, lineage)
+        self._serve(serving, history)
 
     def poison(self) -> None:
         """An entry fails on every member, until fixed software is deployed."""
         ids = [member.id for member in self._members]
         self._stop(self._members, "get software with a bug")
-        self._lineages.buggy = True
+        self._checker.buggy = True
         self._start(self._members)
         self._demand(
             lambda: not self._is_majority([each for each in self._voters if not each.halted]),
@@ -179,7 +179,7 @@ class Accidents:
         )
         self._wait(self._rng.choice((0, 5)) * self._timeout)
         self._stop(self._members, "get fixed software")
-        self._lineages.buggy = False
+        self._checker.buggy = False
         self._start(self._members)
         self._serve(self._members, ORIGINAL)
         if ids != [member.id for member in self._members]:
@@ -189,7 +189,7 @@ class Accidents:
         """Store pages are corrupted: detectably on any number of members, or silently on a minority."""
         rng, how = self._rng, self._rng.choice(("header", "values", "values", "lost writes"))
         count = None if how == "header" else rng.randint(1, max(1, (len(self._voters) - 1) // 2))
-        self._lineages.damaged = damaged = self._some(self._members, count)
+        self._checker.damaged = damaged = self._some(self._members, count)
         self._serve(self._members, ORIGINAL)
         self._stop(damaged, f"have a damaged store: {how}")
         for member in damaged:
@@ -241,32 +241,32 @@ class Accidents:
 
     def _probe(self) -> None:
         member = self._rng.choice(self._members)
-        self._lineages.probe(member, writes=self._rng.random() < 0.5)
+        self._checker.probe(member, writes=self._rng.random() < 0.5)
         self._world.after(self._timeout / len(self._members), self._probe)
 
     def _write(self, count: int) -> None:
-        keys = self._lineages.keys[ORIGINAL]
+        keys = self._checker.keys[ORIGINAL]
         enough = len(keys) + count
         self._demand(lambda: len(keys) >= enough, lambda: "no key can be written;")
 
-    def _serve(self, members: Sequence[SimMember], lineage: str, unless: Condition = lambda: False) -> None:
+    def _serve(self, members: Sequence[SimMember], history: str, unless: Condition = lambda: False) -> None:
         """Require that these members serve requests, and have all keys of the given history."""
-        lineages, since = self._lineages, self._world.now
+        checker, since = self._checker, self._world.now
 
         def silent() -> list[SimMember]:
             return [
                 each
                 for each in members
-                if lineages.answered[each.name] <= since or lineages.of[each.name] != lineage
+                if checker.answered[each.name] <= since or checker.of[each.name] != history
             ]
 
         def problem() -> str:
             states = "; ".join(f"{each.name} is {each.state} {each.waiting}" for each in _statuses(silent()))
-            return f"{lineage} does not serve: {' '.join(each.name for each in silent())}: {states};"
+            return f"{history} does not serve: {' '.join(each.name for each in silent())}: {states};"
 
         self._demand(lambda: not silent() or unless(), problem)
 
-    def _mount(self, member: SimMember, files: MemoryFiles, part: str, lineage: str = "") -> MemoryFiles:
+    def _mount(self, member: SimMember, files: MemoryFiles, part: str, history: str = "") -> MemoryFiles:
         """Swap a member's data directory, or one subdirectory, and return the previous contents."""
         before = member.disk.files
         if part:
@@ -275,11 +275,11 @@ class Accidents:
             _move(files, member.disk.files, member.directory / part)
             self._lineages.of[member.name] = ORIGINAL  # also if it was replaced, and had no entry yet
         else:
-            self._lineages.of[member.name] = lineage
+            self._checker.of[member.name] = history
             member.disk.replace(files)
             # The store is in a real directory.
             store, aside = member.directory / "kv", member.directory.with_suffix(".unmounted")
-            if lineage == ORIGINAL:
+            if history == ORIGINAL:
                 shutil.rmtree(store, ignore_errors=True)
                 store, aside = aside, store
             if store.exists():

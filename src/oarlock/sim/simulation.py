@@ -96,7 +96,7 @@ class Report(msgspec.Struct, frozen=True):
         return self.failure is None and not self.undecided
 
 
-class _Failed(Exception):
+class _CheckFailed(Exception):
     """Ends a simulation because a check has failed."""
 
 
@@ -150,7 +150,7 @@ class Simulation:
             self._verdict(cluster)
             if plan.accident is not None:
                 self._accident(cluster, plan.accident)
-        except _Failed:
+        except _CheckFailed:
             pass
         except Stuck as stuck:
             self._failure = str(stuck)
@@ -244,11 +244,11 @@ class Simulation:
         self._begin("verdict")
         for problem in self.world.unretrieved():
             self._fail(problem)
-            raise _Failed
+            raise _CheckFailed
         self._judgement = judgement = self._workload.judge(self.recorder, cluster)
         if judgement.problem is not None:
             self._fail(judgement.problem)
-            raise _Failed
+            raise _CheckFailed
 
     def _accident(self, cluster: Cluster, kind: str) -> None:
         from oarlock.sim.accidents import Accidents  # imported lazily: `storm` does not need LMDB
@@ -268,11 +268,11 @@ class Simulation:
         self.world.note(NOBODY, "phase", phase)
 
     def _run_until(self, until: Callable[[], bool], seconds: float) -> bool:
-        """Run until the condition holds; raises `_Failed`."""
+        """Run until the condition holds; raises `_CheckFailed`."""
         deadline = self.world.now + seconds
         done = self.world.run(lambda: self._failure is not None or until(), deadline)
         if self._failure is not None:
-            raise _Failed
+            raise _CheckFailed
         return done
 
     def _task(self, coroutine: Coroutine[Any, Any, None]) -> None:
@@ -297,7 +297,7 @@ class Simulation:
         seconds = max(LIVENESS_SECONDS, LIVENESS_TIMEOUTS * self.plan.parameters.election_timeout)
         if not self._run_until(until, seconds):
             self._fail(f"{problem()} {seconds:.0f} s after everything was healed")
-            raise _Failed
+            raise _CheckFailed
 
     def _client_error(self, message: str, error: BaseException | None) -> None:
         self._fail(f"a client: {message}: {error!r}")

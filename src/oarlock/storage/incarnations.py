@@ -25,7 +25,7 @@ _FILE = "FOUNDING"
 _Number = Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{1,16}$")]
 
 
-class _Content(msgspec.Struct, frozen=True):
+class _IncarnationsFile(msgspec.Struct, frozen=True):
     """The content of the file FOUNDING in a data directory. IDs and incarnations are in hexadecimal."""
 
     incarnation: _Number
@@ -54,11 +54,11 @@ class Incarnations:
         self, directory: DataDir | None, others: Iterable[NodeId], random: Random | None = None
     ) -> None:
         self._directory = directory
-        self._content = None if directory is None else directory.read(_FILE, _Content)
+        self._content = None if directory is None else directory.read(_FILE, _IncarnationsFile)
         has_log = directory is not None and directory.has_log()
         bound = {f"{founder:x}": "" for founder in others}
         if self._content is None and bound and not has_log:
-            self._store(_Content(f"{(random or SystemRandom()).getrandbits(64) or 1:x}", bound))
+            self._store(_IncarnationsFile(f"{(random or SystemRandom()).getrandbits(64) or 1:x}", bound))
         elif directory is not None and self._content is not None and self._content.takes_part and not has_log:
             raise DataLost(f"{directory.path}: this member has lost its data: the log is missing")
 
@@ -100,7 +100,7 @@ class Incarnations:
             return True
         return content.bound[name] == value
 
-    def _store(self, content: _Content) -> None:
+    def _store(self, content: _IncarnationsFile) -> None:
         if self._directory is not None:
             try:
                 self._directory.write(_FILE, content)

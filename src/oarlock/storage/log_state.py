@@ -26,7 +26,7 @@ SUMMARY_BYTES = _SUMMARY.size
 """Size of a summary's payload."""
 
 
-class Summary(NamedTuple):
+class SegmentSummary(NamedTuple):
     """The state of the log at the start of a segment: its hard state, last entry and first segment."""
 
     hard_state: HardState
@@ -67,8 +67,8 @@ class LogState:
     first_segment: int = 1
     segments: list[Segment] = field(default_factory=list)
 
-    def summary(self) -> Summary:
-        return Summary(self.hard_state, self.last, self.first_segment)
+    def summary(self) -> SegmentSummary:
+        return SegmentSummary(self.hard_state, self.last, self.first_segment)
 
     def add_segment(self, number: int, size: int) -> None:
         self.segments.append(Segment(number, size, self.last.index))
@@ -111,19 +111,19 @@ class LogState:
         return self.segments[0].number
 
 
-def encode_summary(summary: Summary) -> bytes:
+def encode_summary(summary: SegmentSummary) -> bytes:
     state, last = summary.hard_state, summary.last
     return _SUMMARY.pack(
         state.term, state.voted_for, state.commit_index, last.index, last.term, summary.first_segment
     )
 
 
-def decode_summary(payload: bytes) -> Summary:
+def decode_summary(payload: bytes) -> SegmentSummary:
     """Decode a summary. Raises `WireError`."""
     if len(payload) != SUMMARY_BYTES:
         raise WireError(f"a summary has {len(payload)} bytes")
     term, voted_for, commit_index, last_index, last_term, first_segment = _SUMMARY.unpack(payload)
-    return Summary(
+    return SegmentSummary(
         HardState(term, voted_for, commit_index), CompactedPrefix(last_index, last_term), first_segment
     )
 

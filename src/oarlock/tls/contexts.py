@@ -21,7 +21,7 @@ from oarlock.tls import pem
 from oarlock.tls.ciphers import for_openssl
 from oarlock.tls.names import common_name, matches_host
 from oarlock.tls.reasons import reason
-from oarlock.tls.revocation import Revoked
+from oarlock.tls.revocation import RevocationList
 
 _log = logging.getLogger(__name__)
 
@@ -99,7 +99,7 @@ class RenewedContext(ssl.SSLContext):
     _make: Callable[[], ssl.SSLContext]
     _seen: tuple[object, ...]
     _current: ssl.SSLContext | None = None
-    _revoked: Revoked | None = None
+    _revoked: RevocationList | None = None
 
     @classmethod
     def of(cls, certificates: Certificates, make: Callable[[], ssl.SSLContext]) -> RenewedContext:
@@ -115,7 +115,7 @@ class RenewedContext(ssl.SSLContext):
     def _load(self) -> None:
         """Reload all files. A new revocation list takes effect even if the other files are unusable."""
         if self.certificates.crl_file:
-            self._revoked = Revoked(self.certificates.crl_file)
+            self._revoked = RevocationList(self.certificates.crl_file)
         self._current = self._make()
 
     def objection(self, connection: ssl.SSLObject) -> str:

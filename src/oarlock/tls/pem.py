@@ -22,7 +22,7 @@ _BINARY = re.compile(rb"\x30[\x80-\x84]")
 """The first bytes of DER files and PKCS #12 archives: an ASN.1 sequence."""
 
 
-class Content(NamedTuple):
+class PemType(NamedTuple):
     """A kind of PEM content, such as a certificate or a private key."""
 
     what: str
@@ -30,15 +30,15 @@ class Content(NamedTuple):
     """Suffixes of the PEM labels that count as this content."""
 
 
-CERTIFICATE = Content("a certificate", ("CERTIFICATE",))
-KEY = Content("a private key", ("PRIVATE KEY",))
-PUBLIC_KEY = Content("a public key or a certificate", ("PUBLIC KEY", "CERTIFICATE"))
-AUTHORITIES = Content("certificates of authorities", ("CERTIFICATE",))
-REVOKED = Content("lists of revoked certificates", ("X509 CRL",))
+CERTIFICATE = PemType("a certificate", ("CERTIFICATE",))
+KEY = PemType("a private key", ("PRIVATE KEY",))
+PUBLIC_KEY = PemType("a public key or a certificate", ("PUBLIC KEY", "CERTIFICATE"))
+AUTHORITIES = PemType("certificates of authorities", ("CERTIFICATE",))
+REVOKED = PemType("lists of revoked certificates", ("X509 CRL",))
 
 
 @contextmanager
-def clean(file: str, content: Content) -> Iterator[str]:
+def clean(file: str, content: PemType) -> Iterator[str]:
     """Yield a path from which OpenSSL can read the content of `file`. Raises like `read`."""
     text = read(file, content)
     if text == _bytes(file) or not hasattr(os, "memfd_create"):
@@ -52,7 +52,7 @@ def clean(file: str, content: Content) -> Iterator[str]:
         os.close(copy)
 
 
-def read(file: str, content: Content) -> bytes:
+def read(file: str, content: PemType) -> bytes:
     """Return the content of a PEM file, normalized so that any library can parse it.
 
     Raises:
@@ -79,7 +79,7 @@ def _bytes(file: str) -> bytes:
         raise UsageError(f"{file}: {error.strerror}") from None
 
 
-def _cleaned(data: bytes, content: Content) -> bytes:
+def _cleaned(data: bytes, content: PemType) -> bytes:
     if content is REVOKED and _BINARY.match(data):  # authorities publish DER, and etcd reads both
         return b"-----BEGIN X509 CRL-----\n" + encodebytes(data) + b"-----END X509 CRL-----\n"
     mark, encoding = marked_encoding(data)

@@ -18,7 +18,7 @@ _log = logging.getLogger(__name__)
 _LIST = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 
 
-class Revoked:
+class RevocationList:
     """The revocation lists in one file, in PEM or DER.
 
     Raises:

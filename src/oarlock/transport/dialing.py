@@ -38,9 +38,9 @@ UNACKNOWLEDGED_SECONDS_MAX = 10
 class HandshakeRejected(Exception):
     """A peer rejected this member's handshake."""
 
-    def __init__(self, refusal: HelloRejected) -> None:
-        self.refusal = refusal
-        super().__init__(refusal.reason[:REASON_CHARACTERS_MAX])
+    def __init__(self, rejection: HelloRejected) -> None:
+        self.rejection = rejection
+        super().__init__(rejection.reason[:REASON_CHARACTERS_MAX])
 
 
 class OutboundConnection(asyncio.Protocol):

@@ -74,10 +74,10 @@ class Handshaker:
     def answer(self, hello: Hello) -> HelloAccepted | HelloRejected:
         """Reply to a peer's `Hello`, choosing the newest protocol version that both sides support."""
         version = min(PROTOCOL_VERSION, hello.version_newest)
-        usual = self._refusal(hello) or HelloAccepted(version, unlogged_renewals=self.unlogged_renewals)
+        usual = self._rejection(hello) or HelloAccepted(version, unlogged_renewals=self.unlogged_renewals)
         return self.guard.answer(hello, usual)
 
-    def _refusal(self, hello: Hello) -> HelloRejected | None:
+    def _rejection(self, hello: Hello) -> HelloRejected | None:
         if hello.cluster_id != self.cluster_id:
             return HelloRejected(
                 f"it belongs to cluster {hello.cluster_id:x}, this is cluster {self.cluster_id:x}: "

@@ -65,7 +65,7 @@ class Inbound:
         """Bytes of messages received from each peer."""
         self.failures: Counter[int] = Counter()
         """How often each peer sent invalid data."""
-        self._refusals: dict[str, None] = {}
+        self._logged_reasons: dict[str, None] = {}
         """Reasons that were already logged. The set is bounded, because any client can add to it."""
 
     def accept(self) -> asyncio.Protocol:
@@ -162,8 +162,8 @@ class Inbound:
 
     def warn_once(self, address: str, reason: str) -> None:
         """Log a rejection once per reason, because a misconfigured peer keeps dialing."""
-        if reason not in self._refusals and len(self._refusals) < HANDSHAKES_MAX:
-            self._refusals[reason] = None
+        if reason not in self._logged_reasons and len(self._logged_reasons) < HANDSHAKES_MAX:
+            self._logged_reasons[reason] = None
             _log.warning("refused a connection from %s: %s", address, reason)
 
 

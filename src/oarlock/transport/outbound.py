@@ -265,8 +265,10 @@ class Link:
         try:
             await connection.dial(address, settings.ssl_client)
         except HandshakeRejected as error:
-            answer = guard.review(self._peer, error.refusal)
-            raise HandshakeRejected(answer if isinstance(answer, HelloRejected) else error.refusal) from None
+            answer = guard.review(self._peer, error.rejection)
+            raise HandshakeRejected(
+                answer if isinstance(answer, HelloRejected) else error.rejection
+            ) from None
         answer = guard.review(self._peer, connection.accepted.result())
         if isinstance(answer, HelloRejected):
             connection.abort()
@@ -279,7 +281,7 @@ class Link:
             self._settings.handshaker.guard.unreachable(self._peer)  # only after all addresses were tried
         if why != self._last_error and isinstance(error, HandshakeRejected):
             _log.warning("peer %s at %s refuses us: %s", self.name, self._address, why)
-            if error.refusal.code == RejectionCode.REMOVED:
+            if error.rejection.code == RejectionCode.REMOVED:
                 self._on_removed()
         elif why != self._last_error:
             _log.info("peer %s at %s cannot be reached: %s", self.name, self._address, why)

@@ -254,7 +254,7 @@ class TcpTransport(BaseTransport[_Addresses]):
         for host, port, context in self._listen:
             accept: Callable[[], asyncio.Protocol] = self._inbound.accept
             if context is not None:
-                accept = acceptor = Acceptor(context, accept, HANDSHAKE_SECONDS_MAX, _refusal)
+                accept = acceptor = Acceptor(context, accept, HANDSHAKE_SECONDS_MAX, _rejection)
                 self._acceptors.append(acceptor)
             try:
                 server = await loop.create_server(accept, host, port, backlog=128)
@@ -381,7 +381,7 @@ class TcpTransport(BaseTransport[_Addresses]):
             await server.wait_closed()
 
 
-def _refusal(why: str) -> bytes:
+def _rejection(why: str) -> bytes:
     return encode_handshake(HelloRejected(why))
 
 

@@ -36,21 +36,21 @@ VALUE = "as written"
 _KEY = re.compile(rb"probe-\d+-")
 
 
-class Poison(Exception):
+class InjectedBug(Exception):
     """A software bug that makes an entry fail on every member."""
 
 
-class _Undecodable(bytes):
+class _PoisonCommand(bytes):
     def __getitem__(self, index: Any) -> Any:
-        raise Poison("this release cannot apply the command")
+        raise InjectedBug("this release cannot apply the command")
 
 
-class _Buggy(WatchedMachine):
+class _BuggyMachine(WatchedMachine):
     """A state machine with an injected bug: it raises on every probe write."""
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         commands = [
-            replace(each, data=_Undecodable(), request=None) if _KEY.search(each.data) else each
+            replace(each, data=_PoisonCommand(), request=None) if _KEY.search(each.data) else each
             for each in commands
         ]
         return self.machine.apply(commands, applied_index)
@@ -81,7 +81,7 @@ class AccidentChecker(Checkers):
         self._senders: defaultdict[tuple[object, ...], dict[str, None]] = defaultdict(dict)
         self._probes = 0
         for member in members:
-            member.observer, member.expected = self, (*member.expected, Poison)
+            member.observer, member.expected = self, (*member.expected, InjectedBug)
             self.of[member.name] = ORIGINAL
             self.started(member)
 
@@ -99,7 +99,7 @@ class AccidentChecker(Checkers):
         """Do nothing: only the probes check a member's state."""
 
     def watch(self, member: SimMember, machine: Machine) -> Machine:
-        watched = _Buggy if self.buggy else WatchedMachine
+        watched = _BuggyMachine if self.buggy else WatchedMachine
         return watched(machine, member.label, MachineChecker(self._on_violation), lambda index: None)
 
     def traced(self, member: SimMember, event: trace.Event) -> None:
@@ -120,8 +120,8 @@ class AccidentChecker(Checkers):
 
     def probe(self, member: SimMember, *, writes: bool) -> None:
         """Send a member a write or a linearizable read, and check its state on success."""
-        runtime, process, lineage = member.runtime, member.host.process, self.of[member.name]
-        if runtime is None or process is None or not lineage:
+        runtime, process, history = member.runtime, member.host.process, self.of[member.name]
+        if runtime is None or process is None or not history:
             return
         status = member.status()
         if member.fork or (status is not None and any(each.forked for each in status.conflicts)):
@@ -129,21 +129,21 @@ class AccidentChecker(Checkers):
             if not self.may_fork:
                 self._on_violation(f"{member.name} reports a fork that the accident cannot cause")
         self._probes += 1
-        key, expected, asked = b"probe-%d-" % self._probes, set(self.keys[lineage]), member.world.now
+        key, expected, asked = b"probe-%d-" % self._probes, set(self.keys[history]), member.world.now
 
         def on_done(result: Any, error: BaseException | None) -> None:
             if error is not None or isinstance(result, Exception) or member.runtime is not runtime:
                 return
             if writes and _has(member, key):
-                member.log("reply", f"{key.decode()} is written in {lineage}")
-                self.keys[lineage].add(key)
+                member.log("reply", f"{key.decode()} is written in {history}")
+                self.keys[history].add(key)
                 self.acknowledged[key] = member.machine.applied_index if member.machine else 0
             missing = sorted(each for each in expected if not _has(member, each))
             if not missing:
                 self.answered[member.name] = max(asked, self.answered[member.name])
             elif member not in self.damaged:
                 self._on_violation(
-                    f"an acknowledged key is missing: {member.name} of {lineage} lacks {missing[0].decode()}"
+                    f"an acknowledged key is missing: {member.name} of {history} lacks {missing[0].decode()}"
                 )
 
         process.enter(lambda: _remove_compacted(_state(member)))

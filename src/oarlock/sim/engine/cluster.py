@@ -16,19 +16,19 @@ from oarlock.sim.engine.transport import url_of
 class Cluster:
     """The members of one simulated cluster, by machine."""
 
-    def __init__(self, setting: SimContext) -> None:
-        self.world = setting.world
-        self.network = setting.network
-        self.parameters = setting.parameters
-        self.observer = setting.observer
+    def __init__(self, context: SimContext) -> None:
+        self.world = context.world
+        self.network = context.network
+        self.parameters = context.parameters
+        self.observer = context.observer
         self.members: dict[str, SimMember] = {}
         """All members that have ever existed, by name."""
-        self._setting = setting
+        self._context = context
         numbers = range(1, self.parameters.members + 1)
-        initial = tuple(Member(number, f"n{number}", (url_of(f"n{number}"),)) for number in numbers)
-        founding = Configuration(voters=tuple(numbers), members=initial)
-        for member in initial:
-            self._add(member.id, founding)
+        members = tuple(Member(number, f"n{number}", (url_of(f"n{number}"),)) for number in numbers)
+        initial = Configuration(voters=tuple(numbers), members=members)
+        for member in members:
+            self._add(member.id, initial)
 
     def add(self) -> Member:
         """Create a machine for a joining member. The caller starts it after the membership change.
@@ -39,10 +39,10 @@ class Cluster:
         self._add(number, None)
         return Member(number, "", (url_of(f"n{number}"),))
 
-    def _add(self, number: int, founding: Configuration | None) -> None:
+    def _add(self, number: int, initial: Configuration | None) -> None:
         name = f"n{number}"
         disk = Disk(self.parameters.disk, self.world.stream(f"{name}/disk"), lambda: self.world.now)
-        self.members[name] = SimMember(self._setting, disk, number, founding, self._addresses)
+        self.members[name] = SimMember(self._context, disk, number, initial, self._addresses)
 
     def _addresses(self) -> list[str]:
         """Return the addresses of all machines, as an operator would list them in the settings."""

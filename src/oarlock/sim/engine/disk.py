@@ -39,7 +39,7 @@ _WRITTEN = 1
 _LONGER = (0, 3, 10)
 
 
-class Flip(NamedTuple):
+class BitFlip(NamedTuple):
     """A byte on a simulated disk that bit rot has corrupted."""
 
     path: Path
@@ -76,7 +76,7 @@ class Disk:
         self.stalled_until = 0.0
         self.small = False
         self.errors = 0
-        self.flips: list[Flip] = []
+        self.flips: list[BitFlip] = []
         self.random = random
         self._clock = clock
 
@@ -126,14 +126,14 @@ class Disk:
         """Lose some or all unsynced data. The process that used the disk must have exited."""
         self.files.crash(self.random)
 
-    def flip(self, path: Path, position: int) -> Flip:
+    def flip(self, path: Path, position: int) -> BitFlip:
         """Flip one bit of a durable byte."""
         self.files.flip(path, position, self.random.randrange(8))
-        flip = Flip(path, position, self.files.contents(path)[position])
+        flip = BitFlip(path, position, self.files.contents(path)[position])
         self.flips.append(flip)
         return flip
 
-    def rotten(self) -> list[Flip]:
+    def rotten(self) -> list[BitFlip]:
         """Return the corrupted bytes that have not been deleted or overwritten since."""
         files = self.files
         there = set(files.paths())

@@ -30,7 +30,7 @@ from oarlock.raft import Configuration, Member, NodeId
 from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits
 from oarlock.runtime.status import Status
 from oarlock.sim.engine.context import CLUSTER_ID, SimContext
-from oarlock.sim.engine.disk import Disk, DiskWorker, Flip
+from oarlock.sim.engine.disk import BitFlip, Disk, DiskWorker
 from oarlock.sim.engine.loop import Killed, ProcessLoop
 from oarlock.sim.engine.transport import SimTransport, asking, url_of
 from oarlock.storage import DataDir, DiskStorage
@@ -118,7 +118,7 @@ class SimMember(Application):
         self._store_synced = True
         """Whether the last process closed the store cleanly, or there is no store."""
         self._errors_before = 0
-        self._rotten_before: list[Flip] = []
+        self._rotten_before: list[BitFlip] = []
         self._clock_rate = 1.0
 
     @property

@@ -12,7 +12,7 @@ import msgspec
 
 from oarlock.sim.figures import formulas, published
 from oarlock.sim.figures.election import Setup
-from oarlock.sim.figures.published import Published
+from oarlock.sim.figures.published import PublishedCurve
 
 MS = 1e-3
 
@@ -93,7 +93,7 @@ curves: see docs/internals/figures.md.
 """
 
 
-def _lan(curves: dict[str, Published]) -> tuple[Series, ...]:
+def _lan(curves: dict[str, PublishedCurve]) -> tuple[Series, ...]:
     series = []
     for label, curve in curves.items():
         shortest, longest = (float(text) * MS for text in label.removesuffix(" ms").split("–"))
@@ -104,7 +104,7 @@ def _lan(curves: dict[str, Published]) -> tuple[Series, ...]:
     return tuple(series)
 
 
-def _wan(curves: dict[str, Published]) -> tuple[Series, ...]:
+def _wan(curves: dict[str, PublishedCurve]) -> tuple[Series, ...]:
     series = []
     for down, (label, curve) in enumerate(curves.items()):
         setup = Setup(

@@ -51,7 +51,7 @@ class Origin(msgspec.Struct, frozen=True):
     """Qualified name."""
 
 
-class Step(msgspec.Struct, array_like=True, frozen=True):
+class ReplayStep(msgspec.Struct, array_like=True, frozen=True):
     """A command for a fresh process to replay, with the digest of its expected outcome."""
 
     index: int
@@ -60,12 +60,12 @@ class Step(msgspec.Struct, array_like=True, frozen=True):
     digest: bytes
 
 
-class Work(msgspec.Struct, frozen=True):
+class ReplayJob(msgspec.Struct, frozen=True):
     """The commands for a fresh process to replay, and where to find the state machine."""
 
     origin: Origin
     path: list[str]
-    runs: list[list[Step]]
+    runs: list[list[ReplayStep]]
 
 
 class Mismatch(msgspec.Struct, frozen=True):
@@ -88,8 +88,8 @@ def origin_of(make: Any) -> Origin | None:
     return Origin(module.__name__, getattr(module, "__file__", None) or "", name)
 
 
-def step_of(done: ExecutedCommand) -> Step:
-    return Step(done.index, done.time, done.data, done.digest)
+def step_of(done: ExecutedCommand) -> ReplayStep:
+    return ReplayStep(done.index, done.time, done.data, done.digest)
 
 
 # ---- In this process
@@ -113,14 +113,14 @@ def restoring(make: Make, modules: tuple[str, ...], ledger: Ledger, seed: int, *
     )
 
 
-def _execute_all(make: Make, modules: tuple[str, ...], steps: Sequence[Step]) -> Mismatch | None:
+def _execute_all(make: Make, modules: tuple[str, ...], steps: Sequence[ReplayStep]) -> Mismatch | None:
     replica = ReplicaUnderTest(make, replica="replay", number=_FIRST_NUMBER, modules=modules)
     with closing(replica):
         return next(filter(None, (_execute(replica, step) for step in steps)), None)
 
 
 def _restored(
-    make: Make, modules: tuple[str, ...], steps: Sequence[Step], seed: int, **options: Any
+    make: Make, modules: tuple[str, ...], steps: Sequence[ReplayStep], seed: int, **options: Any
 ) -> Mismatch | None:
     rng = random.Random(f"{seed}/restored")
     number = _FIRST_NUMBER + 1
@@ -143,7 +143,7 @@ def _restored(
     return None
 
 
-def _execute(replica: ReplicaUnderTest, step: Step) -> Mismatch | None:
+def _execute(replica: ReplicaUnderTest, step: ReplayStep) -> Mismatch | None:
     _, result, state = replica.execute(Command(step.index, 0, step.data, None, step.time))
     if digest((result, state)) == step.digest:
         return None
@@ -163,7 +163,7 @@ def elsewhere(origin: Origin, ledgers: Sequence[Ledger]) -> tuple[int, Finding] 
         UsageError: a fresh process cannot import the class.
     """
     runs = [[step_of(done) for done in ledger.commands()] for ledger in ledgers]
-    work = msgspec.msgpack.encode(Work(origin, [entry or os.getcwd() for entry in sys.path], runs))
+    work = msgspec.msgpack.encode(ReplayJob(origin, [entry or os.getcwd() for entry in sys.path], runs))
     with ExitStack() as ends:
         processes = []
         for seed in HASH_SEEDS:
@@ -230,8 +230,8 @@ def _finding(ledger: Ledger, found: Mismatch, seed: int) -> Finding:
 
 
 def main() -> None:
-    """Entry point of a fresh process: reads `Work`, and writes a `Mismatch` or nil."""
-    work = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=Work)
+    """Entry point of a fresh process: reads `ReplayJob`, and writes a `Mismatch` or nil."""
+    work = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=ReplayJob)
     answer = sys.stdout.buffer
     sys.stdout = sys.stderr  # keep the user's output out of the result
     sys.path[:] = work.path
@@ -241,7 +241,7 @@ def main() -> None:
     answer.flush()
 
 
-def _mismatches(make: Make, runs: list[list[Step]]) -> Iterator[Mismatch]:
+def _mismatches(make: Make, runs: list[list[ReplayStep]]) -> Iterator[Mismatch]:
     adapter_for(example := make()).close()
     modules = modules_of(type(example))
     for number, steps in enumerate(runs):

@@ -26,7 +26,7 @@ from oarlock.sim.machine_tests.fake_environment import FakeEnvironment
 from oarlock.sim.machine_tests.ledger import CAUSES, Finding, Ledger, describe, hints, name_of
 
 if TYPE_CHECKING:
-    from oarlock.sim.machine_tests.upgrades import Overlap
+    from oarlock.sim.machine_tests.upgrades import CommonState
 
 Check = Callable[[Any], object]
 
@@ -62,7 +62,7 @@ class ReplicaUnderTest:
         clock: Callable[[], float] = lambda: 0.0,
         ledger: Ledger | None = None,
         check: Check | None = None,
-        overlap: Overlap | None = None,
+        overlap: CommonState | None = None,
         atomic: bool = False,
     ) -> None:
         self._overlap = overlap
@@ -141,7 +141,7 @@ class ReplicaUnderTest:
             result = None
         return result, outcome(result), self.state()
 
-    def _limit(self) -> Overlap | None:
+    def _limit(self) -> CommonState | None:
         return self._overlap if self._overlap is not None and self._overlap.applies(self.adapter) else None
 
     def state(self) -> Canonical:

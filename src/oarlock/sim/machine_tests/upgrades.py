@@ -26,7 +26,7 @@ _STEPS_PER_MEMBER = 3
 _DOWN_SECONDS = 0.1
 
 
-class Overlap:
+class CommonState:
     """The results and state shared by an old and a new class, which must match during an upgrade.
 
     A result or part is common if it has the same annotated type in both classes.
@@ -67,7 +67,7 @@ class Upgrade:
 
     def __init__(self, old: Make, new: Make) -> None:
         self.old, self._new = old, new
-        self.overlap = Overlap(MachineAdapter(old()), MachineAdapter(new()))
+        self.overlap = CommonState(MachineAdapter(old()), MachineAdapter(new()))
         self._cluster: Cluster | None = None
         self._upgraded: dict[str, bool] = {}
         """Whether each machine has the new class for its next process."""

@@ -17,7 +17,7 @@ OPENING_BALANCE = 100
 TOTAL = OPENING_BALANCE * len(ACCOUNTS)
 
 
-class Contents(msgspec.Struct):
+class VaultState(msgspec.Struct):
     """The state of the state machine `Vault`: accounts, registers and notes."""
 
     balances: dict[str, int]
@@ -33,12 +33,12 @@ class Vault(StateMachine):
     """A state machine to test client sessions, with accounts, registers and notes."""
 
     def __init__(self) -> None:
-        self.contents = Contents(dict.fromkeys(ACCOUNTS, OPENING_BALANCE), {}, [])
+        self.contents = VaultState(dict.fromkeys(ACCOUNTS, OPENING_BALANCE), {}, [])
 
-    def snapshot(self) -> Contents:
+    def snapshot(self) -> VaultState:
         return self.contents
 
-    def restore(self, contents: Contents) -> None:
+    def restore(self, contents: VaultState) -> None:
         self.contents = contents
 
     @command

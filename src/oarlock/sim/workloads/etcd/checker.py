@@ -24,19 +24,19 @@ from oarlock.sim.workloads.etcd.requests import (
     WatchAll,
     response_of,
 )
-from oarlock.sim.workloads.etcd.service import Evidence, ServedRead, store_of
+from oarlock.sim.workloads.etcd.service import ServedRead, ServiceRecord, store_of
 
 Logged = dict[Change, list[tuple[int, Response]]]
 """Change → its log indexes, with the result at each."""
 
 
-def problem_of(evidence: Evidence, recorder: Recorder, cluster: Cluster) -> str | None:
+def problem_of(evidence: ServiceRecord, recorder: Recorder, cluster: Cluster) -> str | None:
     """Describe the first problem in one line, or return None."""
     logged: Logged = {}
     return _replay(evidence, cluster, logged) or _compare_answers(recorder, logged)
 
 
-def _replay(evidence: Evidence, cluster: Cluster, logged: Logged) -> str | None:
+def _replay(evidence: ServiceRecord, cluster: Cluster, logged: Logged) -> str | None:
     """Compare all results and reads with the model, and fill `logged`."""
     model, index, lives = EtcdModel(), 0, LeaseLifetimes()
     reads = deque(sorted(evidence.reads, key=lambda served: served.index))

@@ -87,7 +87,7 @@ class ServedRead(msgspec.Struct, frozen=True):
     """Kind and member of all active alarms."""
 
 
-class Evidence:
+class ServiceRecord:
     """A record of everything that simulated members did for clients, checked at the end of the run.
 
     Attributes:
@@ -121,7 +121,7 @@ class Evidence:
 class Service:
     """Serves etcd clients at one simulated member. Each start of the member creates a new instance."""
 
-    def __init__(self, member: SimMember, runtime: Runtime, evidence: Evidence) -> None:
+    def __init__(self, member: SimMember, runtime: Runtime, evidence: ServiceRecord) -> None:
         self.name = name_of(member)
         self._member = member
         self._runtime = runtime

@@ -57,10 +57,10 @@ from oarlock.sim.workloads.etcd.requests import (
     WatchAll,
 )
 from oarlock.sim.workloads.etcd.service import (
-    Evidence,
     Request,
     ServedRead,
     Service,
+    ServiceRecord,
     SignedRequest,
     name_of,
     store_of,
@@ -106,7 +106,7 @@ class EtcdWorkload:
         """Abandoned leases. With unlogged renewals, clients sometimes renew one that is about to expire."""
         self._services: dict[str, Service] = {}
         """By process name."""
-        self._evidence = Evidence()
+        self._evidence = ServiceRecord()
         self._watching: dict[int, Watch] = {}
         """By client: its latest watch."""
 
