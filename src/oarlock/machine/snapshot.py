@@ -396,7 +396,7 @@ class SnapshotMethods:
                 "let the annotation of `restore` accept it"
             ) from error
         sessions = Sessions.from_records(stored.now, stored.sessions)
-        return Restored(sessions, state, stored.version, stored.defaults, stored.extensions)
+        return DecodedSnapshot(sessions, state, stored.version, stored.defaults, stored.extensions)
 
     def restore(self, restored: DecodedSnapshot) -> None:
         """Set the state. Raises `StorageError` if `restore` fails or drops a field."""
