@@ -53,7 +53,7 @@ class Members(Group):
         store = self.stores[member]
         self.handler[member] = CorruptionHandler(store, replica, leave, after=after, timeout=1)  # type: ignore[arg-type]
         check = StoreCheck(store, replica, replica, self.handler[member])  # type: ignore[arg-type]
-        check._checks._patience = 0.2
+        check._checks.timeout = 0.2
         return check
 
 
