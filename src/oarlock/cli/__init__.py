@@ -3,7 +3,7 @@
 `_COMMANDS` lists all commands. A command's module is imported only when it runs, which keeps `oarlock --help`
 fast. Errors are reported in one line on standard error.
 
-Exit codes: 0 success, 1 the request failed, 2 usage error. Commands that etcdctl also has use etcdctl's exit
+Exit codes: 0 success, 1 the request failed, 2 usage error. Commands shared with etcdctl use etcdctl's exit
 codes instead: see `oarlock.cli.failure`.
 """
 
@@ -56,7 +56,7 @@ _COMMANDS = {
     "version": ("oarlock.cli.version", "Print version information."),
     "watch": ("oarlock.cli.watch", "Print changes to keys, or run a command for each."),
 }
-"""Maps each command to the module that defines `<command>_command`, and to its `--help` summary."""
+"""Maps each command name to the module that implements it, and to its `--help` summary."""
 _BARE_FLAGS = frozenset(
     {"--debug", "--hex", "--insecure-discovery", "--insecure-skip-tls-verify", "--insecure-transport"}
 )
@@ -92,7 +92,7 @@ class _LazyGroup(click.Group):
         return super().parse_args(ctx, self._command_first(ctx, args))
 
     def _command_first(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Move options from before the command to after it: etcdctl accepts `--endpoints … member list`."""
+        """Move leading options behind the command name, because etcdctl accepts them in either place."""
         options: list[str] = []
         words: list[str] = []
         command: click.Command | None = self

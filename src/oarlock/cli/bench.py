@@ -57,7 +57,7 @@ def bench_command() -> None:
 @consistency_option("l: linearizable; s: serializable.")
 @_load_options
 def range_(consistency: str, **options: Any) -> int:
-    """Write the keys, then read them one by one at random."""
+    """Write a set of keys, then measure single-key reads in random order."""
     return _run("range", options, consistency)
 
 
@@ -65,7 +65,7 @@ for _name, _help in {
     "put": "Write random keys.",
     "txn": "Compare, write and read random keys in transactions.",
     "txn-put": "Write random keys in transactions.",
-    "stm": "Read random keys, and write each if it has not changed since.",
+    "stm": "Read random keys, and write each back with a compare-and-swap.",
     "keep-alive": "Renew leases continuously, one per client.",
     "watch": "Watch all keys with every client while others write, and count the events.",
 }.items():

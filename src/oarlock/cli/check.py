@@ -122,7 +122,7 @@ def _lines(file: Any) -> Iterator[bytes | str]:
 
 
 def _clock(timeout: float, operations: int, stack: ExitStack) -> Callable[[], bool]:
-    """Return a function that reports whether the timeout has expired and shows progress on a terminal."""
+    """Return a callback that updates the progress display and checks whether time is up."""
     from rich.console import Console
 
     started = time.monotonic()

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 Result = TypeVar("Result")
 
 HTTP1 = ("http/1.1",)
-"""Protocols for `tls_context` when the client requests an HTTP page."""
+"""The ALPN protocol list for plain HTTP requests, such as `/metrics`."""
 
 
 def tls_context(options: dict[str, Any], protocols: Sequence[str] = ("h2",)) -> SSLContext | None:
@@ -65,7 +65,7 @@ def endpoints_of(options: dict[str, Any]) -> tuple[str, ...]:
 
 
 def make_client(options: dict[str, Any], endpoint: str = "") -> Client:
-    """Build a client from `client_options`. Given `endpoint`, it uses only that one and never retries."""
+    """Build a client from `client_options`, or one without retries for a single `endpoint`."""
     from oarlock.client import Client
 
     token = options["auth_jwt_token"] or ""
@@ -121,5 +121,5 @@ def ask(options: dict[str, Any], method: str, request: Message | None = None, /,
 
 
 def change(options: dict[str, Any], method: str, done: Text, /, **fields: Any) -> None:
-    """Make one write call and print the response, using `done` for the simple format."""
+    """Send one write request and print its response; `done` is the text for `-w simple`."""
     show(options, ask(options, method, write=True, **fields), done)

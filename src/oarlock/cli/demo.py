@@ -1,6 +1,6 @@
 """`oarlock demo`: runs three members as real processes in a temporary directory.
 
-Without options, the command prints their addresses and commands to try, and runs until Ctrl-C. With
+Without options, the command prints the members' addresses and commands to try, and runs until Ctrl-C. With
 `--check`, it kills the members under load, verifies that no write was lost, and exits: see
 `oarlock.cli.demo_check`. With `--lab`, a page in the browser shows the members: see `oarlock.cli.demo_lab`.
 """
@@ -28,7 +28,7 @@ from oarlock.cli.running import run_async
 def demo_command(check: bool, lab: bool, no_browser: bool) -> int:
     """Run a cluster of three members on this machine, until Ctrl-C.
 
-    Their data is kept in a temporary directory, which is removed on exit.
+    The members' data is kept in a temporary directory, which is removed on exit.
     """
     with tempfile.TemporaryDirectory(prefix="oarlock-demo-", ignore_cleanup_errors=True) as name:
         if check:

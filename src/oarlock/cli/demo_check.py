@@ -1,8 +1,8 @@
 """`oarlock demo --check`: kills members under load, and verifies that no acknowledged write is lost.
 
-While clients continuously write numbered keys, the leader is killed with SIGKILL and restarted, and then all
-three members are. Finally, every acknowledged write is looked up in each member's local data, and the
-members' contents are compared.
+While clients continuously write numbered keys, the check kills and restarts first the leader and then all
+three members, with SIGKILL. Finally, every acknowledged write is looked up in each member's local data, and
+the members' contents are compared.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class Writers:
         self._endpoints = list(endpoints)
         self._stopping = False
         self._newest_send = 0.0
-        """Send time of the most recently sent write that has been acknowledged."""
+        """When the newest acknowledged write was sent."""
         self._tasks = [asyncio.create_task(self._write(number)) for number in range(WRITERS)]
 
     async def stop(self) -> None:
@@ -57,7 +57,7 @@ class Writers:
             task.cancel()
 
     async def wait_for(self, more: int, show: Callable[[str], None]) -> None:
-        """Wait until `more` further writes are acknowledged.
+        """Wait until the number of acknowledged writes has grown by `more`.
 
         Raises:
             OarlockError: The writers make no progress.

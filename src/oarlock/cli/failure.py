@@ -1,7 +1,7 @@
 """Errors that end a command, and their exit codes.
 
-Commands that etcdctl also has use etcdctl's exit codes, so that scripts written for etcdctl need no change.
-Exit code 0 means success. Exit code 1 means any failure that has no code of its own.
+Commands shared with etcdctl use its exit codes, so that scripts written for etcdctl need no change. Exit code
+0 means success. Exit code 1 means any failure that has no code of its own.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from oarlock.errors import OarlockError, OutcomeUnknown, RequestTimeout
 
 BAD_CONNECTION = 2
 INVALID_INPUT = 3
-"""Standard input could not be parsed."""
+"""Exit code for unparsable standard input."""
 BAD_FEATURE = 4
-"""An option has an unsupported value, such as an unknown output format."""
+"""Exit code for an unsupported option value, such as an unknown output format."""
 INTERRUPTED = 5
-"""The server ended a watch, or sent only a part of a snapshot."""
+"""Exit code for a watch that the server cancelled, or a truncated snapshot."""
 BAD_ARGUMENTS = 128
 BROKEN_PIPE = 141
-"""The output pipe was closed (`| head`). etcdctl dies of SIGPIPE, which a shell reports as this code."""
+"""Exit code for a closed output pipe (`| head`), as a shell reports SIGPIPE."""
 
 
 class Failure(click.ClickException):
@@ -34,7 +34,7 @@ class Failure(click.ClickException):
 
 
 def code_of(error: click.ClickException) -> int:
-    """Return the exit code for an error, matching etcdctl's for the commands that it also has."""
+    """Return the exit code for an error, which is etcdctl's for the commands shared with it."""
     context = getattr(error, "ctx", None)
     if context is None or not getattr(context.command.callback, "as_etcdctl", False):
         return error.exit_code

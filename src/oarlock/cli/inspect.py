@@ -85,7 +85,7 @@ def _database(file: Path) -> Iterator[Database]:
 
 
 def _entry(bucket: str, key: bytes, value: bytes) -> tuple[str, bool]:
-    """Describe one entry of a bucket in a line, and return whether it is intact."""
+    """Return a one-line description of a bucket entry, and whether the entry is intact."""
     if bucket == "key" and len(key) >= _revision.size:
         from google.protobuf.message import DecodeError
 

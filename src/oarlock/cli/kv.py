@@ -35,7 +35,7 @@ SORT_KEYS = {"CREATE": "create", "KEY": "key", "MODIFY": "mod", "VALUE": "value"
 @click.option("--ignore-lease", is_flag=True, help="Keep the key's current lease.")
 @client_options()
 def put_command(**options: Any) -> None:
-    """Set KEY to VALUE. Without VALUE, read it from standard input."""
+    """Set KEY to VALUE. If VALUE is omitted, it is read from standard input."""
     if options["value"] is None and not options["ignore_value"]:
         options["value"] = os.fsdecode(sys.stdin.buffer.read()) or None
     response = ask(options, "KV/Put", put_request(options), write=True)

@@ -1,8 +1,8 @@
 """`oarlock member …`: lists and reconfigures the members of a cluster.
 
-`list`, `add`, `promote`, `remove` and `update` work as in etcdctl. The other commands are specific to
-Oarlock: `change` makes several changes atomically, and `recover` and `replace` operate on a stopped member's
-data directory.
+`list`, `add`, `promote`, `remove` and `update` work as in etcdctl. Three commands are specific to Oarlock:
+`change` makes several changes atomically, and `recover` and `replace` operate on a stopped member's data
+directory.
 """
 
 from __future__ import annotations
@@ -96,9 +96,9 @@ def _in_hex(response: rpc_pb2.MemberListResponse) -> str:
 def add_command(name: str, peer_urls: str, learner: bool, **options: Any) -> None:
     """Add a member, and print how to start it.
 
-    Add the member before starting it. It joins as a learner, so it does not count towards the quorum. Once it
-    has caught up, the leader promotes it automatically, unless --learner was given. Wait for the promotion
-    before adding another member.
+    Add the member before starting it. The member joins as a learner, so it does not count towards the quorum.
+    Once the member has caught up, the leader promotes it automatically, unless --learner was given. Wait for
+    the promotion before adding another member.
     """
     response = ask(options, "Cluster/MemberAdd", write=True, peerURLs=_split(peer_urls), isLearner=learner)
     added = f"Member {response.member.ID:16x} added{' as learner' if learner else ''} to"
@@ -192,10 +192,10 @@ _data_dir_option = click.option(
 def replace_command(data_dir: Path, cancel: bool) -> None:
     """Mark a stopped member to quarantine its data and resync from the other members.
 
-    Use this if --auto-replace is off, or if `oarlock doctor` reports two histories, on each member whose
-    history is to be discarded. On its next start, the member requests a new ID from the cluster at its peers'
-    addresses, which needs a quorum. Only then is its data moved to quarantine/ in the data directory, where
-    it stays until you delete it.
+    Run this command if --auto-replace is off. If `oarlock doctor` reports two conflicting histories, run it
+    on each member whose history is to be discarded. On its next start, the member requests a new ID from the
+    cluster at its peers' addresses, which needs a quorum. Only after that is the member's data moved to
+    quarantine/ in the data directory, where it stays until you delete it.
     """
     from oarlock.node.replace_request import cancel_replacement, request_replacement
 

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from oarlock.client.txn import Operation
 
 PAGE_KEYS = 128
-"""Keys per read. Each value may be 1.5 MiB, so a response stays below 200 MiB."""
+"""Number of keys per read. Even with values of 1.5 MiB, a response stays below 200 MiB."""
 BATCH_BYTES = 512 << 10
 """Maximum size of one batch of copied keys. Servers accept requests of up to 1.5 MiB."""
 REPORT_SECONDS = 30.0
@@ -267,7 +267,7 @@ class Mirror:
             self._copied += len(part)
 
     async def _retry(self, call: Callable[[], Awaitable[Result]]) -> Result:
-        """Retry a call until it gets a response. This is safe because only the mirror writes these keys."""
+        """Retry a call until it gets a response. Retries are safe because the mirror is the only writer."""
         warned = False
         while True:
             try:

@@ -1,8 +1,8 @@
 """Prints responses in etcdctl's formats: simple, table, json, fields and protobuf.
 
-`show` prints a response in the format that `--write-out` names. It can derive the formats json, fields
+`show` prints a response in the format that `--write-out` names. The function derives the formats json, fields
 and protobuf from any response message. Each command provides the simple format itself, and the table if it
-has one. Where etcdctl's output differs from a derived format, the command replaces that format.
+has one. A command overrides a derived format where etcdctl prints something different.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ def role_command() -> None:
 @click.argument("role")
 @client_options()
 def add_command(role: str, **options: Any) -> None:
-    """Add a role. It has no permissions yet."""
+    """Add a role, initially without permissions."""
     change(options, "Auth/RoleAdd", f"Role {role} created\n", name=role)
 
 

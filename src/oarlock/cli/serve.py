@@ -1,6 +1,7 @@
 """`oarlock serve`: runs one member of a cluster.
 
-The command accepts etcd's flags in Go's syntax. They are parsed by `oarlock.server.settings`, not by click.
+The command accepts etcd's flags in Go's syntax. The flags are parsed by `oarlock.server.settings`, not by
+click.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ _UNPRINTABLE = "oarlock.unprintable"
 
 
 class OutputLost(Exception):
-    """Standard output cannot be written. This is not an `OSError`, because libraries catch those.
+    """Standard output cannot be written. Not an `OSError`, which libraries might swallow.
 
     Attributes:
         broken_pipe: Whether the reader closed the pipe, as `head` does, as opposed to another failure such as

@@ -80,7 +80,7 @@ def watch_command(interactive: bool, command: list[str] | None = None, **options
 async def _follow(
     client: Client, options: dict[str, Any], command: list[str], watches: list[Watch] | None = None
 ) -> None:
-    """Run one watch until it fails, which is the only way it ends."""
+    """Run one watch until it fails."""
     if options["key"] is None:
         raise Failure("KEY is missing: name a key to watch", BAD_ARGUMENTS)
     watch = client.watch(

@@ -1,7 +1,7 @@
 """Sends the client's calls, with failover and retries where they are safe.
 
-The first attempt goes to the current endpoint. If it fails, `retry.classify` decides whether to retry at the
-next endpoint. After each full round of failures, the client backs off exponentially.
+The first attempt goes to the current endpoint. If an attempt fails, `retry.classify` decides whether to retry
+at the next endpoint. After each full round of failures, the client backs off exponentially.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ BACKOFF_MIN = 0.02
 BACKOFF_MAX = 0.5
 """Initial and maximum backoff between rounds over all endpoints, in seconds."""
 LOGINS_MAX = 3
-"""Maximum logins per call. A concurrent change to users can invalidate a token, but not repeatedly."""
+"""Maximum number of logins per call, in case concurrent changes to users invalidate the token."""
 
 
 class Calls:
@@ -70,7 +70,7 @@ class Calls:
         write: bool = False,
         timeout: float | None = None,
     ) -> Response:
-        """Call any API method with raw protobuf messages. The other methods are built on this one.
+        """Call any API method with raw protobuf messages. All typed methods are built on `call`.
 
         Args:
             method: A method such as `KV/Range`.
@@ -179,7 +179,8 @@ class Calls:
         """Open a stream at the first endpoint that responds, and send `request` on it.
 
         Args:
-            only: Half-close the stream after the request. Recent etcd releases wait for more until then.
+            only: Half-close the stream after the request. Recent etcd releases do not respond before the
+                half-close.
 
         Returns:
             The stream and its first message. The caller handles later stream failures.

@@ -16,8 +16,8 @@ from oarlock.client.maintenance import Maintenance
 class Client(Locks, Elections, Cluster, Auth, Maintenance):
     """A client for the whole etcd v3 API.
 
-    The client uses one endpoint until it fails, then fails over to the next. It connects lazily, with at most
-    one connection per endpoint. Any number of calls may run concurrently.
+    The client uses one endpoint until it fails, then fails over to the next. The client connects lazily, with
+    at most one connection per endpoint. Any number of calls may run concurrently.
 
     A client works on one event loop at a time, and can be reused in a later `asyncio.run`. Each thread needs
     its own client.

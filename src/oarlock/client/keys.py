@@ -25,7 +25,7 @@ class RangeOptions(TypedDict, total=False):
     """Selects a range of keys instead of a single key. Use only one of these options."""
 
     range_end: Key
-    """All keys from `key` up to, but not including, this one."""
+    """Selects all keys from `key` up to, but not including, `range_end`."""
     prefix: bool
     """All keys that begin with `key`; with an empty `key`, all keys."""
     from_key: bool
@@ -46,7 +46,8 @@ class GetOptions(RangeOptions, total=False):
     sort_by: SortBy
     descending: bool
     min_mod_revision: int
-    """Filters by revision, like the next three options. 0 disables a filter."""
+    """Return only keys last modified at or after this revision. For all four revision filters, 0 means no
+    limit."""
     max_mod_revision: int
     min_create_revision: int
     max_create_revision: int

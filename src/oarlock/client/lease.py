@@ -24,7 +24,7 @@ from oarlock.errors import OarlockError
 from oarlock.host import OwnLoop
 
 RENEWALS_PER_TTL = 3
-"""Tolerates two consecutive failed renewals. Go's client uses the same number."""
+"""Renewing three times per TTL, as Go's client does, tolerates two consecutive failed renewals."""
 
 
 class Lease:
@@ -89,11 +89,11 @@ class Lease:
                 self._calls._abandoned += (self.id,)
 
     def _guard(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        """Run a background task, which may call `_lose`, until the block exits."""
+        """Run a background task that monitors the lease until the `async with` block exits."""
         self._guards.append(asyncio.create_task(coroutine))
 
     def _lose(self, error: LeaseLost) -> None:
-        """Stop the renewals, and cancel the block, which then raises this error."""
+        """Stop renewing the lease, and cancel the `async with` block so that it raises `error`."""
         if self._lost is not None:
             return
         self._lost = error
@@ -122,8 +122,8 @@ class Lease:
 class Leases(Calls):
     """The part of `Client` for leases.
 
-    `lease` and `lease_keep_alive` renew a lease in the background. The other methods are for programs that
-    renew their leases themselves.
+    `lease` and `lease_keep_alive` renew a lease in the background. The `lease_grant` and `lease_renew`
+    methods are for programs that renew their leases themselves.
     """
 
     _abandoned: tuple[int, ...] = ()

@@ -56,7 +56,7 @@ class WaitQueues(Keys, Transactions, Watches, Leases):
     async def _wait_in_queue(self, name: Key, value: Key, lease: Lease) -> Lock:
         """Join the queue with a key attached to `lease`, and return once that key is at the head.
 
-        From then on, the lease counts as lost if the key is deleted.
+        After this method returns, deleting the key has the same effect as losing the lease.
 
         Raises:
             LeaseLost: The key was deleted.

@@ -53,7 +53,7 @@ class Login:
             self.needed = False
 
     def forget_loop(self) -> None:
-        """Replace the lock after its event loop has stopped, since a login may still be holding it."""
+        """Create a new lock for a new event loop: an interrupted login may still hold the old one."""
         self._lock = asyncio.Lock()
 
     def invalidate(self, token: Token) -> None:

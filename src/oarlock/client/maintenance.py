@@ -91,7 +91,7 @@ class Maintenance(Calls):
         digest, end, size = hashlib.sha256(), b"", len(first.blob)
 
         def write(file: BinaryIO, held: bytes, piece: bytes) -> bytes:
-            """Write a chunk, and hash all but the trailing bytes, which may be the snapshot's checksum."""
+            """Write and hash a chunk, holding back the last bytes in case they are the checksum."""
             file.write(piece)
             piece = held + piece
             digest.update(piece[: -digest.digest_size])

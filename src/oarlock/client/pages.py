@@ -22,7 +22,7 @@ BYTES_MAX = 16 << 20
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Rejects HTTP redirects. Members never send any, so a redirect means the wrong server."""
+    """Rejects HTTP redirects. Members never redirect, so the endpoint must be another server."""
 
     def redirect_request(self, *_: Any) -> None:
         return None

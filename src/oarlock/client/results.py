@@ -119,7 +119,7 @@ class MemberListResponse(msgspec.Struct, frozen=True):
 class MemberAddResponse(msgspec.Struct, frozen=True):
     header: Header
     member: Member
-    """The new member with its ID. It has no name until it is started."""
+    """The new member, which has an ID but no name until it is started."""
     members: list[Member]
     """All members, including the new one."""
 

@@ -30,7 +30,7 @@ _FINAL = frozenset(
         "etcdserver: request timed out, leader transfer took too long",
     }
 )
-"""Errors for requests that had no effect and would be rejected again, whatever their codes suggest."""
+"""Errors for requests that had no effect and would be rejected again, although their codes look transient."""
 _NEEDS_LOGIN = frozenset(
     {
         "etcdserver: invalid auth token",

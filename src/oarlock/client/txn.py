@@ -40,7 +40,7 @@ Operation = rpc_pb2.RequestOp
 
 
 class Field:
-    """The left side of a comparison, as in `txn.value("k") == "v"`. It supports `==`, `!=`, `<` and `>`."""
+    """The left side of a comparison, as in `txn.value("k") == "v"`; supports `==`, `!=`, `<` and `>`."""
 
     __hash__ = None  # type: ignore[assignment]
 

@@ -35,7 +35,7 @@ from oarlock.rpc.grpc import ClientStream, RpcError, StatusCode
 
 _DENIED = "permission denied"
 _WITH_LEADER = (("hasleader", "true"),)
-"""Makes a member that loses its leader close the stream instead of going silent."""
+"""Metadata that makes a leaderless member close the stream instead of going silent."""
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -72,7 +72,7 @@ class Watch:
         self._events: deque[Event] = deque()
         """Events that were received but not returned yet."""
         self._partial: list[Event] = []
-        """The events received so far of a revision that is split across fragments."""
+        """The buffered events of a revision that is split across several responses."""
         self._cluster_id = 0
         self._seen = 0
         """The highest revision that the cluster has reported; 0 before the watch has started."""
@@ -84,7 +84,7 @@ class Watch:
         return self._request.start_revision
 
     async def __aenter__(self) -> Watch:
-        """Start the watch. It reports every change after this returns.
+        """Start the watch, which reports every change made after this method returns.
 
         Raises:
             RequestTimeout: No endpoint responded within the client's timeout.
@@ -113,7 +113,7 @@ class Watch:
         return self._events.popleft()
 
     async def batches(self) -> AsyncIterator[Batch]:
-        """Yield events as they arrive, in whole revisions, and progress notifications. Raises like `anext`.
+        """Yield progress notifications, and batches of events that never split a revision.
 
         Example::
 
@@ -124,14 +124,14 @@ class Watch:
             yield await self._receive()
 
     async def request_progress(self) -> None:
-        """Request a progress notification: a batch without events. It is lost if the connection fails."""
+        """Request a progress notification (an empty batch), which is lost if the connection fails."""
         stream = self._current_stream()
         if stream is not None and not stream.done:
             request = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
             await stream.send(request.SerializeToString())
 
     def _current_stream(self) -> ClientStream | None:
-        """Return the stream, if it is on this event loop. Raises `UsageError` if another loop uses it."""
+        """Return the stream if it is on this event loop. Raises `UsageError` if another loop uses it."""
         if self._stream is not None and self._calls._bind_loop() is not self._own_loop:
             self._stream = None
         return self._stream
@@ -208,7 +208,7 @@ class Watch:
                 pass  # keep trying until an endpoint is available
 
     def _take(self, response: rpc_pb2.WatchResponse) -> Batch | None:
-        """Return the complete revisions so far, holding back the last revision of a fragment."""
+        """Return the events of all complete revisions, buffering the last revision of a fragment."""
         events = [*self._partial, *map(_event, response.events)]
         self._partial = []
         self._seen = max(self._seen, response.header.revision)

@@ -101,7 +101,7 @@ async def _take(places: Sequence[tuple[str, int]]) -> None:
 
 
 async def listen(flag: str, addresses: Sequence[Address], start: Awaitable[object]) -> None:
-    """Await `start`, and name the flag and the address if it fails."""
+    """Await `start`, and turn a failure to listen into an error that names the flag and address."""
     try:
         await start
     except OSError as error:

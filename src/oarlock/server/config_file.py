@@ -34,7 +34,7 @@ _SECTIONS = {
     },
     "socket-options": {"reuse-port": "socket-reuse-port", "reuse-address": "socket-reuse-address"},
 }
-"""Section of etcd's file → key → flag, where the flag is not the key with the section's prefix."""
+"""For each section of etcd's config file, the keys whose flag name cannot be derived from the key."""
 _PREFIXES = {"peer-transport-security": "peer-"}
 _RENAMED = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
 _DURATIONS = frozenset(
@@ -46,7 +46,7 @@ _NUMBERS = frozenset(
     option.flag for option in flag_table.SUPPORTED if option.default.isdigit() or option.metavar == "N"
 )
 _DIRECTORIES = {"data-dir": "{}", "name": "{}.oarlock"}
-"""The flags that determine the data directory → the template for its path."""
+"""Maps each flag that determines the data directory to a template for the path."""
 
 
 def read_config_file(name: str) -> dict[str, str]:

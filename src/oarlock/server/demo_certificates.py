@@ -1,6 +1,7 @@
 """Certificates for a local test cluster, issued by a throwaway CA.
 
-They are for demos, benchmarks and tests. The members may run Oarlock or etcd, which take the same flags.
+The certificates are for demos, benchmarks and tests. The members may run Oarlock or etcd, which take the same
+flags.
 """
 
 from __future__ import annotations

@@ -78,7 +78,7 @@ async def _discovered(settings: Settings) -> Settings:
             f"{', '.join(settings.advertise_peer_urls)}, but one has to be this member: set "
             "--initial-advertise-peer-urls to its URL"
         )
-    _log.info("DNS names the members %s", ", ".join(urls))
+    _log.info("discovered these members through DNS: %s", ", ".join(urls))
     # Named after their addresses, because the first log entry has to be the same on all members. Each one
     # publishes its own name later.
     cluster = tuple(sorted((urlsplit(url).netloc, (url,)) for url in urls))

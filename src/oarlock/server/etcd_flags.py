@@ -4,8 +4,8 @@ A unit file or a Helm chart written for etcd must be able to start a member, so 
 accepted, with a warning that says why they have no effect: they tune a component that Oarlock does not have,
 or request what Oarlock always does.
 
-The other flags have effects that operators rely on, such as access control. For these flags, any value but
-the default is rejected.
+A few flags have effects that operators rely on, such as access control. Setting one of them to anything but
+its default is an error.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ _REASONS: dict[str, str] = {
     "except for InitialCorruptCheck, these features exist only in etcd or are always on": "feature-gates",
 }
 IGNORED: dict[str, str] = {flag: reason for reason, flags in _REASONS.items() for flag in flags.split()}
-"""Flag → why it has no effect."""
+"""Maps each ignored flag to the reason why it has no effect."""
 
 _NO_DISCOVERY = "etcd's discovery service is not supported; use --discovery-srv or --initial-cluster"
 REJECTED: dict[str, tuple[frozenset[str], str]] = {
@@ -77,14 +77,14 @@ REJECTED: dict[str, tuple[frozenset[str], str]] = {
     ),
     "proxy": (frozenset({"off"}), "there is no proxy mode"),
 }
-"""Flag → the values that have no effect, and the error message for any other value."""
+"""Maps each rejected flag to its harmless values, and to the error message for any other value."""
 
 RENAMED: dict[str, str] = {
     "experimental-corrupt-check-time": "corrupt-check-time",
     "experimental-watch-progress-notify-interval": "watch-progress-notify-interval",
     "unsafe-skip-founding-check": "unsafe-skip-bootstrap-check",  # compat: 0.1
 }
-"""Deprecated flag name → current name. Both work."""
+"""Maps deprecated flag names, which still work, to their current names."""
 
 _BOOLEANS = """
 initial-election-tick-advance pre-vote memory-mlock experimental-memory-mlock

@@ -38,7 +38,7 @@ from oarlock.server.values import (
 from oarlock.tls.contexts import VERSIONS
 
 REQUEST_BYTES_MAX = 32 * 1024 * 1024
-"""The largest log entry, with its overhead, must fit into one 64 MiB peer frame."""
+"""Upper bound on --max-request-bytes: a log entry with its overhead must fit into a 64 MiB peer frame."""
 
 
 class Option(msgspec.Struct, frozen=True):

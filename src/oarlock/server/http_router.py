@@ -6,7 +6,8 @@
 others          the pages of the member (`oarlock.monitoring.pages`)
 ==============  =========================================================
 
-``--cors`` lists the origins that may use the API from a browser. Their responses get CORS headers.
+``--cors`` lists the origins that may use the API from a browser. Responses to those origins include CORS
+headers.
 """
 
 from __future__ import annotations

@@ -36,7 +36,8 @@ _NAMES: Final[dict[type, str]] = {
     Put: "Put",
     Transaction: "Txn",
 }
-"""etcd's names for commands that are not protobuf messages. The others are named after their request."""
+"""etcd's names for commands that are not protobuf messages. Protobuf commands are named after their request
+type."""
 
 
 class Operations:

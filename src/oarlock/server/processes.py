@@ -38,8 +38,8 @@ _PORTS = range(20_000, 32_000)
 _POLL_SECONDS = 0.02
 _LOG_TAIL_LINES = 15
 TIMEOUT = 60.0
-"""Timeout for a start or a shutdown. Either usually takes a second, but a dozen fsyncs on a busy disk may
-take twenty. A member that exits is noticed immediately."""
+"""Timeout for a start or a shutdown. Starting or stopping usually takes a second, but a dozen fsyncs on a
+busy disk may take twenty. A member that exits is noticed immediately."""
 
 
 class ProcessError(OarlockError):
@@ -279,7 +279,7 @@ class ProcessCluster:
         self._flags = (*(tls.server_flags if tls else ()), *flags)
         self._scheme = "https" if tls else "http"
         self.ssl = tls.context() if tls else None
-        """The TLS context for clients. With it, endpoints need no https:// prefix."""
+        """The TLS context for clients, which also applies to endpoints without https://."""
         self._http_ssl = tls.context(protocols=()) if tls else None
         names = [f"m{number}" for number in range(1, size + 1)]
         peer_ports = {name: self._ports.take() for name in names}

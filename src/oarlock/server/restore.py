@@ -33,7 +33,7 @@ def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool =
     Blocking: do not call it on an event loop.
 
     Args:
-        skipped: amount by which to bump the revision. If it is not 0, all earlier revisions are compacted.
+        skipped: amount by which to bump the revision. A non-zero bump also compacts all earlier revisions.
         verify: whether to check the digest of an etcd snapshot.
 
     Raises:

@@ -254,7 +254,7 @@ class Server(Application):
         )
 
         def alarms() -> tuple[AlarmStatus, ...]:
-            """The active alarms. A member that found its data corrupt reports that even after a disarm."""
+            """The active alarms. A member that knows its data is corrupt reports CORRUPT even if disarmed."""
             own = (rpc_pb2.CORRUPT, replica.node_id)
             unlisted = corruption_check.corrupt and own not in store.alarms
             active = (*store.alarms, own) if unlisted else store.alarms
@@ -341,7 +341,7 @@ def node_settings(settings: Settings) -> NodeSettings:
 
 
 def service_limits(settings: Settings) -> api.Limits:
-    """The limits of the etcd services. Those without a flag depend on the election timeout, as in etcd."""
+    """The limits of the etcd services. Limits without a flag follow the election timeout, as in etcd."""
     return api.Limits(
         request_bytes=settings.max_request_bytes,
         txn_operations=settings.max_txn_ops,

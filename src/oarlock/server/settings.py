@@ -32,7 +32,7 @@ from oarlock.tls import Certificates
 Cluster = tuple[tuple[str, tuple[str, ...]], ...]
 """The name and peer URLs of each member."""
 _SUPPORTED_GATE = re.compile("initialcorruptcheck=(true|false)", re.IGNORECASE)
-"""The value of --feature-gates that kubeadm writes. Any other value has at least one unsupported gate."""
+"""Matches the only supported value of --feature-gates, which is the one that kubeadm writes."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):

@@ -18,7 +18,7 @@ from oarlock.server.http_router import HttpRouter
 _log = logging.getLogger("oarlock.server")
 
 DELAY_SECONDS = 0.25
-"""Most starts are faster than this, so clients never connect to a listener that is about to close."""
+"""Delay before listening. Most starts finish sooner, so clients rarely connect to the temporary listener."""
 _UNAVAILABLE = "etcdserver: no leader"
 """etcd's clients fail over to another member on this error."""
 

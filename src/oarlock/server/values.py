@@ -24,11 +24,11 @@ Parser = Callable[[str, str], Any]
 
 _PERIOD_MIN = 1.0
 _PROGRESS_INTERVAL_MIN = 0.1
-"""Seconds, the same as in etcd. Shorter intervals are raised to this."""
+"""Minimum progress interval in seconds, as in etcd. Shorter intervals are rounded up to it."""
 _QUOTA_DEFAULT = 2 * 1024**3
 _QUOTA_UNLIMITED = 2**63 - 1
 _STREAMS_DEFAULT, _STREAMS_MAX = 16384, 65536
-"""An idle stream takes 1 to 4 KiB."""
+"""The default and maximum of --max-concurrent-streams. An idle stream takes 1 to 4 KiB."""
 _LOG_LEVELS = {
     **{"debug": "DEBUG", "info": "INFO", "warn": "WARNING", "error": "ERROR"},
     **dict.fromkeys(("dpanic", "panic", "fatal"), "CRITICAL"),

@@ -1,9 +1,9 @@
 """The simulated clients of a benchmark.
 
-A `UnaryClient` sends its next request when the previous one completes. There can be thousands of these
-clients, so they use no asyncio tasks.
+A `UnaryClient` sends its next request when the previous one completes. There can be thousands of unary
+clients, so they use callbacks instead of asyncio tasks.
 
-The other clients have a stream and a task each. A `KeepAliveClient` renews its lease continuously, and a
+Streaming clients have one stream and one task each. A `KeepAliveClient` renews its lease continuously, and a
 `WatchClient` receives the changes that a few other clients write.
 """
 
@@ -57,7 +57,7 @@ class Run:
         self._next = 0.0
         self.in_flight = 0
         self.measure_from = float("inf") if warmup else 0.0
-        """Only requests sent at this time or later are measured."""
+        """The end of the warm-up: earlier requests are not measured."""
         self.stopping = False
         self.samples: list[float] = []
         self.errors: Counter[str] = Counter()
@@ -67,7 +67,7 @@ class Run:
 
     @property
     def over(self) -> bool:
-        """Whether no more requests are to be sent."""
+        """Whether the clients should stop sending requests."""
         return self.stopping or self.left <= 0
 
     def check_finished(self) -> None:
@@ -133,7 +133,7 @@ class UnaryClient:
 class StmClient(UnaryClient):
     """A benchmark client that reads a key, and writes it if it has not changed since.
 
-    This is how software transactional memory works in etcd's clients. After a conflict, the client retries
+    etcd's software transactional memory (STM) uses the same pattern. After a conflict, the client retries
     with the same key. The measured time includes all attempts.
     """
 

@@ -24,7 +24,7 @@ from oarlock.rpc.grpc import Channel, RpcError
 
 STATUS = "/etcdserverpb.Maintenance/Status"
 SEND_INTERVAL = 0.01
-"""Seconds between two writes to one member: the resolution of the measurement."""
+"""Seconds between two writes to one member, which limits the precision of the measurement."""
 WRITE_TIMEOUT = 2.0
 FAILOVER_TIMEOUT = 30.0
 
@@ -47,7 +47,7 @@ async def leader_endpoint(endpoints: Sequence[str], timeout: float = 60.0) -> st
     """Find the endpoint of the member that reports itself as the leader.
 
     Raises:
-        OarlockError: no member does so in time.
+        OarlockError: no member reports itself as the leader in time.
     """
     deadline = time.monotonic() + timeout
     while time.monotonic() < deadline:

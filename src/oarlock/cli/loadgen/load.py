@@ -38,7 +38,7 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, RpcError
 
 CALL_TIMEOUT = 30.0
-"""Seconds; generous, because a benchmark should record slow calls instead of aborting them."""
+"""Call timeout in seconds, long enough for the benchmark to record slow calls instead of aborting them."""
 
 
 class Operation(enum.Enum):
@@ -49,7 +49,7 @@ class Operation(enum.Enum):
     TXN_PUT = "txn-put"
     """Transactions that only put a key."""
     STM = "stm"
-    """Each client reads a key, and writes it if it has not changed since: two requests that count as one."""
+    """Each client reads a key and then writes it with a compare-and-swap; the pair counts as one request."""
     KEEP_ALIVE = "keep-alive"
     """Each client renews its own lease."""
     WATCH = "watch"
@@ -185,7 +185,7 @@ _CLIENTS: dict[Operation, type[StmClient | KeepAliveClient | WatchClient]] = {
     Operation.KEEP_ALIVE: KeepAliveClient,
     Operation.WATCH: WatchClient,
 }
-"""Clients of operations that take more than one unary request; all others use `UnaryClient`."""
+"""The client class for each operation that is more than a single unary request."""
 
 
 async def _drive(

@@ -22,14 +22,14 @@ KEY_BYTES_RANGE = (1, 256)
 
 
 def key_of(number: int, size: int) -> bytes:
-    """Return key number `number`: decimal digits, `size` bytes wide."""
+    """Format `number` as a decimal key, zero-padded to `size` bytes."""
     return b"%0*d" % (size, number)
 
 
 def put_requests(
     random: Random, keys: int, key_size: int, value_size: int, prefix: bytes = b""
 ) -> Callable[[], bytes]:
-    """Return a factory of PutRequests, each for a random one of `keys` keys."""
+    """Return a factory of PutRequests, each for a key chosen at random."""
     value = _value(random, value_size)
     return _with_keys(random, keys, key_size, lambda key: rpc_pb2.PutRequest(key=prefix + key, value=value))
 
@@ -78,7 +78,7 @@ def stm_reads(random: Random, keys: int, key_size: int) -> Callable[[], bytes]:
 
 
 def stm_write(read: bytes, answer: bytes, value: bytes) -> bytes:
-    """Return the TxnRequest that writes the key of a request from `stm_reads`, unless it has changed.
+    """Return the compare-and-swap TxnRequest that follows a read from `stm_reads`.
 
     Args:
         answer: the server's response to `read`.

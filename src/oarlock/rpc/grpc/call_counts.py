@@ -1,7 +1,7 @@
 """Per-method gRPC metrics: call counts, status codes and sampled latencies.
 
-Each call is counted when it starts, and again only if it fails. This keeps successful calls cheap.
-Messages are only counted for streams, because a unary call has one in each direction.
+To keep successful calls cheap, a call is counted when it starts, and again only if it fails. Messages are
+only counted for streams, because a unary call has one in each direction.
 
 At most one call per method is timed in each period of `SAMPLE_SECONDS`. The call is chosen at random, so that
 the sample is representative for a busy method.
@@ -18,7 +18,7 @@ from math import inf
 from oarlock.rpc.grpc.status import StatusCode
 
 SAMPLE_SECONDS = 0.05
-"""The sampling period. It allows 6,000 samples in the five minutes that alerts usually cover."""
+"""The sampling period, which yields 6,000 samples in a typical five-minute alerting window."""
 
 
 class CallCount:
@@ -76,7 +76,7 @@ class CallCounter:
         self.to_skip = 0
 
     def is_timed(self) -> bool:
-        """Return whether to time the current call. Called once `to_skip` has run out."""
+        """Return whether to time the current call. Called when no more calls are to be skipped."""
         if self._new_period:
             self._new_period = False
             asyncio.get_running_loop().call_later(SAMPLE_SECONDS, self.begin_period)

@@ -51,9 +51,10 @@ class ServerCall(Protocol):
 
 
 class Call(ServerCall, Protocol):
-    """One unary RPC. Its handler calls `reply` or `fail` once, at any time.
+    """One unary RPC. The handler ends it with `reply` or `fail`, immediately or later.
 
-    Both do nothing if the client has disconnected. A handler can check `cancelled` to avoid useless work."""
+    `reply` and `fail` do nothing if the client has disconnected. A handler can check `cancelled` to avoid
+    useless work."""
 
     def reply(self, message: bytes) -> None:
         """Send the response, batched with all others from this event loop iteration."""
@@ -65,7 +66,8 @@ class Call(ServerCall, Protocol):
 class ServerStream(ServerCall, Protocol):
     """One streaming RPC. The handler is a coroutine; when it returns, the call ends with status OK.
 
-    The handler raises `RpcError` to end the call with an error. It is cancelled if the client disconnects.
+    The handler raises `RpcError` to end the call with an error. The handler is cancelled if the client
+    disconnects.
 
     Attributes:
         begun: state that an `EarlyHandler` passes to the handler.
@@ -74,7 +76,7 @@ class ServerStream(ServerCall, Protocol):
     begun: Any
 
     def start(self) -> None:
-        """Start the handler if it is not running yet, for an `EarlyHandler` that needs it after all."""
+        """Start the handler's task if necessary. The fast path (`EarlyHandler`) calls this to fall back."""
 
     async def receive(self) -> bytes | None:
         """Return the next message, or None after the client's last one.
@@ -100,8 +102,8 @@ class ServerStream(ServerCall, Protocol):
         """Send a message without waiting. Check `writable` before, or call `drain` after it.
 
         Args:
-            shared: a suffix of the message that is identical for several clients. Their queues share a single
-                copy.
+            shared: a suffix of the message that is identical for several clients. The clients' output queues
+                share a single copy.
         """
 
     async def drain(self) -> None:
@@ -117,5 +119,5 @@ StreamHandler = Callable[[ServerStream], Awaitable[None]]
 EarlyHandler = Callable[[ServerStream, bytes], bool]
 """Fast path for a streaming call, which handles a message without starting the handler's task.
 
-It either responds with exactly one message, now or later, and sets `ServerStream.begun`, or returns False
-without side effects."""
+If the fast path accepts the message, it sets `ServerStream.begun` and sends exactly one response, now or
+later. To decline the message, it returns False without side effects."""

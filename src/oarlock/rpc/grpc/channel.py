@@ -35,9 +35,9 @@ MAX_RESPONSE: Final = (1 << 31) - 1
 
 
 CLIENT_LIMITS: Final = Limits(keepalive_interval=math.inf)
-"""The default limits of a channel. They disable keepalive PINGs, because gRPC servers close connections that
+"""The default limits of a channel. Keepalive PINGs are disabled, because gRPC servers close connections that
 send PINGs too often ("too many pings"; by default, more than one in five minutes). Pass other limits to
-enable them for a more tolerant server."""
+enable PINGs for a more tolerant server."""
 
 
 class Channel:
@@ -239,7 +239,7 @@ class Channel:
             raise
 
     def stream(self, method: str, *, timeout: float | None = None, metadata: Metadata = ()) -> ClientStream:
-        """Start a streaming call. If it fails, sending and receiving raise the error."""
+        """Start a streaming call. Any error is raised by the stream's `send` and `receive`."""
         call = ClientStream(method, tuple(metadata), self._max_message_bytes)
         self._submit(call, timeout)
         return call

@@ -66,7 +66,7 @@ class Outcome:
 class OutgoingCall(Stream):
     """Base class of client-side unary and streaming gRPC calls.
 
-    `id` is the ID of the call's HTTP/2 stream. It is 0 while the call is queued.
+    `id` is the ID of the call's HTTP/2 stream, or 0 while the call is queued.
     """
 
     _wheel: TimerWheel
@@ -95,7 +95,7 @@ class OutgoingCall(Stream):
         raise NotImplementedError
 
     def cancel(self) -> None:
-        """Cancel the call. It ends with CANCELLED unless it has ended already."""
+        """End the call with status CANCELLED, unless it has already ended."""
         self.abandon(RpcError(StatusCode.CANCELLED, "cancelled by the caller", not_processed=not self.id))
 
     def expire(self) -> None:
@@ -215,8 +215,8 @@ class ClientStream(OutgoingCall):
     """A client-side streaming gRPC call, which can send and receive any number of messages.
 
     Attributes:
-        on_message: an optional callback that receives each message on arrival and must not raise. If it is
-            set, `receive` reports only the end of the call.
+        on_message: an optional callback that receives each message on arrival and must not raise. With this
+            callback, `receive` reports only the end of the call.
     """
 
     def __init__(self, method: str, metadata: CallMetadata, max_message_bytes: int) -> None:
@@ -237,7 +237,7 @@ class ClientStream(OutgoingCall):
         """Send one message, and wait for the server's flow control.
 
         Raises:
-            RpcError: the call has ended. If it ended with status OK, the code is CANCELLED.
+            RpcError: the call has ended. A call that ended with status OK raises CANCELLED.
         """
         await self._until_open()
         self.send_data(frame_message(message))

@@ -2,7 +2,7 @@
 
 The specification calls this a "Length-Prefixed-Message". DATA frames and messages are independent of each
 other: a message may span several frames, and a frame may hold several messages. `MessageReader` handles all
-cases. The usual unary request, one message in one frame, does not need it."""
+cases. The typical unary request, with one message in one frame, bypasses the reader."""
 
 from __future__ import annotations
 

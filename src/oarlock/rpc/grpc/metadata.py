@@ -34,7 +34,7 @@ def parse_timeout(value: bytes) -> float:
 
 
 def format_timeout(seconds: float) -> bytes:
-    """Format a ``grpc-timeout`` in the finest unit that fits eight digits. It is never rounded down to 0."""
+    """Format a ``grpc-timeout`` in the finest unit that fits eight digits, never rounding down to 0."""
     for unit, factor in ((b"u", 1e6), (b"m", 1e3), (b"S", 1.0)):
         amount = int(seconds * factor)
         if amount < 100_000_000:

@@ -11,7 +11,7 @@ from oarlock.rpc.http2.hpack import Encoder, encode_stateless
 
 USER_AGENT: Final = b"grpc-python-oarlock/0.1"
 MAX_TEMPLATES: Final = 1024
-"""Header blocks cached per connection. The limit matters if every call has different metadata."""
+"""Maximum number of header blocks cached per connection, in case every call has different metadata."""
 
 CallMetadata = tuple[tuple[str, str | bytes], ...]
 

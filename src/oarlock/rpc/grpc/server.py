@@ -39,7 +39,7 @@ VERSION_HEADER: Final = b"client-api-version"
 UNKNOWN_VERSION: Final = "unknown"
 _VERSION: Final = re.compile(r"[0-9A-Za-z.+-]{1,32}")
 _VERSIONS_MAX: Final = 20
-"""Maximum number of client versions counted separately. Each adds a time series to the metrics."""
+"""Maximum number of client versions counted separately. Every version adds a time series to the metrics."""
 
 
 class Server(CallContext):
@@ -47,7 +47,7 @@ class Server(CallContext):
 
     Args:
         limits: limits of each connection.
-        max_message_bytes: size of the largest request accepted. Larger ones fail with RESOURCE_EXHAUSTED.
+        max_message_bytes: size of the largest request accepted. Larger requests fail with RESOURCE_EXHAUSTED.
 
     Attributes:
         http: the handler for plain requests over HTTP/1.1 and HTTP/2, which may be replaced at any time.

@@ -113,7 +113,7 @@ class GrpcCall(Stream):
         self.cancelled = True
 
     def hold(self, change: int) -> None:
-        """Adjust the count of received bytes that this call holds: see `Connection.buffered`."""
+        """Adjust the number of received bytes that this call has buffered: see `Connection.buffered`."""
         self._held += change
         code = ErrorCode.ENHANCE_YOUR_CALM if self.long_lived else ErrorCode.REFUSED_STREAM  # safe to retry
         self.connection.buffered(change, code)
@@ -121,7 +121,7 @@ class GrpcCall(Stream):
     def read(self, reader: MessageReader, data: bytes) -> list[bytes]:
         """Return the messages that ``data`` completes. Raises `RpcError`.
 
-        Decompression is cheap to request and expensive to perform, so it is charged to the flood budget."""
+        Decompression costs the server far more than the client, so it is charged to the flood budget."""
         messages = reader.feed(data)
         if reader.inflated:
             self.connection.strike(reader.inflated // _INFLATED_PER_STRIKE)
@@ -349,7 +349,7 @@ class StreamingCall(StreamBase, GrpcCall):
         self._gather(data, end)
 
     def _gather(self, data: bytes, end: bool) -> None:
-        """Queue messages for the handler, and start it unless the call ends without needing it."""
+        """Queue messages for the handler, and start its task unless the call is already complete."""
         if self.local_closed:
             self.consume(len(data))
             return

@@ -1,8 +1,8 @@
 """The asyncio layer of HTTP: sockets, TLS and timers. No other module in this package does I/O.
 
 Each connection has one `asyncio.Protocol`, on the standard loop or uvloop. The responses to everything
-received in one `data_received` call are sent in a single write. Later output is batched and written once per
-event loop iteration. Neither connections nor requests need a task or future.
+received in one `data_received` call are sent in a single write. Responses produced later are batched and
+written once per event loop iteration. Neither connections nor requests need a task or future.
 
 The protocol is detected from the first bytes, with or without TLS: the HTTP/2 preface is not a valid HTTP/1.1
 request (RFC 9113, section 3.4). A TLS context should still offer ``h2`` and ``http/1.1`` through ALPN, which

@@ -40,7 +40,7 @@ class ClientConnection(Connection):
         self._send_settings({frames.SETTINGS_ENABLE_PUSH: 0})
 
     def open(self, stream: Stream) -> None:
-        """Assign an ID to ``stream``. Its HEADERS must be sent before those of any later stream.
+        """Assign an ID to ``stream``. Streams must send their HEADERS in the order of their IDs.
 
         The caller must ensure that fewer than `open_limit` streams are open.
         """

@@ -105,7 +105,7 @@ class Connection:
     # ---- Input
 
     def receive_data(self, data: bytes) -> None:
-        """Process received bytes. Then write ``output.take()`` and check `closed`. Never raises."""
+        """Process received bytes, without raising. The caller then flushes `output` and checks `closed`."""
         if self.closed:
             return
         self.keepalive.received = True
@@ -248,7 +248,7 @@ class Connection:
             self._forget(stream)
 
     def _on_closed_stream(self, stream_id: int) -> None:
-        """Handle DATA on a closed or idle stream (5.1). It is ignored if we reset the stream."""
+        """Handle DATA on a closed or idle stream (RFC 9113, 5.1). Streams that we reset ignore DATA."""
         if self.is_idle(stream_id):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"frame on idle stream {stream_id}")
         self.strike()
@@ -331,12 +331,12 @@ class Connection:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"SETTINGS_ENABLE_PUSH {value}")
 
     def header_table_setting(self, size: int) -> None:
-        """Handle the peer's limit on our HPACK table. We use none, and signal that once (RFC 7541, 4.2)."""
+        """Handle SETTINGS_HEADER_TABLE_SIZE by announcing an empty dynamic table (RFC 7541, 4.2)."""
         if size < self.limits.header_table:
             self.output.block_prefix = TABLE_SIZE_ZERO
 
     def max_streams_setting(self, limit: int) -> None:
-        """Handle the peer's limit for the streams that we open. A server opens none."""
+        """Handle SETTINGS_MAX_CONCURRENT_STREAMS, which only affects clients."""
 
     def _on_ping(self, flags: int, stream_id: int, payload: bytes) -> None:
         if stream_id:
@@ -438,7 +438,7 @@ class Connection:
                 self.stream_closed()
 
     def stream_closed(self) -> None:
-        """Handle a stream having closed. Only called while `notify_closed` is set."""
+        """React to the closing of a stream. Only called while `notify_closed` is set."""
 
     def reset_stream(self, stream: Stream, code: ErrorCode) -> None:
         """Close ``stream`` with RST_STREAM."""

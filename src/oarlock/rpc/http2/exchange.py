@@ -15,10 +15,10 @@ Headers = Sequence[tuple[str, str]]
 
 
 class Exchange:
-    """An HTTP request, and the means to respond to it.
+    """An HTTP request, with methods for sending its response.
 
-    A handler either calls `respond`, or streams the response with `begin`, `send` and `end`. These methods do
-    nothing once the client has disconnected.
+    A handler either calls `respond`, or streams the response with `begin`, `send` and `end`. All four methods
+    do nothing once the client has disconnected.
 
     Attributes:
         method: the request's method. A HEAD request appears as GET, and the response body is not sent.
@@ -102,7 +102,7 @@ class Exchange:
         raise NotImplementedError
 
     def hold(self, change: int) -> None:
-        """Charge memory used for building the response to the client's limit."""
+        """Count memory that is used to build the response against the client's limit."""
         raise NotImplementedError
 
     def leave(self) -> None:
@@ -130,7 +130,7 @@ class Exchange:
 
     @property
     def writable(self) -> bool:
-        """Whether more can be sent now without waiting. If not, wait for `on_writable`."""
+        """Whether more can be sent without waiting for `on_writable`."""
         raise NotImplementedError
 
     def request_writable(self) -> None:
@@ -150,7 +150,7 @@ Handler = Callable[[Exchange], None]
 
 
 def not_found(exchange: Exchange) -> None:
-    """Respond with status 404. This is a server's default handler."""
+    """The default handler, which responds with status 404."""
     exchange.respond(404, [("content-type", "text/plain; charset=utf-8")], b"not found\n")
 
 

@@ -106,7 +106,7 @@ class Output:
             self.headers(stream, template.trailers, True)
 
     def part(self, stream: Stream, data: bytes) -> None:
-        """Send body bytes like `data`, without ending the stream. A single small frame is inlined."""
+        """Send part of a body without ending the stream, with a fast path for a single small frame."""
         size = len(data)
         if (
             size <= self.window
@@ -126,7 +126,7 @@ class Output:
             self.data(stream, data, False)
 
     def headers(self, stream: Stream, block: bytes, end: bool) -> None:
-        """Send a header block. Only stateless trailers may follow queued data, and they wait for it."""
+        """Send a header block. If DATA is queued, only trailers are allowed, and they are sent after it."""
         if stream.queued:
             invariant(end, "only trailers may follow a queued body")
             stream.queued_end = block
@@ -247,7 +247,7 @@ class Output:
         self._ready.pop(stream.id, None)
 
     def _count_streamed(self, change: int) -> None:
-        """Adjust `streamed` and apply its limits. A limit is lifted once `streamed` falls to 3/4 of it."""
+        """Update the bytes queued by long-lived streams. Backpressure ends at 3/4 of a limit."""
         self.streamed = streamed = self.streamed + change
         soft, hard = self._limits.soft_streamed, self._limits.max_streamed
         before = self.busy, self._saturated
@@ -259,7 +259,7 @@ class Output:
                 stream.on_writable()
 
     def may_queue(self, stream: Stream) -> bool:
-        """Return whether a long-lived stream may queue more. Paused readers must not block the others."""
+        """Return whether a long-lived stream may queue more. A paused reader must not block other streams."""
         return not self.busy or not (self._saturated or stream.queued)
 
     @property

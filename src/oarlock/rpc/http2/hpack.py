@@ -31,8 +31,8 @@ _STATIC: Final = HeaderTable.STATIC_TABLE
 _STATIC_SIZE: Final = HeaderTable.STATIC_TABLE_LENGTH
 _MAX_INTEGER_BYTES: Final = 5  # 35 bits, more than any valid length or index needs
 TABLE_SIZE_ZERO: Final = b"\x20"
-"""A dynamic table size update to 0. An encoder without a dynamic table sends it when the peer lowers its
-limit."""
+"""A dynamic table size update to 0. An encoder without a dynamic table sends this update when the peer lowers
+its limit."""
 
 
 class HeaderBlock:
@@ -213,7 +213,7 @@ class Encoder:
         self._encoder.header_table_size = min(limit, HeaderTable.DEFAULT_SIZE)
 
     def encode(self, fields: Headers) -> tuple[bytes, bool]:
-        """Encode a block. Also return whether it can be reused until `table.version` changes."""
+        """Return the encoded block, and whether it can be reused until the dynamic table changes."""
         before = self.table.version
         resized = self.table.resized
         block = self._encoder.encode([HeaderTuple(name, value) for name, value in fields], huffman=False)

@@ -3,7 +3,7 @@
 A connection serves one request at a time, in order, and calls the handler once the request is complete.
 Pipelined requests wait in a bounded buffer. `http1_request` does the parsing.
 
-Like the HTTP/2 connection, this module does no I/O. Both present the same interface to
+Like the HTTP/2 connection, this module does no I/O. Both kinds of connection present the same interface to
 `oarlock.rpc.http2.aio`, which passes bytes to `receive_data`, writes the result of ``output.take()``, and
 calls `tick` with the time.
 """
@@ -60,10 +60,10 @@ class Http1Connection:
         self._receive: Callable[[bytes], None] | None = None
         """Receives all further input after a protocol upgrade."""
         self._last = False
-        """Whether no more requests are accepted."""
+        """Whether the connection has stopped accepting requests."""
         self._advancing = False
         self._since: float | None = None
-        """When the current wait for the client started. If None, the next tick sets it."""
+        """When the server started waiting for the client; None until the next tick."""
 
     @property
     def closed(self) -> bool:
@@ -304,8 +304,8 @@ class Output:
         parts: the queued buffers, in order.
         queued: their total size in bytes.
         taken: bytes that the transport accepted since the caller last reset this to 0.
-        full: whether the handler should wait. It becomes true when `Limits.stream_output` bytes are queued,
-            and false when fewer than half as many are left.
+        full: whether the handler should wait. The flag becomes true when `Limits.stream_output` bytes are
+            queued, and false when fewer than half as many are left.
         paused: whether the transport's own buffer is full.
         scheduled: whether a flush is already scheduled.
         wake: called when there is something to write and `scheduled` is false.

@@ -1,10 +1,10 @@
 """Keepalive and progress timeouts for an HTTP/2 connection.
 
-Without these rules, a peer that vanishes, trickles bytes or stops reading could hold a connection forever.
+Without timeouts, a peer that vanishes, trickles bytes or stops reading could hold a connection forever.
 `Limits` defines the timeouts.
 
 - The handshake, each frame and each header block must complete in time.
-- A silent peer is sent a PING. If it stays silent, the connection is closed.
+- A silent peer is sent a PING. If the peer does not respond, the connection is closed.
 - A unary request must arrive, and its response must be read, at a minimum rate. The reader of a long-lived
   stream may pause indefinitely.
 - A connection that has no streams for an hour is closed gracefully.
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _SWEEPS_PER_PERIOD: Final = 4
 _KEEPALIVE: Final = b"oarlock?"
 _LATE: Final = 3
-"""A check this many ticks late means that the process was suspended or its event loop was blocked."""
+"""Ticks of delay after which a check assumes that the process was suspended or its event loop was blocked."""
 
 
 class Keepalive:

@@ -28,92 +28,95 @@ class Limits:
     before it completes any request. Larger requests get a window of their size: see `large_requests`."""
 
     response_window: int = 256 * 1024
-    """Receive window of one response, on the client; `stream_window` if that is larger. It is large enough
-    for 1 Gbit/s with a round-trip time of 2 ms."""
+    """Receive window of one response, on the client; `stream_window` if that is larger. The default is large
+    enough for 1 Gbit/s with a round-trip time of 2 ms."""
 
     large_requests: int = 16 * 1024 * 1024
-    """Total size of in-flight requests larger than half a `stream_window`. Flow control delays any more. The
-    default fits eight requests of maximum size."""
+    """Total size of in-flight requests larger than half a `stream_window`. Flow control delays requests
+    beyond this limit. The default fits eight requests of maximum size."""
 
     connection_window: int = 16 * 1024 * 1024
-    """Receive window of the connection. It is replenished as soon as bytes arrive, so that an unread stream
-    cannot block others; `max_receive_buffer` limits the total."""
+    """Receive window of the connection. The window is replenished as soon as bytes arrive, so that an unread
+    stream cannot block others; `max_receive_buffer` limits the total."""
 
     max_receive_buffer: int = 96 * 1024 * 1024
-    """Unconsumed input across all streams: partial and unread messages. The default covers the initial window
-    of a thousand large requests, and `large_requests`. A stream that exceeds it is reset."""
+    """Limit on unconsumed input across all streams: partial and unread messages. The default covers the
+    initial window of a thousand large requests, and `large_requests`. A stream that exceeds the limit is
+    reset."""
 
     max_header_list: int = 32 * 1024
-    """Decoded header list, counted as in RFC 9113 6.5.2 (name + value + 32 each) and sent to the peer as
-    SETTINGS_MAX_HEADER_LIST_SIZE. Tokens of several KiB fit. A stream with a longer list is reset."""
+    """Maximum size of a decoded header list, counted as in RFC 9113 6.5.2 (name + value + 32 each) and sent
+    to the peer as SETTINGS_MAX_HEADER_LIST_SIZE. The default fits auth tokens of several KiB. A stream with a
+    longer list is reset."""
 
     max_header_block: int = 64 * 1024
-    """Encoded header block, with all its CONTINUATION frames. It is twice the decoded limit, which no
-    reasonable encoder exceeds. A larger block closes the connection, because skipping it would invalidate the
-    HPACK state."""
+    """Maximum size of an encoded header block, including its CONTINUATION frames. The default is twice
+    `max_header_list`, which is ample for any reasonable encoder. A larger block closes the connection,
+    because skipping it would invalidate the HPACK state."""
 
     max_header_frames: int = 32
-    """Frames per header block. 64 KiB take five frames of the default size; an attacker could send tiny ones
-    indefinitely (CONTINUATION flood)."""
+    """Maximum number of frames per header block, which stops CONTINUATION floods. A legitimate block of 64
+    KiB needs only five frames."""
 
     header_table: int = 4096
-    """HPACK dynamic table of the peer's encoder: the default of RFC 7541, several times what gRPC needs."""
+    """Size of the peer's HPACK dynamic table. RFC 7541's default is several times what gRPC needs."""
 
     cached_blocks: int = 512
-    """Header blocks whose decoded form is cached (see `oarlock.rpc.http2.hpack`). A client uses one block per
+    """Number of decoded header blocks to cache (see `oarlock.rpc.http2.hpack`). A client uses one block per
     method; our client and Go's use about ten."""
 
     cached_block_size: int = 1024
-    """Size of the largest cached block. It limits the cache's keys to 0.5 MiB per connection."""
+    """Size of the largest cached block, which bounds the cache's keys at 0.5 MiB per connection."""
 
     output_batch: int = 256 * 1024
-    """Maximum size of one write to the transport. The rest is queued per stream, so that control frames and
-    other streams can overtake it."""
+    """Maximum size of one write to the transport. Further output is queued per stream, so that control frames
+    and other streams can overtake it."""
 
     soft_output: int = 16 * 1024 * 1024
-    """Queued responses per connection above which responses over 1 KiB are deferred. At twice this amount,
-    new streams get REFUSED_STREAM, which is safe to retry. Queued data of long-lived streams is counted
-    separately, because their readers may pause."""
+    """Soft limit on a connection's queued response bytes, above which responses larger than 1 KiB are
+    deferred. At twice the soft limit, new streams get REFUSED_STREAM, which is safe to retry. Queued data of
+    long-lived streams is counted separately, because their readers may pause."""
 
     max_output: int = 512 * 1024 * 1024
-    """Queued responses above which the connection is closed. Accepted writes must get a response, so the
-    default allows 32 KiB for each of 16,384 streams."""
+    """Hard limit on queued response bytes, above which the connection is closed. Accepted writes must get a
+    response, so the default allows 32 KiB for each of 16,384 streams."""
 
     soft_streamed: int = 16 * 1024 * 1024
-    """Soft limit on the data queued by a connection's long-lived streams. Above it, only streams with an
-    empty queue may send, and the rest wait without a timeout."""
+    """Soft limit on the data queued by a connection's long-lived streams. Above the soft limit, only streams
+    with an empty queue may send, and all others wait without a timeout."""
 
     max_streamed: int = 32 * 1024 * 1024
-    """Hard limit on the data queued by a connection's long-lived streams. Above it, all of them wait."""
+    """Hard limit on the data queued by a connection's long-lived streams, above which none may send."""
 
     stream_output: int = 64 * 1024
-    """Per-stream queue size at which the sender waits. It matches most clients' default window."""
+    """Per-stream queue size at which the sender waits. The default matches most clients' window size."""
 
     max_unsent: int = 4 * 1024 * 1024
-    """Size of the transport's write buffer above which the connection is closed. It stops a peer that
+    """Size of the transport's write buffer above which the connection is closed. The limit stops a peer that
     provokes replies (PING, SETTINGS, refused streams) without reading them. The default holds one batch and
     many thousands of control frames."""
 
     max_strikes: int = 10_000
-    """Burst size for frames that do no useful work (PING, SETTINGS, PRIORITY, empty DATA, window updates,
-    refused streams and others), net of the credit from `strikes_per_second` and useful traffic. A burst of
-    ten thousand costs about 20 ms."""
+    """Maximum burst of frames that do no useful work, such as PING, SETTINGS, PRIORITY, empty DATA and window
+    updates. Each such frame counts as one strike (see `flood_budget`). A burst of ten thousand costs about 20
+    ms."""
 
     strikes_per_second: int = 1_000
     """Strikes forgiven per second."""
 
     strikes_per_stream: int = 8
-    """Strikes forgiven for each completed stream and each full DATA frame sent. gRPC
+    """Number of useless frames allowed for each completed stream and each full DATA frame sent. gRPC
     libraries send a PING and two window updates with nearly every batch, to measure the bandwidth-delay
     product."""
 
     max_resets: int = 3_000
-    """Streams that a client may cancel in a burst, within a second or two after opening them (rapid reset,
+    """Maximum burst of streams that a client may cancel within a second or two of opening them (rapid reset,
     CVE-2023-44487). Older streams do not count: a client may legitimately cancel thousands of watches at
     once."""
 
     resets_per_second: int = 300
-    """Resets forgiven per second. Each completed stream also cancels out one reset."""
+    """Sustained rate of stream resets allowed per second. Each completed stream also cancels out one
+    reset."""
 
     tracked_resets: int = 1_024
     """Number of recently reset streams whose late frames are ignored (RFC 9113 5.1). Frames on older streams
@@ -126,15 +129,16 @@ class Limits:
     """Time allowed to complete a partially received frame or header block."""
 
     request_timeout: float = 60.0
-    """Time allowed to receive a complete unary request, regardless of its own deadline. Over
-    HTTP/1.1, it applies to the body."""
+    """Time allowed to receive a complete unary request, regardless of its own deadline. Over HTTP/1.1, the
+    timeout applies to the request body."""
 
     stall_timeout: float = 60.0
     """A stream is reset unless its reader consumes `stall_bytes`, or the whole queued response, within this
     period. Long-lived streams are exempt."""
 
     stall_bytes: int = 16 * 1024
-    """See `stall_timeout`. The default defeats a reader that opens its window byte by byte."""
+    """Minimum progress per `stall_timeout`. The default defeats a reader that opens its window byte by
+    byte."""
 
     keepalive_interval: float = 30.0
     """Idle time after which the server sends a PING to check whether the client is alive."""
@@ -162,13 +166,13 @@ class Limits:
     """Interval at which the timeouts are checked. Tests with short limits use a shorter one."""
 
     max_held: int = 512 * 1024 * 1024
-    """Memory that all connections of a server may hold in total, as queued output and unconsumed input. It is
-    checked at every tick; above the limit, the connections that hold the most are closed. The default
-    accommodates one worst-case client or many slow readers."""
+    """Memory that all connections of a server may hold in total, as queued output and unconsumed input. The
+    total is checked at every tick; above the limit, the connections that hold the most are closed. The
+    default accommodates one worst-case client or many slow readers."""
 
     max_connections: int = 10_000
-    """Connections per server. Excess connections are closed immediately. Each costs about 10 KiB when idle,
-    and 30 KiB more with TLS."""
+    """Connections per server. Excess connections are closed immediately. An idle connection costs about 10
+    KiB, and 30 KiB more with TLS."""
 
     def __post_init__(self) -> None:
         if not DEFAULT_FRAME_SIZE <= self.stream_window <= MAX_WINDOW:

@@ -17,7 +17,7 @@ from oarlock.rpc.http2.stream import Stream
 _SHUTDOWN: Final = b"shutdown"
 
 _REFUSAL_STRIKES: Final = 3
-"""Extra strikes for a stream beyond the advertised limit, on top of the strike for its reset."""
+"""Extra charge to the flood budget for opening a stream beyond the advertised limit."""
 
 Accept = Callable[["ServerConnection", int, HeaderBlock], Stream]
 """Creates the stream object for a request with valid headers. May raise `StreamFault` to reject it."""
@@ -27,8 +27,8 @@ class ServerConnection(Connection):
     """The server side of an HTTP/2 connection, without I/O.
 
     Args:
-        accept: called once per request with this connection, the stream ID and the headers. It returns the
-            `Stream` that handles the request.
+        accept: called once per request with this connection, the stream ID and the headers. The callback
+            returns the `Stream` that handles the request.
     """
 
     is_server = True

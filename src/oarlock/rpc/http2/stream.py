@@ -47,8 +47,8 @@ class Stream:
     """Consumed bytes that are not yet returned by a WINDOW_UPDATE. Invariant: at most `recv_used`."""
 
     window_delta: int
-    """Send window minus the peer's SETTINGS_INITIAL_WINDOW_SIZE. A change of that setting thus changes the
-    window of every open stream without visiting it (section 6.9.2)."""
+    """The send window, relative to the peer's SETTINGS_INITIAL_WINDOW_SIZE. Storing the difference lets a new
+    setting adjust all open streams at once (RFC 9113, 6.9.2)."""
 
     queue: deque[bytes | memoryview] | None = None
     """Body bytes blocked by flow control or a slow transport."""
@@ -73,7 +73,8 @@ class Stream:
 
     long_lived: bool = False
     """Whether the request may stay open, and its reader may pause, indefinitely (streaming calls).
-    Otherwise, `Limits.request_timeout` and `stall_timeout` apply. Only set this while nothing is queued."""
+    All other streams are subject to `Limits.request_timeout` and `stall_timeout`. Only set this while nothing
+    is queued."""
 
     age_sweeps: int = 0
     """Number of stall checks since the start of the request, while it is unfinished."""
@@ -99,7 +100,7 @@ class Stream:
         """Handle response headers or trailers. On a server, request headers go to the constructor."""
 
     def on_data(self, data: bytes, end: bool) -> None:
-        """Handle body bytes. They count against the receive window until `consume` is called."""
+        """Handle body bytes, which count against the receive window until `consume` is called."""
 
     def on_closed(self, code: int, reason: str, *, processed: bool) -> None:
         """Handle an abnormal close: either side reset the stream, or the connection was lost.
@@ -109,7 +110,7 @@ class Stream:
         """
 
     def on_writable(self) -> None:
-        """Handle the queue draining below half of `Limits.stream_output`."""
+        """Called when the send queue drops below half of `Limits.stream_output`."""
 
     # ---- Actions
 
@@ -138,5 +139,5 @@ class Stream:
 
     @property
     def writable(self) -> bool:
-        """Whether more can be sent now without waiting. If not, wait for `on_writable`."""
+        """Whether more can be sent without waiting for `on_writable`."""
         return not self.full

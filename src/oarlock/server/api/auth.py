@@ -1,7 +1,7 @@
 """The Auth service: authentication, users, roles, and enabling or disabling auth.
 
-A change goes through the log, like a put. Its log entry contains the client's request, with a hash instead of
-the password. Reads are linearizable. The caller's permissions are checked by
+Changes to users and roles go through the log, like puts. The log entry contains the client's request, with a
+hash instead of the password. Reads are linearizable. The caller's permissions are checked by
 `oarlock.server.api.access.authorizer` and, for changes, by the store.
 """
 
@@ -33,9 +33,9 @@ CHANGES: dict[str, tuple[bytes, type[Message]]] = {
     "RoleGrantPermission": (commands.ROLE_GRANT_PERMISSION, rpc_pb2.AuthRoleGrantPermissionRequest),
     "RoleRevokePermission": (commands.ROLE_REVOKE_PERMISSION, rpc_pb2.AuthRoleRevokePermissionRequest),
 }
-"""Method → its command and request type. Each response has only a header."""
+"""Maps each method whose response is only a header to its command and request type."""
 ADDING = (commands.USER_ADD, commands.ROLE_ADD, commands.ROLE_GRANT_PERMISSION)
-"""Commands that grow the store. All others must still work when the store is full."""
+"""Commands that grow the store. All other auth commands must still work when the store is full."""
 
 
 class AuthService(Service):

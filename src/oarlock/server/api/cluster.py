@@ -4,8 +4,8 @@ A client can send a change to any member, but the leader validates it. Unlike in
 as a learner, and the leader promotes it automatically once it has caught up (Raft dissertation, 4.2.1). A new
 member thus does not count towards the quorum until it has the data.
 
-The method `/oarlock.Cluster/Change` does not exist in etcd. It can make several changes atomically (by joint
-consensus), demote a voter to a learner, and set leadership priorities. See `ChangeRequest` for its
+The method `/oarlock.Cluster/Change` does not exist in etcd. The method can make several changes atomically
+(by joint consensus), demote a voter to a learner, and set leadership priorities. See `ChangeRequest` for its
 parameters.
 """
 
@@ -78,7 +78,7 @@ class ClusterService(Service):
         return self._list(self._replica.configuration)
 
     def _addresses_are_missing(self) -> bool:
-        """Whether initial members have yet to publish their client URLs, which requires a leader.
+        """Whether to wait briefly for the initial members to publish their client URLs.
 
         Clients that list the members right after bootstrap would otherwise miss some endpoints permanently. A
         member that is down publishes nothing, so the wait is short and happens only once.

@@ -89,7 +89,7 @@ class ElectionService:
                 await while_served(stream, self._follow(stream, name))
 
     async def _follow(self, stream: ServerStream, name: bytes) -> None:
-        """Report one leader: wait for it if there is none, and return when its key is deleted."""
+        """Stream the current leader's values until its key is deleted. Waits for a leader if needed."""
         found = await self._queues.first(stream, name, here=True)
         revision = found.header.revision
         if found.kvs:

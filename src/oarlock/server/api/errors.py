@@ -78,7 +78,7 @@ _CHANGE_REFUSED: dict[ChangeReason, Status] = {
     ChangeReason.NO_TARGET: BAD_TRANSFEREE,
     ChangeReason.ABORTED: TRANSFER_TIMED_OUT,
 }
-"""The remaining reasons only arise from Oarlock's own methods, and keep their own messages."""
+"""Reasons that are not listed arise only from Oarlock's extensions, and keep their own messages."""
 
 _AUTH_REFUSED: dict[AuthReason, Status] = {
     AuthReason.NO_ROOT_USER: (StatusCode.FAILED_PRECONDITION, "etcdserver: root user does not exist"),

@@ -34,7 +34,7 @@ def reply_with(call: Call, encode: Callable[..., bytes], *arguments: Any) -> Non
 
 
 def awaited(answer: Callable[[Call, bytes], Coroutine[Any, Any, Message | bytes]]) -> UnaryHandler:
-    """A unary handler that replies with what `answer(call, message)` returns, or fails with what it raises.
+    """Wrap a coroutine function as a unary handler, which replies with its result or its exception.
 
     The coroutine keeps running if the client disconnects, because its command may already be committed.
     """
@@ -70,7 +70,7 @@ class OpenStreams:
     def __init__(self, reason: Status) -> None:
         self._reason = reason
         self._tasks: dict[asyncio.Task[object] | None, bool] = {}
-        """Tasks that serve a stream → whether `end` has cancelled them."""
+        """Maps each stream's task to whether `end` has cancelled it."""
 
     def __bool__(self) -> bool:
         return bool(self._tasks)

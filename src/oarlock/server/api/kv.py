@@ -55,18 +55,19 @@ Request = TypeVar("Request")
 Result = TypeVar("Result", RangeResult, TxnResult)
 
 DECODED_BYTES = 64 << 10
-"""Requests up to this size stay decoded until they are applied. Larger ones are decoded again, which is cheap
-and avoids holding them in memory twice while they wait for a quorum."""
+"""Requests up to this size stay decoded until they are applied. Larger requests are decoded again, which is
+cheap and avoids holding them in memory twice while they wait for a quorum."""
 SMALL_BYTES = 64 << 10
 """A key-value pair up to this size is returned immediately, bypassing the read scheduler."""
 TINY_BYTES = 1 << 10
 """A key-value pair up to this size is returned even if the client is applying backpressure."""
 INLINE_KEYS = 10_000
-"""Keys that a range may visit on the event loop: about 5 ms. Longer ranges are read in a worker thread."""
+"""Maximum number of keys that a range may scan on the event loop, in about 5 ms. Longer ranges are read in a
+worker thread."""
 INLINE_BYTES = 4 << 20
-"""Bytes that a range may return on the event loop: about 10 ms."""
+"""Maximum number of bytes that a range may read on the event loop, in about 10 ms."""
 BUSY_INLINE_BYTES = 256 << 10
-"""The limit while a worker thread is busy, because each large value then waits for the GIL."""
+"""The lower byte limit for inline reads while a worker thread is competing for the GIL."""
 
 
 class KvService(Service):

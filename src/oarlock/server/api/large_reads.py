@@ -1,8 +1,8 @@
 """Serves reads that are too large for the event loop, with bounded memory.
 
-A worker thread finds the key-value pairs, sums their sizes, and loads the first ones. The rest are loaded as
-the client reads them. A response is only truncated at gRPC's size limit, because not every client checks
-`more`: `etcdctl get --limit` would silently print fewer keys.
+A worker thread finds the key-value pairs, sums their sizes, and loads the first ones. The remaining pairs are
+loaded as the client consumes the response. A response is only truncated at gRPC's size limit, because not
+every client checks `more`: `etcdctl get --limit` would silently print fewer keys.
 """
 
 from __future__ import annotations
@@ -33,10 +33,11 @@ from oarlock.server.kv.protobuf import field
 from oarlock.server.kv.results import LazyPairs
 
 READ_THREADS = 2
-"""With one thread, a slow read would block all others. More threads would only contend for the GIL, and hold
-more partial responses in memory."""
+"""With only one reader thread, a slow read would block all other large reads. More threads would only contend
+for the GIL, and hold more partial responses in memory."""
 LOADED_BYTES = 16 << 20
-"""Bytes of a response that are loaded eagerly. A connection's next large read waits for them to be sent."""
+"""Bytes of a response that are loaded eagerly. A connection's next large read waits until these bytes are
+sent."""
 RESPONSE_BYTES = (2 << 30) - (1 << 20)
 """Maximum key-value bytes in one response: gRPC clients accept less than 2 GiB."""
 KEEP_SECONDS = 60.0
@@ -119,7 +120,7 @@ class LargeReads(Service):
                 timer.cancel()
 
     async def range_stream(self, stream: ServerStream) -> None:
-        """Stream a range of any size in chunks. As in etcd, only the last has the header and count."""
+        """Stream a range of any size in chunks. As in etcd, only the last chunk has header and count."""
         request = parsed(rpc_pb2.RangeRequest, await stream.receive() or b"")
         try:
             if not request.serializable:

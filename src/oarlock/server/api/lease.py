@@ -57,8 +57,8 @@ IN_FLIGHT_MAX = 10_000
 BATCH_SECONDS = 0.005
 """The batching window for renewals, which is too short for clients to notice."""
 TIMEOUT_SECONDS = 2.5
-"""Timeout of a renewal. Short enough for a client with the minimum TTL to retry on another member, and
-usually longer than an election."""
+"""Timeout of a renewal. The timeout is short enough for a client with the minimum TTL to retry on another
+member, and usually longer than an election."""
 
 _REQUEST_BYTES = 11
 """Maximum size of a keepalive request that has only an ID."""
@@ -215,7 +215,7 @@ class Renewals:
     """Batches the lease renewals of all clients for a few milliseconds.
 
     Args:
-        unlogged: handles the renewals that need not be logged. If None, all are logged.
+        unlogged: handles the renewals that need not be logged. With None, every renewal is logged.
     """
 
     def __init__(self, store: Store, replica: ReplicaPort, unlogged: UnloggedRenewals | None) -> None:

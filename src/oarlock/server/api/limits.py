@@ -17,7 +17,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     keep_seconds: float
     """Seconds of history that periodic auto-compaction retains; 0 disables it."""
     keep_revisions: int
-    """Revisions to retain. Like `keep_seconds`, a form of etcd's --auto-compaction-retention."""
+    """Revisions that auto-compaction retains in revision mode: etcd's --auto-compaction-retention."""
     corrupt_check_seconds: float
     """Seconds between corruption checks: etcd's --corrupt-check-time. 0 disables them."""
     lease_ttl_min: int
@@ -27,9 +27,10 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     timeout: float
     """Seconds until a request times out: etcd's 5 s plus two of its default election timeouts."""
     learners_max: int
-    """Maximum number of learners: etcd's --max-learners. Each adds replication load on the leader. The
-    default exceeds etcd's 1 because every new voter starts as a learner in Oarlock."""
+    """Maximum number of learners: etcd's --max-learners. Every learner adds replication load on the leader.
+    The default exceeds etcd's 1 because every new voter starts as a learner in Oarlock."""
     leaderless: float
-    """Seconds without a leader before require-leader streams are closed: etcd's three election timeouts."""
+    """Seconds without a leader before streams that require one are closed: three election timeouts, as in
+    etcd."""
     progress_interval: float
     """Seconds between progress notifications to an idle watch: etcd's --watch-progress-notify-interval."""

@@ -112,7 +112,8 @@ class WaitQueues:
         """Wait until `waiter` is at the head of the queue. If the wait is interrupted, leave the queue.
 
         Returns:
-            A revision at which it is the head, or 0 if its key was deleted, usually by lease expiry.
+            A revision at which the waiter is first in the queue, or 0 if its key was deleted, usually by
+            lease expiry.
         """
         try:
             return await self._wait(call, name, waiter)
@@ -205,7 +206,7 @@ def _queue_range(
 
 
 def single(answer: Callable[[ServerStream, bytes], Awaitable[bytes]]) -> StreamHandler:
-    """A handler for a unary method that may take hours. It is cancelled if the client disconnects."""
+    """Wrap a long-running unary method in a handler that is cancelled if the client disconnects."""
 
     async def serve(stream: ServerStream) -> None:
         message = await stream.receive()
@@ -238,10 +239,11 @@ async def while_served(call: ServerStream, work: Coroutine[Any, Any, Result]) ->
 class _InnerCall:
     """A call to another service of this member on behalf of a client. Implements `oarlock.rpc.grpc.Call`.
 
-    The other service treats it like a direct call from the client, so the same limits and permissions apply.
+    The called service treats the call like a direct call from the client, so the same limits and permissions
+    apply.
 
     Attributes:
-        answer: a future for the encoded response. It raises `RpcError` if the call fails.
+        answer: a future that yields the encoded response, or raises `RpcError`.
     """
 
     def __init__(self, outer: ServerCall) -> None:

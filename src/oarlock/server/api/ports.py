@@ -16,7 +16,7 @@ class Disk(Protocol):
 
     @property
     def full(self) -> bool:
-        """Whether the disk was full when more space was last needed.
+        """Whether the last attempt to allocate space found the disk full.
 
         The remaining reserve is for requests in flight.
         """
@@ -26,7 +26,7 @@ class Disk(Protocol):
         """Whether deletions have to wait, because a snapshot is about to free space."""
 
     def try_to_grow(self) -> bool:
-        """Check again, and return whether there is space. The result may lag by one call."""
+        """Retry allocating space, and return whether there is enough. The result may lag by one call."""
 
     def lacks(self, size: int) -> bool:
         """Whether a snapshot of `size` bytes would not fit, which would prevent log compaction."""

@@ -1,19 +1,19 @@
 """Renews leases in the leader's memory, without the log (`--unlogged-renewals`).
 
 The leader handles a renewal like a linearizable read: a quorum confirms its leadership in a round that starts
-after the renewal arrived. The log thus has each lease's deadline as of its last *logged* renewal, and only
-the leader knows the later ones. These rules keep a lease from expiring early:
+after the renewal arrived. The log therefore has only the deadline from a lease's last *logged* renewal; later
+deadlines exist only in the leader's memory. These rules keep a lease from expiring early:
 
-- **Full TTL.** A leader starts its term by logging the time. All renewals by earlier leaders precede that
-  entry, so each lease gets its full TTL from then on.
+- **Full TTL.** A leader starts its term by logging the time. All renewals by earlier leaders precede this
+  timestamp, and each lease gets its full TTL counted from it.
 - **One term.** A lease only expires through a command in the log, which the leader may only log in the term
   in which it found the lease expired.
-- **No overtaking.** While such a command is in flight, renewals of its leases are logged, and are thus
-  ordered after it.
+- **No overtaking.** While an expiry command is in flight, renewals of the affected leases go through the log,
+  which orders them after the expiry.
 - **Log time.** The leader compares deadlines with the timestamp of a log entry, because its own clock may
   include a period without a leader.
-- **All members agree.** Any member may become the next leader. If one is disconnected or does not follow
-  these rules, the leader logs all in-memory deadlines, and all further renewals.
+- **All members agree.** Any member may become the next leader. If any member is disconnected or has unlogged
+  renewals disabled, the leader logs all in-memory deadlines, and all further renewals.
 
 `docs/internals/leases.md` explains why these rules are sufficient.
 """
@@ -36,7 +36,7 @@ from oarlock.server.kv.lease_table import BEGINNING, Lease
 _log = logging.getLogger("oarlock.etcd")
 
 POLL_SECONDS = 0.25
-"""Poll interval for expired leases, and thus how long a lease may outlive its TTL."""
+"""Poll interval for expired leases, which bounds how long a lease outlives its TTL."""
 EXPIRE_MAX = 200
 """Expired leases in one command: about 5 ms of work for each member."""
 BATCH_MAX = 10_000
@@ -69,14 +69,14 @@ class UnloggedRenewals:
         self._since = 0
         """The first cluster time that this member logged in `_term`, in ms."""
         self._renewed: dict[int, int] = {}
-        """Lease → the time of its last renewal in memory."""
+        """Maps each lease to the time of its last in-memory renewal."""
         self._ending: frozenset[int] = frozenset()
         """Leases that an `Expire` command in flight may revoke."""
         self._all_logged = False
         """Whether the log has every deadline."""
         self._expiry_heap: list[tuple[int, int]] = []
-        """A heap of (earliest possible expiry, lease ID). Leases that are not in it have not yet come due in
-        the store's `due` table."""
+        """A heap of (earliest possible expiry, lease ID). A lease that is not in the heap is not yet due
+        according to the store's `due` table."""
         self._filed = BEGINNING
         """The last entry that was copied from the `due` table."""
         self._logged_at = 0
@@ -173,7 +173,7 @@ class UnloggedRenewals:
         return bool(self._expired(time, 1) or self._store.leases.filed(self._filed, time, 1))
 
     def _expired(self, time: int, at_most: int) -> list[int]:
-        """Leases that have expired at `time`. They stay in the heap until they are revoked."""
+        """Return the leases that have expired at `time`, leaving them in the heap until they are revoked."""
         leases, timetable = self._store.leases, self._expiry_heap
         expired: list[int] = []
         while timetable and timetable[0][0] <= time and len(expired) < at_most:

@@ -18,7 +18,7 @@ Alarms = tuple[tuple[int, int], ...]
 """Kind (`AlarmType`) and member ID of each alarm, sorted."""
 
 DISK_FULL = 100
-"""A pseudo-alarm that reports whether a member's disk is full. It changes no stored data.
+"""A pseudo-alarm that reports whether a member's disk is full. Applying the report changes no stored data.
 Members of 0.1 ignore it as an unknown alarm type."""
 _ALARMS = b"alarms"
 

@@ -1,7 +1,7 @@
 """Commands in the Raft log: a type byte followed by the request.
 
-Most commands contain a client's request exactly as it was sent. The others are internal, such as the one that
-expires leases, and are defined here. `oarlock.server.kv.apply` applies all commands.
+Most commands contain a client's request exactly as it was sent. Internal commands, such as lease expiry, are
+defined in this module. `oarlock.server.kv.apply` applies all commands.
 
 While auth is enabled, a client's command is prefixed with a signature (`sign`): the user's name, and the auth
 revision (`oarlock.server.kv.auth.tables`) at which a member authenticated the user. The signature is not

@@ -1,6 +1,6 @@
 """Errors of the key-value store. A request that fails with a `KvError` changes nothing.
 
-Their messages are Oarlock's own; `oarlock.server.api.errors` has the texts and codes that etcd's clients
+The error messages are Oarlock's own; `oarlock.server.api.errors` has the texts and codes that etcd's clients
 know.
 """
 

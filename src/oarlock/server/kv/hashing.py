@@ -44,7 +44,7 @@ class Hasher:
 
     Args:
         revision: the last revision to include; at least `compacted`.
-        compacted: the store's `compact_revision`. If it changes, start again with a new `Hasher`.
+        compacted: the store's `compact_revision`. After another compaction, start again with a new `Hasher`.
     """
 
     def __init__(self, revision: int, compacted: int) -> None:

@@ -1,8 +1,8 @@
 """Serves range requests: filters, order, limit and count, as defined by etcd.
 
 `count` is the number of keys in the range, before filters and limit. The index has the keys, so no record is
-read to count them. In key order and without filters, only the returned records are read. Otherwise, all
-records of the range are read, filtered and sorted before the limit applies.
+read to count them. In key order and without filters, only the returned records are read. With filters or
+another sort order, all records of the range are read, filtered and sorted before the limit applies.
 """
 
 from __future__ import annotations

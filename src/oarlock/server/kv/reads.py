@@ -37,8 +37,8 @@ from oarlock.server.kv.slices import LACKS_REVISIONS, Slice, hash_slice
 
 RESPONSE_BYTES_MAX = 256 << 20
 """Limit on the key-value bytes that one read holds in memory; encoding and sending takes four times as much.
-Also the limit for one batch of commands (twice that of a single command), because a batch may have thousands
-of commands, for example during log replay, and no member may run out of memory."""
+The same limit applies to the results of one batch of commands, which may contain thousands of commands during
+log replay."""
 PIECE_BYTES = 256 << 10
 """Bytes that `load_lazily` yields at a time, plus the key-value pair that crosses this limit."""
 PIECE_PAIRS = 1_000
@@ -116,7 +116,7 @@ class ReadableFile(MappedFile):
     def history_of(
         self, keys: Iterable[bytes], start: int, stop: int, count: int, size: int
     ) -> tuple[ChangeRecords, int]:
-        """Like `history`, for the given keys only."""
+        """Return the changes to `keys` from revision `start` to `stop`: see `history`."""
         return self._current_view().history_of(keys, start, stop, count, size)
 
     @_reports_damage
@@ -129,7 +129,7 @@ class ReadableFile(MappedFile):
         return None if entry is None else view.record(entry)
 
     def range_in_thread(self, request: rpc_pb2.RangeRequest, budget: ReadBudget | None = None) -> RangeResult:
-        """Like `range`, for another thread. The state is at least as new as at the time of the call.
+        """Serve a range request in a worker thread, from a state no older than the call.
 
         Raises:
             TooManyKeys: the result is too large for any response.
@@ -198,12 +198,12 @@ class ReadableFile(MappedFile):
         return costly_writes.work_of(view, write, self.revision, self.compact_revision, at_most)
 
     def work_in_thread(self, write: costly_writes.Write) -> float:
-        """Like `work_of`, for another thread and with a limit of 1."""
+        """Estimate the cost of `write` in a worker thread, up to the maximum cost of 1."""
         with self._view_in_thread() as (index, revision, compacted):
             return costly_writes.work_of(lambda: index, write, revision, compacted)
 
     def read_txn_in_thread(self, request: Transaction, budget: ReadBudget | None = None) -> TxnResult:
-        """Like `read_txn`, for another thread.
+        """Serve a read-only transaction in a worker thread.
 
         Raises:
             TooManyKeys: the result is too large for any response.

@@ -1,12 +1,12 @@
 """The layout of the key-value store's tables in LMDB.
 
 `revisions`: revision → change. The key has two parts: the main revision (8 bytes), which all changes of one
-command share, and the sub revision (4 bytes), which numbers these changes. Both are big-endian, so a new
-record always comes last. The value is the `mvccpb.KeyValue` in protobuf, as clients receive it, so ranges are
-served without decoding. A tombstone has only the key and mod_revision.
+command share, and the sub revision (4 bytes), which numbers these changes. Both parts are big-endian, so a
+new record always comes last. The value is the `mvccpb.KeyValue` in protobuf, as clients receive it, so ranges
+are served without decoding. A tombstone has only the key and mod_revision.
 
-`index`: key → the revisions that changed the key, as LMDB's sorted duplicates of fixed size. They are stored
-*inverted* (2**64-1 - main), so the newest comes first. That makes each read a single lookup. The first
+`index`: key → the revisions that changed the key, as LMDB's sorted duplicates of fixed size. Revisions are
+stored *inverted* (2**64-1 - main), so the newest comes first and each read takes a single lookup. The first
 duplicate leads to the key's current state. To read the state at revision R, take the first duplicate that is
 not less than the inverted R.
 
@@ -14,9 +14,10 @@ not less than the inverted R.
 `oarlock.server.kv.auth.tables`. `meta`: see `oarlock.server.kv.store`.
 
 **Long keys.** LMDB limits keys to 511 bytes, etcd does not. Keys of up to 478 bytes are stored as they are. A
-longer key is stored as its first 479 bytes, followed by the SHA-256 of the whole key. That makes 511 bytes, a
-length that no short key has. Stored keys have the same order as the full keys, except for long keys with the
-same first 479 bytes. `oarlock.server.kv.scan` sorts those by the full keys, which the records contain.
+longer key is stored as its first 479 bytes, followed by the SHA-256 of the whole key. The result has 511
+bytes, so it cannot collide with a short key. Stored keys have the same order as the full keys, except for
+long keys with the same first 479 bytes. `oarlock.server.kv.scan` sorts those by the full keys, which the
+records contain.
 """
 
 from __future__ import annotations

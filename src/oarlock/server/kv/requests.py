@@ -68,7 +68,7 @@ def plain_get(message: bytes) -> tuple[bytes, bool] | None:
 
 
 def plain_get_in_txn(message: bytes) -> tuple[bytes, bool] | None:
-    """Like `plain_get`, for a `TxnRequest` that consists of one such read."""
+    """Fast path: return (key, serializable) if a `TxnRequest` is just one single-key read."""
     operation = last_field(message, 0, _SUCCESS)
     request = operation and last_field(message, operation, _REQUEST_RANGE)
     return plain_get(message[request:]) if request else None

@@ -101,7 +101,7 @@ class Index:
 
         Args:
             count: stop after the revision that reaches this number of records.
-            size: likewise, for this number of bytes.
+            size: stop after the revision that reaches this number of bytes.
         """
         records: ChangeRecords = []
         end = revision_key(stop + 1, 0)
@@ -120,7 +120,7 @@ class Index:
     def history_of(
         self, keys: Iterable[bytes], start: int, stop: int, count: int, size: int
     ) -> tuple[ChangeRecords, int]:
-        """Like `history`, for the given keys only.
+        """Return the changes to `keys` from revision `start` to `stop`: see `history`.
 
         The index finds the changes directly, however old they are.
         """
@@ -187,14 +187,14 @@ class Index:
         return found
 
     def live(self, key: bytes, range_end: bytes, at_most: int = 0) -> list[tuple[bytes, bytes]]:
-        """Like `find` without a revision, with each entry's stored key."""
+        """Return (stored key, index entry) for each key that currently exists in the range."""
         if not range_end:
             entry = self.current(key)
             return [] if entry is None else [(stored_key(key), entry)]
         return [item for item in self._newest(key, range_end, at_most) if item[1][VERSION_AT:] != NO_VERSION]
 
     def walked(self, key: bytes, range_end: bytes, at_most: int) -> int:
-        """The number of keys that `find` visits. That includes deleted keys until they are compacted.
+        """The number of keys that `find` visits. Deleted keys count until they are compacted.
 
         Raises:
             TooManyKeys: the number exceeds `at_most`.

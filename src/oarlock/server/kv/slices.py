@@ -1,12 +1,13 @@
 """Hashes small slices of a store. Members with equal data have equal hashes.
 
 A slice is a part of one table. `revisions` and `index` are hashed as of one revision of the store. Later
-changes are ignored, so members can hash a slice at different times. But compaction removes records, and each
-member does that at its own pace. A member therefore only hashes slices for its own `compact_revision`, and
-only after removing all compacted records.
+changes are ignored, so members can hash a slice at different times. Each member removes compacted records at
+its own pace, however. A member therefore only hashes slices for its own `compact_revision`, and only after
+removing all compacted records.
 
-The other tables have no history. Members can only compare them at the same applied index, which happens
-whenever writes pause. `attached` is not hashed, because `revisions` has the lease of each key, too.
+The lease and auth tables have no history. Members can only compare those tables at the same applied index,
+which happens whenever writes pause. `attached` is not hashed, because `revisions` has the lease of each key,
+too.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _RECORD_BYTES = 256
 _ENTRIES_PER_KEY = 8
 """Number of latest versions per key that are hashed in `index`. All versions are hashed in `revisions`."""
 LACKS_REVISIONS = b"lacks revisions"
-"""Reported in place of a hash by a member whose revision is too low for its applied index."""
+"""The placeholder hash of a member that lacks revisions although it has applied the entries."""
 
 _pack = struct.Struct(">I").pack
 
@@ -55,7 +56,7 @@ class Slice(msgspec.Struct, frozen=True, array_like=True):
 
     table: Table = Table.REVISIONS
     start: bytes = b""
-    """The key of the first record, or any key between that and the previous one."""
+    """The slice starts at the first record whose key is at least `start`."""
     applied: int = 0
     """The minimum applied index for hashing this slice."""
     revision: int = 0

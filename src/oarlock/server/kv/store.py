@@ -1,10 +1,10 @@
 """`Store`: the replicated key-value store of one member, on LMDB.
 
 Every batch of commands is one LMDB transaction. The transaction also stores the log index of the batch's last
-command, so the store always matches exactly one index of the log. These transactions are not fsynced. If only
-the process is killed, nothing is lost, because the writes are in the page cache. Otherwise, for example after
-a power failure, the store is deleted and rebuilt from the snapshot and the log. `Store.mark` records what the
-next start needs to tell the two cases apart (`oarlock.storage.dirty_marker`).
+command, so the store always matches exactly one index of the log. The LMDB transactions are not fsynced. If
+only the process is killed, nothing is lost, because the writes are in the page cache. After any other
+failure, such as a power loss, the store is deleted and rebuilt from the snapshot and the log. `Store.mark`
+records what the next start needs to tell the two cases apart (`oarlock.storage.dirty_marker`).
 
 The `meta` table holds the store's applied index (`oarlock.server.kv.state`), the alarms
 (`oarlock.server.kv.alarm_table`), and the progress of compaction (`oarlock.server.kv.apply.compaction`).

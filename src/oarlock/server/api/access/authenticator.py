@@ -21,7 +21,7 @@ from oarlock.server.kv.commands import GRANT_TOKEN, RENEW_TOKEN, GrantToken, Ren
 
 NOBODY = Caller()
 TOKEN_BYTES = 18
-"""Random bytes in a token: too many to guess."""
+"""Number of random bytes in a token, enough to make it unguessable."""
 
 
 class TokenKind(Protocol):

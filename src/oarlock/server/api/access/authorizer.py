@@ -82,14 +82,14 @@ RULES: dict[str, Rule | None] = {
     "/v3lockpb.Lock/Lock": _named,
     "/v3lockpb.Lock/Unlock": _named,
 }
-"""Method → the rule for its callers. None: anyone may call it, or the service authorizes the caller itself.
-Unlisted methods require root."""
+"""Maps each method to its authorization rule. None means that the method is open to anyone, or that its
+service authorizes the caller. Unlisted methods require root."""
 
 
 KEYS = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/v3electionpb.Election/", "/v3lockpb.Lock/")
 """Services that read or write keys. Lease is not listed: a corrupt member can still renew leases."""
 _CHECKED_BY_SERVICE: dict[str, Rule] = {"/etcdserverpb.Watch/Watch": _named}
-"""Methods without a rule above whose service nevertheless rejects anonymous callers."""
+"""Methods whose service rejects anonymous callers itself, although `RULES` has no rule for them."""
 
 
 class Authorizer:
@@ -122,7 +122,7 @@ class Authorizer:
         return self._store.access(auth, self.identity.of(call, auth))
 
     def allows(self, call: Call, check: Callable[[Access], None]) -> bool:
-        """Return whether the caller passes `check`. If not, fail the call."""
+        """Return True if the caller passes `check`; otherwise fail the call and return False."""
         try:
             access = self.access(call)
             if access is not None:

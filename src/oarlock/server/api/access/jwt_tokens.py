@@ -3,8 +3,8 @@
 A token contains the user name and a signature, which members verify with the key given in `--auth-token`.
 Tokens are not stored, so they cannot be revoked individually.
 
-Instead, each token contains the auth revision at which it was issued. Any change to users or roles
-invalidates all older tokens for reads and writes, and clients have to authenticate again.
+Each token contains the auth revision at which it was issued. Any change to users or roles invalidates all
+older tokens for reads and writes, and clients have to authenticate again.
 """
 
 from __future__ import annotations

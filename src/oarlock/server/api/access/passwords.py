@@ -14,13 +14,14 @@ from oarlock.rpc.grpc import ServerCall
 from oarlock.server.api.scheduling.worker import Worker
 
 _LENGTH = 72
-"""The bytes of a password that bcrypt uses; as in etcd, longer passwords are allowed."""
+"""bcrypt only uses the first 72 bytes of a password. As in etcd, longer passwords are allowed."""
 
 
 class Passwords:
     """Hashes and verifies passwords in a worker thread.
 
-    Both methods raise `Busy` if too many passwords are queued, and `RpcError` if the client has disconnected.
+    `hashed` and `match` raise `Busy` if too many passwords are queued, and `RpcError` if the client has
+    disconnected.
 
     Args:
         cost: the bcrypt cost. Each increment doubles the work.

@@ -33,11 +33,12 @@ from oarlock.server.kv.file.to_etcd import export_store
 PIECE_BYTES = 256 << 10
 """Size of one message: far below the 4 MiB that gRPC clients accept by default."""
 CONCURRENT_MAX = 4
-"""Maximum concurrent backups. Each takes as much disk space as the store, and twice that at first."""
+"""Maximum concurrent backups. A backup needs up to twice the store's size on disk."""
 STALL_SECONDS = 600.0
 """How long a client may stall. A stalled backup holds its disk space and its slot."""
 ATTEMPTS = 5
-"""A copy is aborted when the store has to grow; each attempt leaves more headroom for the next."""
+"""Maximum attempts to copy the store. Growing the store's file aborts a copy, so each attempt reserves
+more."""
 COPY_PREFIX = ".oarlock-backup-"
 """Prefix of the temporary directories. A member deletes leftovers at startup, so nothing else may use this
 prefix."""
@@ -74,7 +75,7 @@ class Backups:
             self._sending -= 1
 
     async def _check_data(self) -> None:
-        """Reject the backup if this member is known to lack data. Otherwise no quorum is needed."""
+        """Reject the backup if this member is known to lack data. A backup normally needs no quorum."""
         replica = self._replica
         is_voter = replica.committed_configuration.is_voter(replica.node_id)
         if is_voter and BOOTSTRAP_INDEX < replica.commit_index <= replica.applied_index:

@@ -1,7 +1,7 @@
 """Compaction: discards old key history, on request and automatically.
 
-A compaction is a command in the log. It only sets the oldest revision that can still be read. Each member
-then removes the older history in the background (`oarlock.server.api.background.reclaim`).
+A compaction is a command in the log. The command only sets the oldest revision that can still be read. Each
+member then removes the older history in the background (`oarlock.server.api.background.reclaim`).
 """
 
 from __future__ import annotations

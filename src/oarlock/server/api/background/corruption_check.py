@@ -8,7 +8,7 @@ revision. If a member's hash differs, all members report theirs. There are two c
 
 - A majority of the voters has the same hash. A member with a different hash is corrupt: it stops serving
   keys, and rebuilds its store (`oarlock.server.api.background.corruption_handler`).
-- There is no such majority, for example in a cluster of two members. The alarm is raised with member ID 0,
+- No hash has a majority, as can happen in a cluster of two members. The alarm is raised with member ID 0,
   because the corrupt member cannot be identified.
 
 While the alarm is active, the cluster rejects writes, but healthy members still serve reads.
@@ -45,7 +45,7 @@ ROUNDS_MAX = 8
 FIRST_TRIES = 3
 """Attempts at the initial check: peers may still be starting, or may compact in between."""
 LACKS_REVISIONS = -1
-"""Reported in place of a hash by a member whose revision is too low for its applied index."""
+"""The placeholder hash of a member that lacks revisions although it has applied the entries."""
 
 
 class _Round(msgspec.Struct):
@@ -76,7 +76,8 @@ class CorruptionCheck:
     Attributes:
         corrupt: whether this member's data differs from the majority's.
         on_corrupt: callbacks for when `corrupt` becomes true.
-        repair: called with the reason when `corrupt` becomes true. If None, the alarm is raised instead.
+        repair: called with the reason when `corrupt` becomes true. Without this callback, the CORRUPT alarm
+            is raised instead.
     """
 
     def __init__(self, store: Store, replica: ReplicaPort, interval: float, timeout: float) -> None:

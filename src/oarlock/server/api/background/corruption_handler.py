@@ -1,4 +1,4 @@
-"""Takes a member out of service when its store is corrupt. `oarlock.node.rules.remedy` picks the repair.
+"""Takes a member out of service when its store is corrupt. `oarlock.node.rules.remedy` chooses the repair.
 
 1. The log and the snapshot are first assumed to be intact. The member goes out of service, rebuilds its store
    from them, and resumes serving.
@@ -31,7 +31,7 @@ class CorruptionHandler:
     """Takes one member out of service when its store is corrupt.
 
     Args:
-        leave: takes the member out of service. Its argument is a `StoreDamaged`.
+        leave: called with a `StoreDamaged` error to take the member out of service.
         after: the error that caused the previous restart, if any.
         timeout: the request timeout in seconds.
     """

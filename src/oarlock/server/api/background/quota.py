@@ -3,11 +3,11 @@
 - **The quota** limits the size of the store. A member that has reached it rejects requests that add data, and
   raises NOSPACE. All members then reject such requests.
 - **A full disk** affects only its own member, as long as a majority of the voters has space. The member
-  reports the full disk to its peers, and transfers leadership if it is the leader. It keeps running on its
-  reserved space (`oarlock.storage.space`). Once the reserve is exhausted, the member pauses until space is
-  freed.
-- **Full disks on half or more of the voters** affect the whole cluster: these members raise NOSPACE. They do
-  so before their reserves are exhausted, because deletions and compactions need the reserves.
+  reports the full disk to its peers, and transfers leadership if it is the leader. The member keeps running
+  on its reserved space (`oarlock.storage.space`). Once the reserve is exhausted, the member pauses until
+  space is freed.
+- **Full disks on half or more of the voters** affect the whole cluster: these members raise NOSPACE. The
+  alarm is raised before the disk reserves are exhausted, because deletions and compactions need the reserves.
 
 A member clears its alarm once space is freed, for example by a compaction.
 """
@@ -29,10 +29,10 @@ from oarlock.server.kv.alarm_table import DISK_FULL
 _log = logging.getLogger("oarlock.etcd")
 
 POLL_SECONDS = 1.0
-"""Poll interval for disk and store usage, and thus how long an alarm may outlast its cause."""
+"""Poll interval for disk and store usage, which bounds the delay in clearing an alarm."""
 CLEAR_FRACTION = 0.98
-"""Fraction of the quota below which the alarm is cleared. Below it, a large write that does not fit is
-rejected without an alarm."""
+"""Fraction of the quota below which the alarm is cleared. While usage is that low, a write that would exceed
+the quota is rejected without raising the alarm."""
 PUT_BYTES = 256
 """Overhead charged per put, as in etcd. Near the quota, the put's own size counts twice, since pages may be
 only half full."""
@@ -50,7 +50,7 @@ class Quota:
     Args:
         quota_bytes: size that the store may reach.
         timeout: seconds allowed for an alarm change or a leadership transfer.
-        log: the storage of the replica's log. Its disk is checked as well as the store's.
+        log: the storage of the replica's log. The quota monitors the disks of both the log and the store.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class Quota:
         self._check_now = asyncio.Event()
         self._disk_is_full = False
         self._full_disks: dict[int, float] = {}
-        """Member that has reported a full disk → expiry time of the report."""
+        """Maps each member that has reported a full disk to the time at which its report expires."""
         self._notified_at = self._transferred_at = -math.inf
         store.on_disk = self._disk_report_applied
 
@@ -130,7 +130,7 @@ class Quota:
         return self._full_disks.get(member, -math.inf) < asyncio.get_running_loop().time()
 
     def _majority_has_space(self, own: bool) -> bool:
-        """Whether a majority of the voters can store puts. `own`: whether this member has space."""
+        """Whether a majority of the voters has disk space, counting this member only if `own` is set."""
         voters = self._replica.configuration.voters
         node_id = self._replica.node_id
         able = [voter for voter in voters if (own if voter == node_id else self._has_space(voter))]

@@ -36,7 +36,7 @@ _log = logging.getLogger("oarlock.etcd")
 SHARE = 500
 """The check takes at most 1/SHARE of a member's time."""
 FIRST_SHARE = 25
-"""Like `SHARE`, for the first pass after startup."""
+"""The first pass after startup takes at most 1/FIRST_SHARE of a member's time."""
 PAUSE_SECONDS = 0.1
 """Minimum delay between slices."""
 LONGEST_PAUSE_SECONDS = 10.0
@@ -45,13 +45,13 @@ ROUND_SECONDS = 60.0
 """Minimum interval between the starts of two passes over the store."""
 RETRY_SECONDS = 1.0
 ATTEMPTS_MAX = 10
-"""Attempts to reach a majority on a slice before raising the alarm. Only used while voters are missing, since
-they may be about to start."""
+"""Attempts to reach a majority on a slice before raising the alarm. Retries happen only while some voters do
+not respond, since they may be about to start."""
 
 
 _BEGINNING = Slice()
 _DAMAGED = b""
-"""Reported in place of a hash for a slice that cannot be read."""
+"""The placeholder hash for a slice that cannot be read."""
 
 
 class HashRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -87,10 +87,11 @@ class StoreCheck:
         self._place: Slice | None = _BEGINNING
         """Where the leader's pass resumes."""
         self._undecided = self._unconfirmed = 0
-        """This member's pending requests, and those on which no majority agreed with it."""
+        """The numbers of this member's hash requests that are pending, and that no majority confirmed."""
         self._decided = asyncio.Event()
         self._alarmed = False
-        """Whether this member has raised the alarm. It does so only once, so that operators can disarm it."""
+        """Whether this member has raised the alarm, which it does only once so that operators can disarm
+        it."""
 
     async def run(self) -> None:
         """Check slices, and respond to the peers' hash requests. Runs until cancelled."""
@@ -156,7 +157,7 @@ class StoreCheck:
         return following
 
     async def _hash(self, part: Slice) -> tuple[Slice, bytes, Slice | None] | None:
-        """Like `Store.hash_slice`, but report a corrupt slice of a rebuilt store as `_DAMAGED`."""
+        """Hash a slice in a worker thread. An unreadable slice of a rebuilt store hashes to `_DAMAGED`."""
         try:
             return await asyncio.to_thread(self._store.hash_slice, part)
         except (*DAMAGE, IndexError) as error:

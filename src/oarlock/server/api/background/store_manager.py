@@ -43,7 +43,7 @@ class StoreManager:
         self._must_rebuild = False
 
     def open(self, directory: DataDir, open_store: Callable[[Path], S]) -> S:
-        """Open the store. If it cannot be read, it is deleted, and rebuilt from the snapshot and the log."""
+        """Open the store. An unreadable store is deleted, and rebuilt from the snapshot and the log."""
         if self._must_rebuild:
             _destroy(directory)
             self._must_rebuild = False

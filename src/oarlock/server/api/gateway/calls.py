@@ -1,6 +1,6 @@
 """Call objects that let gRPC handlers serve JSON requests.
 
-These objects implement `oarlock.rpc.grpc.Call` and `oarlock.rpc.grpc.ServerStream`. A handler reads and
+The call objects implement `oarlock.rpc.grpc.Call` and `oarlock.rpc.grpc.ServerStream`. A handler reads and
 writes protobuf bytes, as in a gRPC call, and the object converts them from and to JSON.
 """
 
@@ -88,7 +88,7 @@ class Sender:
     """
 
     certificate_name = ""
-    """Always empty: a browser would also send its certificate with cross-origin requests."""
+    """JSON calls ignore client certificates, because browsers also send them with cross-origin requests."""
     deadline: float | None = None
 
     def __init__(
@@ -226,7 +226,7 @@ class GatewayCall(_GatewayCall):
         return not isinstance(self.exchange, SocketExchange)
 
     async def reply_in_parts(self, size: int, parts: Iterator[bytes], held: int) -> None:
-        """Like `UnaryCall.reply_in_parts`, for a `RangeResponse`: its header, its `kvs`, and the rest."""
+        """Send a large `RangeResponse` as JSON in chunks, as fast as the client reads them."""
         if not self._answers(StatusCode.OK):
             return
         exchange, room = self.exchange, asyncio.Event()

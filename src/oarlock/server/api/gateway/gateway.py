@@ -1,7 +1,7 @@
 """The JSON gateway: serves the etcd v3 API as POSTs with JSON, for clients without gRPC, such as curl.
 
-The gateway turns a request into the call object that handlers expect, and calls the gRPC server's handler. It
-therefore serves every gRPC method.
+The gateway turns a request into the call object that handlers expect, and calls the gRPC server's handler.
+Every gRPC method is therefore available as JSON.
 
 ::
 

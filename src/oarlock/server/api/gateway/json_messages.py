@@ -30,10 +30,11 @@ from oarlock.server.kv.protobuf import varint
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _VALUES_MAX: Final = 100_000
-"""Limit on the JSON values in one body: 30 ms of work. The largest transaction has half as many. Without a
-limit, 4 MiB of "[]," would block the event loop for a second, and take 100 MB."""
+"""Maximum number of JSON values in a request body, which take 30 ms to parse. The largest valid transaction
+has half as many values. Without a limit, 4 MiB of "[]," would block the event loop for a second, and take 100
+MB."""
 _MESSAGE_VALUES: Final = 10
-"""The weight of a top-level value towards that limit, because each becomes a separate message."""
+"""A top-level JSON value counts as this many values, because it becomes a separate message."""
 _URL_SAFE: Final = str.maketrans("-_", "+/", " \t\r\n\v\f")
 """Maps the URL-safe base64 alphabet to the standard one, and removes white space from wrapped lines."""
 _DIGITS_MAX: Final = 20
@@ -44,7 +45,7 @@ _INTEGERS: Final = {
     FieldDescriptor.TYPE_INT64: ("int64", -(1 << 63), (1 << 63) - 1),
     FieldDescriptor.TYPE_UINT64: ("uint64", 0, (1 << 64) - 1),
 }
-"""Field type → Go's name, smallest and largest value, for the types that occur in etcd's messages."""
+"""Maps each integer type in etcd's messages to its name in Go, its minimum and its maximum."""
 
 
 # ---- Writing
@@ -104,7 +105,7 @@ def _plain(message: Message) -> dict[str, Any]:
 
 @cache
 def _writer(field: FieldDescriptor) -> tuple[str, Callable[[Any], Any] | None, bool]:
-    """A field's name, the conversion of its values if they need one, and whether it is repeated."""
+    """Return a field's name, its value converter (if any), and whether the field is repeated."""
     convert: Callable[[Any], Any] | None = None
     if field.type == FieldDescriptor.TYPE_MESSAGE:
         convert = _plain
@@ -208,7 +209,7 @@ def fill(message: Message, value: Any) -> None:
 
 @cache
 def _readers(kind: Descriptor) -> dict[str, tuple[Callable[[Message, Any], None], str]]:
-    """Both spellings of each field's name → the function that sets it, and the preferred spelling."""
+    """Map each field name, in snake_case and camelCase, to its setter and its preferred spelling."""
     return {
         name: (partial(_read_field, field.name, field.is_repeated, _converter(field)), field.json_name)
         for field in kind.fields

@@ -49,4 +49,4 @@ def _read(table: str) -> dict[str, tuple[str, str]]:
 
 
 PATHS: Final = _read(_TABLE)
-"""The part of a path after ``/v3/`` → service and method."""
+"""Maps each path below ``/v3/`` to its gRPC service and method."""

@@ -1,8 +1,8 @@
-"""Calls through WebSockets, for web pages, which cannot send a request while they read its answer.
+"""Serves the JSON gateway over WebSockets, which give browsers bidirectional streams.
 
-One WebSocket is one call, as in etcd. Each message of the client is a request in JSON, and each message of
-the server is a line of the answer. A token comes as the subprotocols ``Bearer`` and TOKEN, because a web page
-cannot set headers.
+Each WebSocket carries one call, as in etcd. The client sends one JSON request per message, and the server
+sends one line of the response per message. Browsers cannot set headers on a WebSocket, so the auth token is
+passed as the subprotocol list ``Bearer, TOKEN``.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from oarlock.rpc.http2.exchange import Exchange, Handler, Headers
 
 _KEY: Final = re.compile("[A-Za-z0-9+/]{22}==")
 _MESSAGE_OVERHEAD: Final = 100
-"""Memory for a waiting message, in addition to its payload."""
+"""Memory overhead of a queued message, in bytes."""
 LATER_BYTES: Final = 64 << 10
-"""Largest message after the first one. These are converted on the event loop."""
+"""Size limit for all messages but the first, because they are decoded on the event loop."""
 
 
 def wants_websocket(exchange: Exchange) -> bool:
-    """Whether a client asks to continue as a WebSocket."""
+    """Whether the request asks for an upgrade to WebSocket."""
     options = exchange.header("connection").lower()
     upgrades = exchange.header("upgrade").lower() == "websocket" and "upgrade" in options
     return upgrades and exchange.method == "GET"
@@ -43,10 +43,10 @@ def open_websocket(exchange: Exchange, handler: Handler, max_message: int) -> No
 
 
 class SocketExchange(Exchange):
-    """The call of one WebSocket, which looks like a POST to its handler.
+    """Presents a WebSocket to the gateway as a POST request.
 
     Attributes:
-        on_message: called when another message has arrived, for `next_message`.
+        on_message: called when `next_message` has another message to return.
     """
 
     def __init__(self, http: Exchange, handler: Handler, max_message: int, headers: Headers) -> None:
@@ -59,13 +59,13 @@ class SocketExchange(Exchange):
         self._waiting: deque[bytes] = deque()
         self._waiting_bytes = self._held = 0
         self._line: list[bytes] = []
-        """The parts of the line that is being sent."""
+        """The buffered chunks of the current response line."""
         http.on_gone = self.leave
         http.on_writable = lambda: self.on_writable()
         self._write = http.switch(headers, self._receive)
 
     def next_message(self) -> bytes | None:
-        """Return the next message after the first one, if it has arrived."""
+        """Return the next queued message, or None. The first message is delivered as `body` instead."""
         if not self._waiting:
             return None
         message = self._waiting.popleft()
@@ -80,7 +80,7 @@ class SocketExchange(Exchange):
                     return
                 if kind == ws.CLOSE:
                     self._close(ws.close_code(payload))
-                elif kind == ws.PING and self._http.writable:  # otherwise the client does not read
+                elif kind == ws.PING and self._http.writable:  # skip the pong if the client is not reading
                     self._write(ws.frame_head(ws.PONG, len(payload)) + payload)
                 elif kind in (ws.TEXT, ws.BINARY) and payload.strip():
                     self._take(payload)
@@ -102,13 +102,13 @@ class SocketExchange(Exchange):
         self.on_message()
 
     def _account(self) -> None:
-        """Count what waits towards the client's memory limit."""
+        """Count buffered input against the client's memory limit."""
         held = self._reader.held + self._waiting_bytes
         self._http.hold(held - self._held)
         self._held = held
 
     def _close(self, code: int, reason: str = "") -> None:
-        """End the call, because the client has closed the WebSocket or has to be cut off."""
+        """End the call because the client has closed the WebSocket or violated the protocol."""
         self.leave()
         self._end(code, reason)
 
@@ -117,7 +117,7 @@ class SocketExchange(Exchange):
             self._write(ws.close_frame(code, reason))
             self._http.end()
 
-    # ---- What the handler uses
+    # ---- The handler's interface
 
     def _finish(self) -> None:
         super()._finish()
@@ -135,7 +135,7 @@ class SocketExchange(Exchange):
         self._http.hold(change)
 
     def _send_head(self, status: int, headers: Headers, length: int | None) -> None:
-        """Do nothing: a WebSocket has no status. The body says what is wrong."""
+        """Do nothing: WebSocket messages have no HTTP status, so errors are reported in the body."""
 
     def _send(self, data: bytes, *, end: bool) -> None:
         """Send each line as one message."""
@@ -158,7 +158,7 @@ class SocketExchange(Exchange):
 
 
 def _with_token(http: Exchange) -> Headers:
-    """Return the headers, with the token among the subprotocols as Authorization."""
+    """Return the request headers, with a token from the subprotocol list copied to Authorization."""
     _, bearer, token = http.header("sec-websocket-protocol").partition("Bearer,")
     if not bearer:
         return http.headers

@@ -29,11 +29,11 @@ from oarlock.server.kv.commands import decode
 
 IN_FLIGHT_MAX = 0.25
 """Limit on the total cost of the writes in flight; at the limit, the next expensive write waits.
-A single write may cost 1, so the total never exceeds 1.25, which members may have to apply in one batch."""
+A single write costs at most 1, so members never have to apply more than 1.25 in one batch."""
 SMALL = 1 / 4096
 """Cheaper writes (under 60 keys or 32 KiB) are not counted: receiving them costs more than applying them."""
 ON_LOOP = 1 / 256
-"""Costs up to this are estimated on the event loop: about 2 ms, which is not worth a thread."""
+"""Writes up to this cost are estimated on the event loop, which takes at most about 2 ms."""
 WAITING_BYTES_MAX = 64 << 20
 """Limit on the bytes of queued commands: half the limit on pending proposals."""
 WAITING_BYTES_MIN = 8 << 10
@@ -47,8 +47,8 @@ class _Waiting(msgspec.Struct):
     command: bytes
     on_done: OnDone
     decoded: Write | None
-    """The decoded command, for `ReplicaPort.propose`. None if the queue was not empty, since decoding may
-    make it twenty times as large."""
+    """The decoded command, for `ReplicaPort.propose`. Writes that have to queue are kept encoded, since
+    decoding may make them twenty times as large."""
     work: float | None
     """The estimated cost; None until it has been estimated."""
     always: bool
@@ -61,8 +61,8 @@ class AdmissionControl:
     """Delays a member's expensive writes while too many are in flight.
 
     Args:
-        timeout: seconds that a write may wait in the queue. It then gets the same timeout again to be
-            applied.
+        timeout: seconds that a write may wait in the queue. Once proposed, the write gets the same timeout
+            again.
     """
 
     def __init__(self, store: Store, replica: ReplicaPort, timeout: float) -> None:

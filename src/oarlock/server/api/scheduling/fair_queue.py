@@ -28,7 +28,7 @@ class FairQueue(Generic[Item]):
     def __init__(self, size_max: float = inf) -> None:
         self._left = size_max
         self._waiting: dict[str, dict[str, deque[tuple[Item, int]]]] = {}
-        """Address → connection → requests. In service order; no entry is empty."""
+        """The queued requests by client address and connection, in round-robin order. No entry is empty."""
         self.sizes: Counter[str] = Counter()
 
     def __bool__(self) -> bool:
@@ -58,7 +58,8 @@ class FairQueue(Generic[Item]):
         """Remove and return the next request; None if there is none.
 
         Args:
-            is_ready: whether a request can be served now. If not, its connection is skipped in this round.
+            is_ready: whether a request can be served now. A connection whose next request is not ready is
+                skipped in this round.
         """
         for _ in range(len(self._waiting)):
             address, connections = next(iter(self._waiting.items()))

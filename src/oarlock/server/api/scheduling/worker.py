@@ -20,7 +20,7 @@ from oarlock.server.api.scheduling.fair_queue import FairQueue
 from oarlock.server.api.scheduling.read_scheduler import READER_SECONDS
 
 WAITING_MAX = 256
-"""Maximum number of queued jobs. Each may hold a request of the largest allowed size."""
+"""Maximum number of queued jobs. A job may hold a request of the largest allowed size."""
 
 Result = TypeVar("Result")
 

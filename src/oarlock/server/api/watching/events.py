@@ -50,7 +50,7 @@ class Batch:
 
     Attributes:
         revision: the last revision that the batch covers, even if that revision changed only other keys.
-        changes: the changes, in the order in which they were made. There is at least one.
+        changes: one or more changes, in the order in which they were made.
     """
 
     __slots__ = ("_encoded", "_events", "_parts", "changes", "revision")

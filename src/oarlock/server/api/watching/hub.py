@@ -1,8 +1,8 @@
 """Delivers every change of a store to its watchers, soon after it is applied.
 
 As in etcd, most watchers are *synced*: they receive new changes together, once per iteration of the event
-loop (`oarlock.server.api.watching.watcher_group`). The others are *unsynced*: they started at a past
-revision, or their client is too slow. They are served from the store's history until they have caught up
+loop (`oarlock.server.api.watching.watcher_group`). A watcher is *unsynced* if it started at a past revision,
+or if its client is too slow. Unsynced watchers are served from the store's history until they have caught up
 (`oarlock.server.api.watching.unsynced`).
 
 The Lock and Election services wait for keys with `oarlock.server.api.watching.internal_watch`.
@@ -68,7 +68,7 @@ class WatchHub:
         return watcher in self._synced and watcher.next_revision <= self.revision + 1
 
     def changed(self, changes: ChangeRecords) -> None:
-        """Queue the changes of an applied batch. They are delivered after the writers' responses."""
+        """Queue the changes of an applied batch, to be delivered after the writes are acknowledged."""
         self._pending += changes
         if not self._scheduled:
             self._scheduled = True

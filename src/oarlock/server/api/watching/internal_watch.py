@@ -12,7 +12,8 @@ from oarlock.server.api.watching.watcher_group import Watcher, WatchFilter
 from oarlock.server.kv import Compacted
 
 QUEUE_MAX = 1000
-"""Maximum changes queued for a slow reader. Later ones are read from history once the reader catches up."""
+"""Maximum changes queued for a slow reader. Further changes are read from history once the reader catches
+up."""
 
 
 class Subscription(Watcher):

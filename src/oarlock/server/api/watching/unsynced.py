@@ -45,10 +45,11 @@ class UnsyncedWatchers:
         """The watchers that are ready for a chunk, in FIFO order."""
         self._keys = WatcherGroup(store)
         self._ranges = WatcherGroup(store)
-        """Range watchers, kept apart because they scan `revisions` while key watchers use the index."""
+        """Range watchers are grouped separately: they scan the history, whereas key watchers use the
+        index."""
         self._blocked: dict[WatchSink, dict[Watcher, None]] = {}
         self._counts: dict[WatchSink, int] = {}
-        """Sink → number of its unsynced watchers."""
+        """The number of unsynced watchers of each sink."""
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._working = False
 
@@ -160,7 +161,7 @@ class UnsyncedWatchers:
         """Mark the watcher as synced if it has caught up, or move it to the end of the queue."""
         if caught_up:
             self._dequeue(watcher)
-            self._follow(watcher)  # before `_discount` reports that the outlet has caught up
+            self._follow(watcher)  # before `_discount` reports that the sink has caught up
             self._discount(watcher.sink)
         else:
             del self._queue[watcher]

@@ -93,7 +93,7 @@ class WatcherGroup:
         self._keys: dict[bytes, list[_Group]] = {}
         self._stems: dict[bytes, list[_Group]] = {}
         self._lengths: dict[int, int] = {}
-        """Length → number of stems with that length."""
+        """The number of stems (common prefixes of watched ranges) of each length."""
 
     def __bool__(self) -> bool:
         return bool(self._groups)
@@ -154,7 +154,8 @@ class WatcherGroup:
     def notify(self, records: ChangeRecords, start: int = 0) -> list[Watcher]:
         """Deliver `records` to the matching watchers, except those still before revision `start`.
 
-        Returns the watchers that are blocked by backpressure. Their `next_revision` says where they stopped.
+        Returns the watchers that are blocked by backpressure. Each blocked watcher resumes at its
+        `next_revision`.
         """
         if not records:
             return []

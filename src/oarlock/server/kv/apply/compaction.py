@@ -5,8 +5,8 @@ compacted records independently, in small steps (`remove`). Progress is stored i
 "removal", so removal resumes after a restart.
 
 Removal scans the changes between the previous and the new `compact_revision`. For each change, it removes the
-previous version of the same key. It also removes tombstones, except those at exactly `compact_revision`,
-where a watch may start. The next compaction removes those.
+previous version of the same key. Removal also drops tombstones, except those at exactly `compact_revision`,
+where a watch may start. The next compaction removes the remaining tombstones.
 """
 
 from __future__ import annotations

@@ -28,8 +28,7 @@ _FEW = 8
 
 Write = Transaction | rpc_pb2.DeleteRangeRequest | Put
 Part = tuple[int, bytes, bytes, int, bool]
-"""Fixed cost in keys; the range's key, range_end and revision; and whether its records are read, or only its
-index entries."""
+"""One operation of a write, as (fixed cost, key, range_end, revision, whether it reads records)."""
 
 _BY_VALUE = (rpc_pb2.Compare.VALUE, rpc_pb2.Compare.LEASE)
 """Compare targets that are not in the index, and require reading the record."""

@@ -38,7 +38,7 @@ _TARGETS = {
     _Compare.VALUE: "value",
     _Compare.LEASE: "lease",
 }
-"""Target → the compare's field with the expected value. The first three are in the order of `history_of`."""
+"""Maps each compare target to the field that holds the expected value."""
 _TESTS: dict[int, Callable[[Any, Any], bool]] = {
     _Compare.EQUAL: operator.eq,
     _Compare.NOT_EQUAL: operator.ne,

@@ -4,8 +4,8 @@ Validation rejects too many operations, empty keys, and keys that are written tw
 key only once, and may not delete it as well, since both would happen at one revision. Only one branch is
 executed, so both branches may write the same keys.
 
-The rules are etcd's, including their gaps. A nested transaction may delete what an earlier one puts. An
-open-ended delete (`range_end` is a zero byte) never conflicts with a put.
+The rules match etcd's, including its loopholes. A nested transaction may delete a key that an earlier nested
+transaction puts. An open-ended delete (`range_end` is a zero byte) never conflicts with a put.
 """
 
 from __future__ import annotations

@@ -116,12 +116,12 @@ class Access:
             raise AuthRefused(AuthReason.DENIED)
 
     def user(self, name: str) -> None:
-        """Require permission to look up a user: the caller itself, or anyone if the caller is root."""
+        """Require permission to look up a user. Only root may look up other users."""
         if name != self._caller.name:
             self.root()
 
     def role(self, name: str) -> None:
-        """Require permission to look up a role: callers may look up their own, and root may look up any."""
+        """Require permission to look up a role. Users other than root may only look up their own roles."""
         permissions = self._permissions
         if permissions is None or name not in permissions.roles:
             self.root()
@@ -139,7 +139,7 @@ class Access:
     def _current_permissions(self) -> Permissions:
         """The caller's permissions, provided that the auth revision is unchanged since authentication.
 
-        Without this check, a JWT would remain valid after its user was deleted.
+        The revision check keeps a JWT from remaining valid after its user is deleted.
         """
         if not self._caller.revision:
             raise AuthRefused(AuthReason.USER_EMPTY)

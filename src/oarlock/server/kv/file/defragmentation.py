@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from oarlock.server.kv.records import Tables
 
 VALUE_MAX = 1900
-"""Larger values live on overflow pages, so moving them gains nothing."""
+"""Values above this size live on overflow pages, so moving them frees no space."""
 HISTORY_MAX = 64
-"""Keys with more versions have their own subtree, so moving them gains nothing."""
+"""Keys with more than this many versions have their own subtree, so moving them frees no space."""
 
 
 class ResumePoint(msgspec.Struct, frozen=True):

@@ -1,8 +1,8 @@
 """Opens the LMDB environment of a store, and reserves disk space for its whole memory map.
 
 LMDB normally writes through the memory map, where a full disk would kill the process with SIGBUS, so the
-space is preallocated. Preallocation does not help on copy-on-write file systems. There LMDB writes with
-system calls, which report ENOSPC.
+space is preallocated. Preallocation does not help on copy-on-write file systems. On those file systems, LMDB
+writes with system calls, which report ENOSPC.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ LOCK_FILE = "lock.mdb"
 LOCK_BYTES = 8192
 """Size that LMDB gives the lock file, for 126 readers."""
 INITIAL_MAP_BYTES = 16 << 20
-"""Small enough for a demo on a laptop, large enough for about 40,000 small keys."""
+"""The initial size of the memory map, which holds about 40,000 small keys."""
 MAX_TABLES = 16
-"""More than the store needs; unused handles are free."""
+"""Maximum number of LMDB tables, with a margin because unused handles cost nothing."""
 
 _ENGINE: dict[str, Any] = {"lib_version": 0} if hasattr(lmdb.Environment, "lib_version") else {}
 """Pins LMDB 0.9 regardless of LMDB_DEFAULT_LIB_VERSION, because snapshots use its file format."""
@@ -35,7 +35,7 @@ _FILL_CHUNK_BYTES = 1 << 20
 _READAHEAD_BYTES = 128 << 10
 """Linux truncates POSIX_FADV_WILLNEED to the readahead limit, which is usually at least this size."""
 _HEAD_BYTES = 2 << 16
-"""Covers both of LMDB's meta pages at any page size."""
+"""A prefix of the file that contains both LMDB meta pages, whatever the page size."""
 
 
 class DirtyMarker(Protocol):
@@ -45,7 +45,7 @@ class DirtyMarker(Protocol):
     """
 
     def writing(self, nanoseconds: int = ...) -> None:
-        """Mark the file dirty for at most this long; the default suits a typical transaction."""
+        """Mark the file as dirty. `nanoseconds` is an upper bound on the duration of the write."""
 
     def written(self) -> None:
         """Record that the write has finished."""

@@ -19,7 +19,7 @@ from google_crc32c import extend
 from oarlock.errors import StorageError
 
 _HEAD_BYTES = 8
-"""A record's length field. If its top bit is set, the top byte also holds the padding length."""
+"""A record's length field. If the field's top bit is set, its top byte holds the padding length."""
 _SIZE = (1 << 56) - 1
 _LEAD_BYTES = 16
 """Maximum size of the record fields that precede the data."""
@@ -48,7 +48,7 @@ _OLD_REQUEST = 2
 """The field for an etcd v2 request, which etcd 3.4 uses to store members. If the whole entry is a v2 request,
 the same field number holds its method, such as PUT."""
 _LEASES = {8: 2, 9: 1}
-"""Fields of a request that grants or revokes a lease, and the field of the lease's ID in it."""
+"""Maps the field numbers of lease grants and revocations to the field number of their lease ID."""
 _GRANT = 8
 _ENABLE, _DISABLE = 1000, 1011
 """Fields of a request that enables or disables auth."""

@@ -1,6 +1,6 @@
 """Creates a store from an etcd database: a snapshot, or `member/snap/db` of a stopped member.
 
-etcd keeps its data in buckets of a bbolt file. Their layout is close to that of the store's tables
+etcd keeps its data in buckets of a bbolt file. The buckets resemble the store's tables
 (`oarlock.server.kv.records`): the changes of all keys in revision order, leases, users and roles. The old
 cluster's membership is not imported.
 

@@ -67,7 +67,7 @@ class MappedFile:
     size: int
     """The file size in bytes, excluding the preallocated tail."""
     awaits_snapshot = False
-    """For `oarlock.server.api.ports.Disk`: a store without a log writes no snapshots."""
+    """Always false: only the log's disk can be waiting for a snapshot."""
     _env: lmdb.Environment
     _tables: Tables
     _page_size: int
@@ -96,7 +96,7 @@ class MappedFile:
         self._busy = False
         """Whether a worker thread is writing."""
         self._reserved = False
-        """Whether the current transaction has already asked for more space, which it may do once."""
+        """Whether the current transaction has already been restarted to reserve more space."""
 
     def _use(self, env: lmdb.Environment) -> None:
         """Switch to `env`."""
@@ -171,9 +171,10 @@ class MappedFile:
         return result
 
     async def _transact_in_thread(self, work: Callable[[], Result], in_thread: InThread) -> Result:
-        """Like `_transact`, but in a worker thread, while the event loop keeps reading the previous state.
+        """Run a write transaction in a worker thread, while the event loop reads the previous state.
 
-        Until it finishes, the file is neither copied nor defragmented, and only grows between attempts.
+        Until the transaction finishes, the file is neither copied nor defragmented, and only grows between
+        attempts.
         """
 
         def alone() -> Result:
@@ -211,7 +212,7 @@ class MappedFile:
         self.mark.written()
 
     def _grow_or_raise(self, error: Exception, more: int) -> int:
-        """Grow the file if `error` means that the map is full, or raise. `more` is as in `_grow_again`."""
+        """Grow the file if `error` means that the map is full; otherwise raise a storage error."""
         if isinstance(error, _MapFull):
             self._reserved = True
             with suppress(DiskFull):  # the size was an estimate: less may be enough
@@ -228,8 +229,7 @@ class MappedFile:
     def _reserve(self, size: int) -> None:
         """Announce that a transaction is about to write roughly `size` bytes.
 
-        If that much does not fit, the transaction restarts after growing the file, before it has done much
-        work.
+        If the space is not available, the transaction is restarted early, after the file has grown.
         """
         lacking = size - (self._map_size - self.in_use)
         if lacking > 0 and not self._reserved:
@@ -292,7 +292,7 @@ class MappedFile:
         return min(self._map_size // 4, MOST_HEADROOM_BYTES)
 
     def lacks(self, size: int) -> bool:
-        """Always false, for the same reason as `awaits_snapshot`."""
+        """Always false: only the log's disk needs space for snapshots."""
         return False
 
     def _grow(self, at_least: int = 0) -> None:
@@ -353,7 +353,8 @@ class MappedFile:
     def _maintenance_blocked(self) -> bool:
         """Whether maintenance must wait for a copy or a writer thread.
 
-        During a copy, the pages that maintenance frees would have to be rescued, or would make the file grow.
+        During a copy, pages freed by maintenance would have to be kept in memory, or would make the file
+        grow.
         """
         return self._busy or any(capture.open for capture in self._captures)
 

@@ -24,8 +24,8 @@ from oarlock.server.kv.records import Tables
 SHRINK_BYTES = 64 << 20
 """Minimum free space for which a file is shrunk at startup."""
 SIZE_FACTOR = 1.25
-"""Size of the new file, relative to the pages in use. The copy is denser; if it does not fit, the original
-stays."""
+"""Size of the new file, relative to the pages in use. The copy is packed more densely; if it still does not
+fit, the old file is kept."""
 _STEP_BYTES = 1 << 20
 _STEP_RECORDS = 2_000
 

@@ -1,24 +1,24 @@
 """Takes a snapshot of a store's file while it is in use, and restores a store from one.
 
-**A snapshot is a store.** It is a copy of LMDB's file as it was at one moment, up to the last page in use.
-LMDB never changes a page that a read transaction can see, so an open read transaction *pins* the state of
-that moment. A worker thread reads the pages sequentially while the store applies further commands. The two
-meta pages are an exception: LMDB changes them in place, so they are read before the store applies anything
-else. In place of free pages, the copy has zeros, which take no disk space.
+**Format.** A snapshot is a point-in-time copy of LMDB's file, up to the last page in use. LMDB never changes
+a page that a read transaction can see, so an open read transaction *pins* the state of that moment. A worker
+thread reads the pages sequentially while the store applies further commands. The two meta pages are an
+exception: LMDB changes them in place, so they are read before the store applies anything else. In place of
+free pages, the copy has zeros, which take no disk space.
 
-**The pin advances.** LMDB reuses no page that was freed after the pinned state, and a put frees about one. So
-a busy store would grow by gigabytes during a copy, and the next copy would take even longer. Instead, the
-event loop pins a newer state, too. The worker thread *rescues* the pages that were freed between the two, by
-keeping in memory those that it has yet to copy. Then the event loop releases the older pin. So each page of
-the snapshot is copied, rescued, or still part of the pinned state.
+**Advancing the pin.** LMDB cannot reuse pages freed after the pinned state, and each put frees about one
+page. With a fixed pin, a busy store would grow by gigabytes during a copy. The event loop therefore
+periodically pins a newer state as well. The worker thread *rescues* the pages freed between the two states:
+it keeps in memory those that it has not yet copied. After the rescue, the event loop releases the older pin.
+At any time, each page of the snapshot is either copied, rescued, or protected by the current pin.
 
 **A write never waits for a copy.** When the memory map has to grow, the event loop aborts the read
 transaction, and the state is no longer pinned. The worker thread checks this after each chunk that it reads,
 and raises `CaptureFailed`. To keep that rare, `Store.capture` grows the file before the copy begins.
 
 **Restoring a snapshot** builds a complete store in a separate directory, opens it and checks it. One rename
-of the data file then puts it in place. So even if the process dies, the store's directory contains either the
-old or the new store.
+of the data file then puts it in place. Even after a crash, the store's directory contains either the old or
+the new store.
 """
 
 from __future__ import annotations
@@ -48,12 +48,13 @@ With smaller chunks, the copying thread would wait for the GIL more often.
 HEADROOM_BYTES = 128 << 20
 """Maximum headroom in a staged store's file, so that it need not grow right after it is installed."""
 RESCUED_BYTES_MAX = 64 << 20
-"""Memory limit for rescued pages. Beyond it, the pin does not advance and the store grows."""
+"""Memory limit for rescued pages. At the limit, freed pages cannot be reused, so the store's file grows."""
 SYNC_BYTES = 8 << 20
-"""Bytes between fsyncs of a staged store. It need not be durable, but one large writeback would stall the
-Raft log's fsync for seconds."""
+"""Bytes between fsyncs of a staged store. The staged store need not be durable, but one large writeback would
+stall the Raft log's fsync for seconds."""
 _PIECES_UNTIL_RETRY = 4
-"""Chunks to copy before retrying a rescue that hit the limit. Each leaves fewer pages to rescue."""
+"""Chunks to copy before retrying a rescue that hit the limit. Every copied chunk leaves fewer pages to keep
+in memory."""
 META_PAGES = 2
 
 
@@ -139,7 +140,7 @@ class StoreCapture:
             raise DiskFailure(f"{self._file}: cannot read the key-value store: {error}") from error
 
     def _rescue(self, pages: _Pages) -> bool:
-        """Rescue the pages that only the older pin protects. Return False if they exceed the memory limit."""
+        """Copy the pages freed between the two pins into memory. Return False if there are too many."""
         if self._to_rescue is None:
             return True
         after, head = self._to_rescue
@@ -151,7 +152,7 @@ class StoreCapture:
         return rescued
 
     def _check(self, piece: bytes) -> None:
-        """Raise unless the pin still holds: only then is the chunk that was just read valid."""
+        """Raise if the read transaction was aborted, which invalidates the chunk that was just read."""
         if self._pin is None:
             why = "the store needed the space" if self._cancelled else "it was closed"
             raise CaptureFailed(f"{self._file}: the copy was abandoned: {why}")

@@ -24,7 +24,7 @@ class Sorter:
     """Collects entries in any order, and yields them sorted by key and value.
 
     Args:
-        directory: where to put temporary files. They are unlinked, so they disappear even after a crash.
+        directory: where to put temporary files. The files are unlinked, so they disappear even after a crash.
     """
 
     def __init__(self, directory: Path) -> None:

@@ -1,7 +1,7 @@
 """Exports a store as an etcd database.
 
-etcd's tools can read the result, and an etcd cluster can be restored from it. This is the inverse of
-`from_etcd`. The source is a snapshot, so it does not change during the export.
+etcd's tools can read the result, and an etcd cluster can be restored from it. `from_etcd` does the reverse
+conversion. The source is a snapshot, so it does not change during the export.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _number = struct.Struct(">Q").pack
 _lease_id = struct.Struct(">q").pack
 
 _CLUSTER_VERSION = b"3.5.0"
-"""Older etcd versions reject the data."""
+"""The cluster version in an exported database. Older etcd releases reject the file."""
 _PIECE_BYTES = 32 << 20
 """Bytes of changes to read before reopening the store."""
 _Pair = tuple[bytes, bytes]
