@@ -152,30 +152,27 @@ def run(arguments: list[str]) -> int:
         print(error.format_message())
         return 0
     except click.ClickException as error:
-        print(f"oarlock: {error.format_message()}", file=sys.stderr)
-        return code_of(error)
+        return _fail(error.format_message(), code_of(error))
     except (click.Abort, KeyboardInterrupt):
         return 130
     except OarlockError as error:
-        print(f"oarlock: {explained(error)}", file=sys.stderr)
-        return 2 if isinstance(error, UsageError | DataDirError) else 1
+        return _fail(explained(error), 2 if isinstance(error, UsageError | DataDirError) else 1)
     except UnicodeEncodeError:  # protobuf strings must be valid UTF-8
-        print("oarlock: a name, password or address is not valid UTF-8", file=sys.stderr)
-        return 1
+        return _fail("a name, password or address is not valid UTF-8")
     except ImportError as error:
         if error.name != "fcntl":
             raise
-        print(f"oarlock: {error}", file=sys.stderr)  # a member cannot run on Windows
-        return 1
+        return _fail(str(error))  # a member cannot run on Windows
     except OutputLost as error:
-        if error.broken_pipe:
-            return BROKEN_PIPE
-        print(f"oarlock: {error}", file=sys.stderr)
-        return 1
+        return BROKEN_PIPE if error.broken_pipe else _fail(str(error))
     except OSError as error:
         if error.filename is None:
             raise
-        refused = isinstance(error, PermissionError)
-        advice = ": run this as a user who has access to it, or change its owner or mode" if refused else ""
-        print(f"oarlock: {error.filename}: {error.strerror}{advice}", file=sys.stderr)
-        return 2 if refused else 1
+        denied = isinstance(error, PermissionError)
+        advice = ": run this as a user who has access to it, or change its owner or mode" if denied else ""
+        return _fail(f"{error.filename}: {error.strerror}{advice}", 2 if denied else 1)
+
+
+def _fail(message: str, code: int = 1) -> int:
+    print(f"oarlock: {message}", file=sys.stderr)
+    return code

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -19,7 +18,7 @@ from oarlock.cli.options import (
     together,
 )
 from oarlock.cli.running import run_async
-from oarlock.cli.streams import for_drawing
+from oarlock.cli.streams import status_line
 
 if TYPE_CHECKING:
     from oarlock.cli.loadgen import Load, Report
@@ -93,17 +92,16 @@ def _run(operation: str, options: dict[str, Any], consistency: str = "l") -> int
 
 
 async def _measure(load: Load, show_progress: bool) -> Report:
-    from rich.console import Console
 
     from oarlock.cli.loadgen import Operation, fill, run_load
 
     if load.operation is Operation.RANGE:
         await fill(load.endpoints, load.keys, load.key_size, load.value_size, load.ssl)
-    console = Console(file=for_drawing(sys.stderr))
-    if not (show_progress and console.is_terminal):
+    if not show_progress:
         return await run_load(load)
-    with console.status("connecting") as status:
-        return await run_load(load, lambda answered: status.update(f"{answered:,} answered"))
+    with status_line() as show:
+        show("connecting")
+        return await run_load(load, lambda answered: show(f"{answered:,} answered"))
 
 
 def _as_json(report: Report) -> dict[str, Any]:

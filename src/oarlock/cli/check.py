@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import io
 import json
-import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from oarlock.cli.check_cluster import datascale_command, perf_command
+from oarlock.cli.failure import file_errors
 from oarlock.cli.flags import Group, group
 from oarlock.cli.options import duration_option, json_option
-from oarlock.cli.streams import for_drawing
+from oarlock.cli.streams import status_line
 from oarlock.errors import UsageError
 from oarlock.host.escapes import one_line
 
@@ -66,22 +65,23 @@ def history_command(file: Path, model: str | None, timeout: float, html: Path | 
 
     Exit codes: 0 linearizable, 1 not linearizable, 2 invalid history, 3 undecided within the timeout.
     """
-    from oarlock.linearizability import MODELS, HistoryError, Verdict, check
+    from oarlock.linearizability import MODELS, HistoryError, Verdict, check, render_page
 
     history = _read(file)
     name = model or history.model
     if name not in MODELS:
         known = ", ".join(MODELS)
         raise UsageError(f"{file}: unknown model {name!r}; choose one of {known} with --model")
-    with ExitStack() as stack:
-        clock = _clock(timeout, len(history.operations), stack)
+    with status_line() as show:
+        clock = _clock(timeout, len(history.operations), show)
         try:
             result = check(history.operations, MODELS[name], steps_max=1 << 60, stop=clock)
         except HistoryError as error:
             where = HistoryError(error.message, history.lines[error.line - 1])
             raise UsageError(f"{file}: {where}") from None
     if html is not None:
-        _write_page(html, result, file)
+        with file_errors(html):
+            html.write_text(render_page(result, file.name), encoding="utf-8")
     if write_out == "json":
         click.echo(json.dumps(_as_json(result), ensure_ascii=False))
     else:
@@ -93,10 +93,8 @@ def _read(path: Path) -> History:
     from oarlock.linearizability import HistoryError, parse_history
 
     try:
-        with click.open_file(str(path), "rb") as file:
+        with file_errors(path), click.open_file(str(path), "rb") as file:
             return parse_history(_lines(file))
-    except OSError as error:
-        raise UsageError(f"{path}: {error.strerror or error}") from None
     except HistoryError as error:
         raise UsageError(f"{path}: {error}") from None
     except UnicodeDecodeError as error:
@@ -121,33 +119,21 @@ def _lines(file: Any) -> Iterator[bytes | str]:
         text.detach()
 
 
-def _clock(timeout: float, operations: int, stack: ExitStack) -> Callable[[], bool]:
+def _clock(timeout: float, operations: int, show: Callable[[str], None]) -> Callable[[], bool]:
     """Return a callback that updates the progress display and checks whether time is up."""
-    from rich.console import Console
 
     started = time.monotonic()
-    console = Console(file=for_drawing(sys.stderr))
-    status = stack.enter_context(console.status("")) if console.is_terminal else None
     shown = -SECONDS_BETWEEN_LINES
 
     def time_is_up() -> bool:
         nonlocal shown
         seconds = time.monotonic() - started
-        if status is not None and seconds - shown > SECONDS_BETWEEN_LINES:
+        if seconds - shown > SECONDS_BETWEEN_LINES:
             shown = seconds
-            status.update(f"{operations:,} operations, {seconds:.0f} s of {timeout:g} s")
+            show(f"{operations:,} operations, {seconds:.0f} s of {timeout:g} s")
         return seconds >= timeout
 
     return time_is_up
-
-
-def _write_page(path: Path, result: Result, source: Path) -> None:
-    from oarlock.linearizability import render_page
-
-    try:
-        path.write_text(render_page(result, source.name), encoding="utf-8")
-    except OSError as error:
-        raise UsageError(f"{path}: {error.strerror or error}") from None
 
 
 def _show(result: Result, html: Path | None) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -18,30 +18,10 @@ if TYPE_CHECKING:
     from oarlock.cli.loadgen import Load, Report
 
 
-class PerfLoad(NamedTuple):
-    """A workload of `oarlock check perf`, the same as etcdctl's."""
-
-    writes_per_second: int
-    clients: int
-
-
-class ScaleLoad(NamedTuple):
-    keys: int
-    clients: int
-
-
-PERF_LOADS = {
-    "s": PerfLoad(150, 50),
-    "m": PerfLoad(1_000, 200),
-    "l": PerfLoad(8_000, 500),
-    "xl": PerfLoad(15_000, 1_000),
-}
-SCALE_LOADS = {
-    "s": ScaleLoad(10_000, 50),
-    "m": ScaleLoad(100_000, 200),
-    "l": ScaleLoad(1_000_000, 500),
-    "xl": ScaleLoad(3_000_000, 1_000),
-}
+CLIENTS = {"s": 50, "m": 200, "l": 500, "xl": 1_000}
+WRITES_PER_SECOND = {"s": 150, "m": 1_000, "l": 8_000, "xl": 15_000}
+KEYS = {"s": 10_000, "m": 100_000, "l": 1_000_000, "xl": 3_000_000}
+"""The size of the workload for each value of `--load`, as in etcdctl."""
 KEY_BYTES = 256
 CONNECTIONS_MAX = 50
 SHARE_MIN = 0.9
@@ -56,10 +36,7 @@ def _load_options(prefix: str) -> Callable[[Command], Command]:
     return together(
         tls_options,
         click.option(
-            "--load",
-            type=click.Choice(list(PERF_LOADS)),
-            default="s",
-            help="Size of the workload; see above.",
+            "--load", type=click.Choice(list(CLIENTS)), default="s", help="Size of the workload; see above."
         ),
         click.option(
             "--prefix",
@@ -85,15 +62,12 @@ def perf_command(load: str, duration: float, **options: Any) -> int:
            l   8,000
            xl  15,000
     """
-    wanted = PERF_LOADS[load]
-    report = _run(options, wanted.clients, 1024, rate=wanted.writes_per_second, seconds=duration)
+    rate = WRITES_PER_SECOND[load]
+    report = _run(options, CLIENTS[load], 1024, rate=rate, seconds=duration)
     latency = report.latency
     verdicts = [
         (not report.failed, f"{report.failed} errors"),
-        (
-            report.per_second > SHARE_MIN * wanted.writes_per_second,
-            f"Throughput is {report.per_second:.0f} writes/s",
-        ),
+        (report.per_second > SHARE_MIN * rate, f"Throughput is {report.per_second:.0f} writes/s"),
         (latency.max <= SLOWEST_MAX, f"Slowest request took {latency.max:f}s"),
         (latency.deviation <= DEVIATION_MAX, f"Stddev is {latency.deviation:f}s"),
     ]
@@ -117,9 +91,8 @@ def datascale_command(load: str, **options: Any) -> int:
            l   1,000,000
            xl  3,000,000
     """
-    wanted = SCALE_LOADS[load]
     before = _resident_bytes(options)
-    report = _run(options, wanted.clients, 1024 - KEY_BYTES, total=wanted.keys, cleanup=False)
+    report = _run(options, CLIENTS[load], 1024 - KEY_BYTES, total=KEYS[load], cleanup=False)
     used = _resident_bytes(options) - before
     run_async(_clean_up(options))
     if report.failed:

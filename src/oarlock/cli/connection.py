@@ -41,17 +41,11 @@ def tls_context(options: dict[str, Any], protocols: Sequence[str] = ("h2",)) -> 
         return None
     from oarlock.tls import Certificates, client_context
 
-    authority, certificate, key = (file or "" for file in files)
-    return client_context(
-        Certificates(
-            cert_file=certificate,
-            key_file=key,
-            trusted_ca_file=authority,
-            verify=not skip,
-            server_name=domain,
-        ),
-        protocols,
+    ca, cert, key = (file or "" for file in files)
+    given = Certificates(
+        cert_file=cert, key_file=key, trusted_ca_file=ca, verify=not skip, server_name=domain
     )
+    return client_context(given, protocols)
 
 
 def endpoints_of(options: dict[str, Any]) -> tuple[str, ...]:

@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 
@@ -137,14 +138,14 @@ async def agreed_contents(endpoints: Sequence[str]) -> list[dict[bytes, tuple[by
         await asyncio.sleep(0.05)
 
 
-class Figures:
+class CheckResults(NamedTuple):
     """The results in the summary of `oarlock demo --check`."""
 
-    acknowledged = 0
-    failover_seconds = 0.0
-    recovery_seconds = 0.0
-    lost = 0
-    members_differ = False
+    acknowledged: int
+    lost: int
+    members_differ: bool
+    failover_seconds: float
+    recovery_seconds: float
 
 
 async def check_cluster(directory: Path, environments: Mapping[str, Mapping[str, str]] | None = None) -> int:
@@ -157,24 +158,23 @@ async def check_cluster(directory: Path, environments: Mapping[str, Mapping[str,
         The exit code: 0 if nothing was lost and all members agree, 1 otherwise.
     """
     began = time.monotonic()
-    figures = Figures()
     try:
         with _Progress() as progress:
-            await _storm(ProcessCluster(directory, environments=environments), figures, progress)
+            results = await _storm(ProcessCluster(directory, environments=environments), progress)
     except OarlockError as error:
         click.echo(f"demo: {error}", err=True)
         return 1
     click.echo()
-    click.echo(f"  writes acknowledged   {figures.acknowledged:>8,}")
-    click.echo(f"  lost                  {figures.lost:>8,}")
-    click.echo(f"  members agree         {'no' if figures.members_differ else 'yes':>8}")
-    click.echo(f"  failover              {figures.failover_seconds:>7.2f}s  (leader killed → next write)")
-    click.echo(f"  full restart          {figures.recovery_seconds:>7.2f}s  (all killed → next write)")
+    click.echo(f"  writes acknowledged   {results.acknowledged:>8,}")
+    click.echo(f"  lost                  {results.lost:>8,}")
+    click.echo(f"  members agree         {'no' if results.members_differ else 'yes':>8}")
+    click.echo(f"  failover              {results.failover_seconds:>7.2f}s  (leader killed → next write)")
+    click.echo(f"  full restart          {results.recovery_seconds:>7.2f}s  (all killed → next write)")
     click.echo(f"  took                  {time.monotonic() - began:>7.1f}s")
-    return 1 if figures.lost or figures.members_differ else 0
+    return 1 if results.lost or results.members_differ else 0
 
 
-async def _storm(processes: ProcessCluster, figures: Figures, progress: _Progress) -> None:
+async def _storm(processes: ProcessCluster, progress: _Progress) -> CheckResults:
     progress.begin("start three members")
     async with processes as cluster:
         progress.done(", ".join(f"{member.name} {member.endpoint}" for member in cluster.members))
@@ -189,9 +189,9 @@ async def _storm(processes: ProcessCluster, figures: Figures, progress: _Progres
             progress.begin(f"kill the leader, {leader.name}, with SIGKILL")
             killed = time.monotonic()
             leader.kill()
-            figures.failover_seconds = await writers.wait_for_write_after(killed, progress.show)
+            failover = await writers.wait_for_write_after(killed, progress.show)
             await writers.wait_for(WRITES_WITHOUT_LEADER, progress.show)
-            progress.done(f"the next write was acknowledged after {figures.failover_seconds:.2f} s")
+            progress.done(f"the next write was acknowledged after {failover:.2f} s")
 
             progress.begin(f"restart {leader.name}")
             leader.start()
@@ -203,7 +203,7 @@ async def _storm(processes: ProcessCluster, figures: Figures, progress: _Progres
             killed = time.monotonic()
             cluster.kill()
             cluster.start()
-            figures.recovery_seconds = await writers.wait_for_write_after(killed, progress.show)
+            recovery = await writers.wait_for_write_after(killed, progress.show)
             await cluster.wait_ready()
             await writers.wait_for(WRITES_AFTER, progress.show)
             await writers.stop()
@@ -212,7 +212,7 @@ async def _storm(processes: ProcessCluster, figures: Figures, progress: _Progres
             writers.cancel()
 
         progress.begin("look up every acknowledged write on every member")
-        figures.acknowledged = len(writers.acknowledged)
+        acknowledged = len(writers.acknowledged)
         held = await agreed_contents(cluster.endpoints)
         missing = {
             key
@@ -220,9 +220,9 @@ async def _storm(processes: ProcessCluster, figures: Figures, progress: _Progres
             for key, value in writers.acknowledged.items()
             if key not in found or found[key][0] != value
         }
-        figures.lost = len(missing)
-        figures.members_differ = any(found != held[0] for found in held)
-        progress.done(f"{len(held)} × {figures.acknowledged:,} compared, {figures.lost} lost")
+        progress.done(f"{len(held)} × {acknowledged:,} compared, {len(missing)} lost")
+        differ = any(found != held[0] for found in held)
+        return CheckResults(acknowledged, len(missing), differ, failover, recovery)
 
 
 class _Progress:

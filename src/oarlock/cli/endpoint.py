@@ -9,19 +9,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
+from oarlock.cli import output
 from oarlock.cli.connection import call, endpoints_of, make_client
 from oarlock.cli.flags import INT64, group
 from oarlock.cli.options import client_options
-from oarlock.cli.output import (
-    as_json,
-    comma_rows,
-    header_fields,
-    human_bytes,
-    json_line,
-    lines,
-    show_as,
-    table,
-)
 from oarlock.cli.quoting import quoted
 from oarlock.cli.running import run_async
 from oarlock.errors import OarlockError
@@ -59,12 +50,14 @@ def status_command(cluster: bool, **options: Any) -> int:
     """
     found, code = _query_endpoints("status", "Maintenance/Status", cluster, options)
     rows = [_status_row(endpoint, status) for endpoint, status in found]
-    show_as(
+    output.show_as(
         options,
-        simple=comma_rows(rows),
-        table=lambda: table(STATUS_HEADING, rows),
-        json=lambda: json_line([{"Endpoint": name, "Status": as_json(status)} for name, status in found]),
-        fields=lambda: lines(_status_fields(endpoint, status) for endpoint, status in found),
+        simple=output.comma_rows(rows),
+        table=lambda: output.table(STATUS_HEADING, rows),
+        json=lambda: output.json_line(
+            [{"Endpoint": name, "Status": output.as_json(status)} for name, status in found]
+        ),
+        fields=lambda: output.lines(_status_fields(endpoint, status) for endpoint, status in found),
     )
     return code
 
@@ -80,13 +73,17 @@ def hashkv_command(cluster: bool, rev: int, **options: Any) -> int:
     """
     found, code = _query_endpoints("hash", "Maintenance/HashKV", cluster, options, revision=rev)
     rows = [[endpoint, str(answer.hash)] for endpoint, answer in found]
-    show_as(
+    output.show_as(
         options,
-        simple=comma_rows(rows),
-        table=lambda: table(("endpoint", "hash"), rows),
-        json=lambda: json_line([{"Endpoint": name, "HashKV": as_json(answer)} for name, answer in found]),
-        fields=lambda: lines(
-            lines([*header_fields(answer.header), f'"Endpoint" : "{name}"', f'"Hash" : {answer.hash}'])
+        simple=output.comma_rows(rows),
+        table=lambda: output.table(("endpoint", "hash"), rows),
+        json=lambda: output.json_line(
+            [{"Endpoint": name, "HashKV": output.as_json(answer)} for name, answer in found]
+        ),
+        fields=lambda: output.lines(
+            output.lines(
+                [*output.header_fields(answer.header), f'"Endpoint" : "{name}"', f'"Hash" : {answer.hash}']
+            )
             for name, answer in found
         ),
     )
@@ -130,24 +127,24 @@ def _print_health(found: list[tuple[str, Health]], options: dict[str, Any]) -> N
     rows = [[name, "false" if error else "true", took, error] for name, (took, error) in found]
 
     def simple() -> str:
-        for name, (_, error) in found:
+        healthy = []
+        for name, (took, error) in found:
             if error:
                 click.echo(f"{name} is unhealthy: failed to commit proposal: {error}", err=True)
-        healthy = [(name, health.took) for name, health in found if not health.error]
-        return lines(
-            f"{name} is healthy: successfully committed proposal: took = {took}" for name, took in healthy
-        )
+            else:
+                healthy.append(f"{name} is healthy: successfully committed proposal: took = {took}")
+        return output.lines(healthy)
 
     as_etcdctl = [
         {"endpoint": name, "health": not error, "took": took, **({"error": error} if error else {})}
         for name, (took, error) in found
     ]
-    show_as(
+    output.show_as(
         options,
         simple=simple,
-        table=lambda: table(HEALTH_HEADING, rows),
-        json=lambda: json_line(as_etcdctl),
-        fields=lambda: lines(
+        table=lambda: output.table(HEALTH_HEADING, rows),
+        json=lambda: output.json_line(as_etcdctl),
+        fields=lambda: output.lines(
             f'"Endpoint" : "{name}"\n"Health" : {healthy}\n"Took" : {took}\n"Error" : {error}\n'
             for name, healthy, took, error in rows
         ),
@@ -208,7 +205,7 @@ def _status_row(endpoint: str, status: rpc_pb2.StatusResponse) -> list[str]:
         endpoint,
         f"{status.header.member_id:x}",
         status.version,
-        human_bytes(status.dbSize),
+        output.human_bytes(status.dbSize),
         "true" if status.leader == status.header.member_id else "false",
         "true" if status.isLearner else "false",
         str(status.raftTerm),
@@ -219,9 +216,9 @@ def _status_row(endpoint: str, status: rpc_pb2.StatusResponse) -> list[str]:
 
 
 def _status_fields(endpoint: str, status: rpc_pb2.StatusResponse) -> str:
-    return lines(
+    return output.lines(
         [
-            *header_fields(status.header),
+            *output.header_fields(status.header),
             f'"Version" : {quoted(status.version.encode())}',
             f'"DBSize" : {status.dbSize}',
             f'"Leader" : {status.leader}',

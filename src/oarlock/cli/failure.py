@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import click
 
-from oarlock.errors import OarlockError, OutcomeUnknown, RequestTimeout
+from oarlock.errors import OarlockError, OutcomeUnknown, RequestTimeout, UsageError
 
 BAD_CONNECTION = 2
 INVALID_INPUT = 3
@@ -50,12 +50,10 @@ def code_of(error: click.ClickException) -> int:
 
 def explained(error: OarlockError) -> str:
     """Format an error and its notes as one line, suggesting `oarlock doctor` if no server responded."""
-    hint = (
-        ["run `oarlock doctor` to find the reason"]
-        if isinstance(error, RequestTimeout | OutcomeUnknown)
-        else []
-    )
-    return "; ".join([str(error), *getattr(error, "__notes__", []), *hint])
+    parts = [str(error), *getattr(error, "__notes__", [])]
+    if isinstance(error, RequestTimeout | OutcomeUnknown):
+        parts.append("run `oarlock doctor` to find the reason")
+    return "; ".join(parts)
 
 
 @contextmanager
@@ -65,3 +63,12 @@ def exit_code(code: int) -> Iterator[None]:
         yield
     except OarlockError as error:
         raise Failure(explained(error), code) from None
+
+
+@contextmanager
+def file_errors(name: object) -> Iterator[None]:
+    """Report an `OSError` inside the block as a usage error about the file with this name."""
+    try:
+        yield
+    except OSError as error:
+        raise UsageError(f"{name}: {error.strerror or error}") from None

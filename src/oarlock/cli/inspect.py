@@ -4,19 +4,14 @@ from __future__ import annotations
 
 import mmap
 import struct
-from collections.abc import Iterator
-from contextlib import contextmanager
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import click
 
 from oarlock.cli.flags import command
 from oarlock.cli.quoting import quoted
-
-if TYPE_CHECKING:
-    from oarlock.server.kv.bbolt import Database
 
 _revision = struct.Struct(">QxQ")
 _READ_BYTES = 4096
@@ -58,7 +53,8 @@ def inspect_command(path: Path, bucket: str | None, limit: int, first: int | Non
         is_database = Database.recognizes(opened.read(_READ_BYTES))
     if not is_database:
         return _show_old_backup(file)
-    with _database(file) as database:
+    with file.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        database = Database(cast(bytes, data))
         names = [name.decode(errors="replace") for name in database.buckets()]
         if bucket is None:
             click.echo(f"{file}: an etcd database. Buckets (see --bucket):")
@@ -74,14 +70,6 @@ def inspect_command(path: Path, bucket: str | None, limit: int, first: int | Non
                 damaged += not is_intact
             if damaged:
                 raise click.ClickException(f"{file} is damaged: {damaged} of these records cannot be decoded")
-
-
-@contextmanager
-def _database(file: Path) -> Iterator[Database]:
-    from oarlock.server.kv.bbolt import Database
-
-    with file.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
-        yield Database(cast(bytes, data))
 
 
 def _entry(bucket: str, key: bytes, value: bytes) -> tuple[str, bool]:

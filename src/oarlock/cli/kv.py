@@ -16,7 +16,7 @@ import click
 from oarlock.cli.connection import ask
 from oarlock.cli.failure import BAD_ARGUMENTS, Failure
 from oarlock.cli.flags import INT64, LEASE_ID, command
-from oarlock.cli.options import client_options, consistency_option
+from oarlock.cli.options import client_options, consistency_option, range_arguments
 from oarlock.cli.output import pair_lines, show
 from oarlock.client import keys
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
@@ -43,10 +43,7 @@ def put_command(**options: Any) -> None:
 
 
 @command("get")
-@click.argument("key")
-@click.argument("range_end", required=False)
-@click.option("--prefix", is_flag=True, help="Read all keys that begin with KEY.")
-@click.option("--from-key", is_flag=True, help="Read all keys from KEY on.")
+@range_arguments("Read")
 @click.option("--limit", default=0, type=INT64, help="Maximum number of keys, or 0 for no limit.")
 @click.option("--rev", default=0, type=INT64, help="Revision to read, or 0 for the latest.")
 @click.option("--order", type=click.Choice(["ASCEND", "DESCEND"], case_sensitive=False), help="Sort order.")
@@ -66,10 +63,7 @@ def get_command(**options: Any) -> None:
 
 
 @command("del")
-@click.argument("key")
-@click.argument("range_end", required=False)
-@click.option("--prefix", is_flag=True, help="Delete all keys that begin with KEY.")
-@click.option("--from-key", is_flag=True, help="Delete all keys from KEY on.")
+@range_arguments("Delete")
 @click.option("--prev-kv", is_flag=True, help="Also print the deleted keys and values.")
 @client_options()
 def del_command(**options: Any) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -13,11 +13,9 @@ from oarlock.cli.failure import BAD_CONNECTION, Failure, exit_code
 from oarlock.cli.flags import INT64, LEASE_ID, group
 from oarlock.cli.options import client_options
 from oarlock.cli.output import as_json, json_line, show
+from oarlock.client import Client
 from oarlock.client.lease import RENEWALS_PER_TTL
 from oarlock.errors import RequestTimeout
-
-if TYPE_CHECKING:
-    from oarlock.client import Client
 
 
 @group("lease")

@@ -6,7 +6,7 @@ import asyncio
 import os
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 import msgspec
@@ -17,10 +17,8 @@ from oarlock.cli.kv import get_lines
 from oarlock.cli.options import client_options
 from oarlock.cli.output import show
 from oarlock.cli.running import run_program
+from oarlock.client import Client, Leadership, Lock
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
-
-if TYPE_CHECKING:
-    from oarlock.client import Client, Leadership, Lock
 
 
 @command("lock")
@@ -41,9 +39,8 @@ def lock_command(name: str, command: tuple[str, ...], ttl: int, **options: Any) 
     its environment; the latter is a fencing token, which is higher for each new holder. The command's exit
     code is passed on. If the lock is lost, the command is terminated.
     """
-    return run_client(
-        lambda client: _hold(client, client.lock(os.fsencode(name), ttl=ttl), options, command), options
-    )
+    key = os.fsencode(name)
+    return run_client(lambda client: _hold(client, client.lock(key, ttl=ttl), options, command), options)
 
 
 @command("elect")

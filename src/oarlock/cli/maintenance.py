@@ -6,7 +6,7 @@ import os
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from oarlock.client import Client
     from oarlock.server.kv import Store
 
+_SNAPSHOT_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 REVISIONS_MAX = 1 << 60
 """Maximum --bump-revision. Revisions are 63-bit integers."""
 
@@ -74,20 +75,17 @@ def _print_alarms(response: rpc_pb2.AlarmResponse, options: dict[str, Any]) -> N
 @client_options()
 def defrag_command(cluster: bool, **options: Any) -> int:
     """Release unused disk space on the --endpoints, one at a time."""
-    failed = False
-    for endpoint, answer in query_all(
-        lambda client: client.defragment(), cluster, options, concurrently=False
-    ):
-        failed = failed or answer is not None
+    outcomes = query_all(lambda client: client.defragment(), cluster, options, concurrently=False)
+    for endpoint, answer in outcomes:
         if answer is None:
             click.echo(f"Finished defragmenting etcd member[{endpoint}]")
         else:
             click.echo(f"Failed to defragment etcd member[{endpoint}] ({answer})", err=True)
-    return 1 if failed else 0
+    return 1 if any(error for _, error in outcomes) else 0
 
 
 @command("hashkv")
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", type=_SNAPSHOT_FILE)
 @click.option(
     "--rev", type=click.IntRange(min=0), default=0, help="Last revision to include, or 0 for the latest."
 )
@@ -121,12 +119,11 @@ def temporary_store(file: Path) -> Iterator[Store]:
     """Load a snapshot file into a temporary store."""
     from oarlock.server.kv.file.from_backup import create_store
 
-    with tempfile.TemporaryDirectory(prefix="oarlock-snapshot-") as name:
-        store = create_store(file, Path(name))
-        try:
-            yield store
-        finally:
-            store.close()
+    with (
+        tempfile.TemporaryDirectory(prefix="oarlock-snapshot-") as name,
+        closing(create_store(file, Path(name))) as store,
+    ):
+        yield store
 
 
 @group("snapshot")
@@ -153,7 +150,7 @@ def save_command(file: str, **options: Any) -> None:
 
 
 @snapshot_command.command("restore")
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", type=_SNAPSHOT_FILE)
 @click.option("--name", help="Name of the new member.  [default: default]")
 @click.option("--data-dir", help="Data directory to create.  [default: NAME.oarlock]")
 @click.option("--initial-cluster", help="All members of the new cluster: NAME=PEER-URL,…")
@@ -201,7 +198,7 @@ def restore_command(
 
 
 @snapshot_command.command("status")
-@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("file", type=_SNAPSHOT_FILE)
 @client_options()
 def status_command(file: Path, **options: Any) -> None:
     """Check a snapshot file, and describe its contents.

@@ -14,19 +14,10 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
+from oarlock.cli import output
 from oarlock.cli.connection import ask, run_client
 from oarlock.cli.flags import MEMBER_ID, group
-from oarlock.cli.options import client_options, consistency_option
-from oarlock.cli.output import (
-    as_fields,
-    as_json,
-    comma_rows,
-    header_fields,
-    json_line,
-    lines,
-    show,
-    table,
-)
+from oarlock.cli.options import client_options, consistency_option, split_list
 from oarlock.rpc.etcd_pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -56,20 +47,20 @@ def list_command(consistency: str, **options: Any) -> None:
     """
     response = ask(options, "Cluster/MemberList", linearizable=consistency == "l")
     rows = [_row(member) for member in response.members]
-    show(
+    output.show(
         options,
         response,
-        comma_rows(rows),
-        table=lambda: table(HEADING, rows),
-        json=lambda: _in_hex(response) if options["hex"] else json_line(as_json(response)),
-        fields=lambda: lines(_fields(response)),
+        output.comma_rows(rows),
+        table=lambda: output.table(HEADING, rows),
+        json=lambda: _in_hex(response) if options["hex"] else output.json_line(output.as_json(response)),
+        fields=lambda: output.lines(_fields(response)),
     )
 
 
 def _fields(response: rpc_pb2.MemberListResponse) -> Iterator[str]:
-    yield from header_fields(response.header)
+    yield from output.header_fields(response.header)
     for member in response.members:
-        yield from (*as_fields(member), "")
+        yield from (*output.as_fields(member), "")
 
 
 def _in_hex(response: rpc_pb2.MemberListResponse) -> str:
@@ -85,7 +76,7 @@ def _in_hex(response: rpc_pb2.MemberListResponse) -> str:
         }
         for member in response.members
     ]
-    return json_line({"header": {**ids, "raft_term": header.raft_term}, "members": members})
+    return output.json_line({"header": {**ids, "raft_term": header.raft_term}, "members": members})
 
 
 @member_command.command("add")
@@ -100,7 +91,9 @@ def add_command(name: str, peer_urls: str, learner: bool, **options: Any) -> Non
     Once the member has caught up, the leader promotes it automatically, unless --learner was given. Wait for
     the promotion before adding another member.
     """
-    response = ask(options, "Cluster/MemberAdd", write=True, peerURLs=_split(peer_urls), isLearner=learner)
+    response = ask(
+        options, "Cluster/MemberAdd", write=True, peerURLs=split_list(peer_urls), isLearner=learner
+    )
     added = f"Member {response.member.ID:16x} added{' as learner' if learner else ''} to"
     _report(added, response, options, f"\n{_how_to_start(name, response)}\n")
 
@@ -169,7 +162,7 @@ def update_command(member_id: int, peer_urls: str | None, priority: int | None, 
 
     async def call(client: Client) -> MemberListResponse:
         if peer_urls is not None:
-            response = await client.member_update(member_id, _split(peer_urls))
+            response = await client.member_update(member_id, split_list(peer_urls))
         if priority is not None:
             response = await client.change_members(priorities={member_id: priority})
         return response
@@ -297,11 +290,7 @@ def _message(response: MemberListResponse) -> rpc_pb2.MemberListResponse:
 
 def _report(done: str, response: Any, options: dict[str, Any], more: str = "") -> None:
     """Print the result of a membership change, appending `more` in the simple format."""
-    show(options, response, f"{done} cluster {response.header.cluster_id:16x}\n{more}", fields=None)
-
-
-def _split(urls: str) -> list[str]:
-    return [url.strip() for url in urls.split(",") if url.strip()]
+    output.show(options, response, f"{done} cluster {response.header.cluster_id:16x}\n{more}", fields=None)
 
 
 def _row(member: rpc_pb2.Member) -> list[str]:

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import click
 
@@ -21,14 +21,11 @@ from oarlock.cli.flags import INT64, command
 from oarlock.cli.options import client_options
 from oarlock.cli.running import run_async
 from oarlock.cli.standard_input import read_password
-from oarlock.client import ClusterRestored, Compacted, txn
+from oarlock.client import Client, ClusterRestored, Compacted, txn
 from oarlock.client.keys import key_range
+from oarlock.client.txn import Operation
 from oarlock.errors import OutcomeUnknown, RequestTimeout
 from oarlock.rpc.grpc import RpcError, StatusCode
-
-if TYPE_CHECKING:
-    from oarlock.client import Client
-    from oarlock.client.txn import Operation
 
 PAGE_KEYS = 128
 """Number of keys per read. Even with values of 1.5 MiB, a response stays below 200 MiB."""

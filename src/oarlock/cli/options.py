@@ -36,16 +36,15 @@ def _option(*names: str, **settings: Any) -> Decorator:
     return click.option(*names, envvar=variables, **settings)
 
 
-def _split_endpoints(
-    ctx: click.Context, parameter: click.Parameter, texts: tuple[str, ...]
-) -> tuple[str, ...]:
-    given = (
-        ",".join(texts)
-        or os.environ.get("OARLOCK_ENDPOINTS")
-        or os.environ.get("ETCDCTL_ENDPOINTS")
-        or DEFAULT_ENDPOINT
-    )
-    return tuple(part.strip() for part in given.split(",") if part.strip())
+def split_list(text: str) -> tuple[str, ...]:
+    """Split a comma-separated value, and drop empty items."""
+    return tuple(part.strip() for part in text.split(",") if part.strip())
+
+
+def _split_endpoints(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
+    variable = os.environ.get("OARLOCK_ENDPOINTS") or os.environ.get("ETCDCTL_ENDPOINTS")
+    given = ",".join(texts) or variable or DEFAULT_ENDPOINT
+    return split_list(given)
 
 
 endpoints_option = click.option(
@@ -58,6 +57,16 @@ endpoints_option = click.option(
 json_option = click.option(
     "-w", "--write-out", type=click.Choice(["simple", "json"]), default="simple", help="Output format."
 )
+
+
+def range_arguments(verb: str) -> Decorator:
+    """Declare the arguments and options that select a key or a range of keys."""
+    return together(
+        click.argument("key"),
+        click.argument("range_end", required=False),
+        click.option("--prefix", is_flag=True, help=f"{verb} all keys that begin with KEY."),
+        click.option("--from-key", is_flag=True, help=f"{verb} all keys from KEY on."),
+    )
 
 
 def consistency_option(help: str) -> Decorator:
@@ -90,9 +99,7 @@ tls_options = together(
     _option("--cert", metavar="FILE", help="Client certificate."),
     _option("--key", "key_file", metavar="FILE", help="Private key of --cert."),
     _option(
-        "--insecure-skip-tls-verify",
-        is_flag=True,
-        help="Accept any server certificate; for testing only.",
+        "--insecure-skip-tls-verify", is_flag=True, help="Accept any server certificate; for testing only."
     ),
     _option(
         "--insecure-transport",

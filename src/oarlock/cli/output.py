@@ -122,13 +122,12 @@ def as_fields(message: Message, prefix: str = "") -> Iterator[str]:
 
 
 def header_fields(header: Any) -> list[str]:
-    names = {
-        "ClusterID": "cluster_id",
-        "MemberID": "member_id",
-        "Revision": "revision",
-        "RaftTerm": "raft_term",
-    }
-    return [f'"{shown}" : {getattr(header, name)}' for shown, name in names.items()]
+    return [
+        f'"ClusterID" : {header.cluster_id}',
+        f'"MemberID" : {header.member_id}',
+        f'"Revision" : {header.revision}',
+        f'"RaftTerm" : {header.raft_term}',
+    ]
 
 
 def _go_name(name: str) -> str:

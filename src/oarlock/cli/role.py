@@ -10,7 +10,7 @@ import click
 from oarlock.cli.connection import ask, change
 from oarlock.cli.flags import group
 from oarlock.cli.kv import range_options
-from oarlock.cli.options import client_options, together
+from oarlock.cli.options import client_options, range_arguments
 from oarlock.cli.output import header_fields, key_line, lines, show
 from oarlock.cli.quoting import quoted
 from oarlock.client import prefix_end
@@ -19,13 +19,6 @@ from oarlock.host.escapes import one_line
 from oarlock.rpc.etcd_pb import auth_pb2
 
 _READ, _WRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE
-
-_range_arguments = together(
-    click.argument("key"),
-    click.argument("range_end", required=False),
-    click.option("--prefix", is_flag=True, help="Apply to all keys that begin with KEY."),
-    click.option("--from-key", is_flag=True, help="Apply to all keys from KEY on."),
-)
 
 
 @group("role")
@@ -70,7 +63,7 @@ def list_command(**options: Any) -> None:
 @role_command.command("grant-permission")
 @click.argument("role")
 @click.argument("access", type=click.Choice(["read", "write", "readwrite"], case_sensitive=False))
-@_range_arguments
+@range_arguments("Apply to")
 @client_options()
 def grant_permission_command(role: str, access: str, **options: Any) -> None:
     """Allow a role to read or write keys.
@@ -85,7 +78,7 @@ def grant_permission_command(role: str, access: str, **options: Any) -> None:
 
 @role_command.command("revoke-permission")
 @click.argument("role")
-@_range_arguments
+@range_arguments("Apply to")
 @client_options()
 def revoke_permission_command(role: str, **options: Any) -> None:
     """Revoke a permission of a role.

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from oarlock.cli.failure import file_errors
 from oarlock.cli.flags import group
 from oarlock.cli.options import duration_option
 from oarlock.cli.running import run_async
@@ -27,6 +28,9 @@ FAILED, UNDECIDED, INTERRUPTED = 1, 3, 130
 FAILURES_MAX = 100
 """With --keep-going, a campaign stops after this many failures."""
 _WHY_UNDECIDED = "its history could not be checked within the limits"
+
+
+_jobs_option = click.option("--jobs", type=click.IntRange(1, 256), help="Parallel runs. [one per core]")
 
 
 @group("sim")
@@ -73,9 +77,7 @@ def _read_seeds(ctx: click.Context, parameter: click.Parameter, text: str | None
 )
 @click.option("--count", "number", type=click.IntRange(min=1), help="Number of seeds to run.")
 @duration_option("--seconds", "0", "Stop starting new seeds after this time, or 0 for no limit.")
-@click.option(
-    "--jobs", type=click.IntRange(1, 256), help="Number of seeds to run in parallel. [one per core]"
-)
+@_jobs_option
 @click.option("--workload", help="Run only seeds that select this workload.")
 @click.option(
     "--members",
@@ -286,11 +288,6 @@ def replay(
         click.echo("\n".join(legend()) + "\n")
     end = float("inf") if until is None else until
 
-    def show(text: str) -> None:
-        line = Line.parse(text)
-        if first <= line.time <= end and line.kind != "plan" and (not who or line.concerns(who)):
-            click.echo(text)
-
     wanted = log or chatty or with_legend or bool(who)
     recording = None if html is None else Recording(plan)
 
@@ -298,7 +295,9 @@ def replay(
         if recording is not None:
             recording.line(text)
         if wanted:
-            show(text)
+            line = Line.parse(text)
+            if first <= line.time <= end and line.kind != "plan" and (not who or line.concerns(who)):
+                click.echo(text)
 
     logging.disable(logging.CRITICAL)
     try:
@@ -309,10 +308,8 @@ def replay(
         logging.disable(logging.NOTSET)
     if recording is not None and html is not None:
         run = recording.run("" if outcome.report is None else outcome.report.digest, first, end)
-        try:
+        with file_errors(html):
             write_page(run, html)
-        except OSError as error:
-            raise UsageError(f"{html}: {error.strerror or error}") from None
         click.echo(f"page: {html}")
     return _verdict(outcome, digest)
 
@@ -365,7 +362,7 @@ def _verdict(outcome: Outcome, stored: str) -> int:
     help="File for the result. [*-small.json, next to FILE]",
 )
 @duration_option("--seconds", "5m", "Timeout for the search.")
-@click.option("--jobs", type=click.IntRange(1, 256), help="Number of parallel runs. [one per core]")
+@_jobs_option
 @duration_option("--limit", "60s", "Wall-clock time allowed for one run; a longer run counts as a failure.")
 def shrink(what: str, output: Path | None, seconds: float, jobs: int | None, limit: float) -> int:
     """Simplify a failing run.
@@ -378,56 +375,42 @@ def shrink(what: str, output: Path | None, seconds: float, jobs: int | None, lim
     oarlock sim replay sim-failures/seed-17-small.json --log
     """
     from oarlock.sim.campaigns.failure import save
-    from oarlock.sim.plan import describe
+    from oarlock.sim.campaigns.pool import Pool
+    from oarlock.sim.campaigns.shrink import Shrinker
+    from oarlock.sim.plan import describe, in_short
 
     plan, _ = _plan_of(what)
     if output is None:
         stored = Path(f"seed-{what}" if what.isdecimal() else what)
         output = stored.with_name(f"{stored.stem}-small.json")
-    search = _Search(seconds)
-    try:
-        run_async(search.run(plan, jobs or os.cpu_count() or 1, limit))
-    except KeyboardInterrupt:
-        if search.best is None:
-            raise
-    if search.best is None:
-        raise UsageError(f"seed {plan.seed} passes: there is nothing to shrink")
-    save(search.best, output)
-    click.echo("\n".join(describe(search.best.plan)))
-    click.echo(f"\nfails: {_place(search.best)}{search.best.failure}")
-    click.echo(f"    oarlock sim replay {output} --log")
-    return 0
+    started = time.monotonic()
+    found: list[Outcome] = []
 
+    def on_better(outcome: Outcome, runs: int) -> None:
+        found.append(outcome)
+        elapsed = time.monotonic() - started
+        print(f"{elapsed:5.0f} s, {runs:4} runs: {in_short(outcome.plan)}", file=sys.stderr)
 
-class _Search:
-    """One run of `oarlock sim shrink`: searches for the smallest fault plan that still fails."""
+    def time_is_up() -> bool:
+        return time.monotonic() - started > seconds
 
-    def __init__(self, seconds: float) -> None:
-        self.best: Outcome | None = None
-        self._started = time.monotonic()
-        self._seconds = seconds
-
-    async def run(self, plan: Plan, jobs: int, limit: float) -> None:
-        from oarlock.sim.campaigns.pool import Pool
-        from oarlock.sim.campaigns.shrink import Shrinker
-
+    async def search(jobs: int) -> None:
         async with Pool(jobs, seconds_max=limit) as pool:
             outcome = await pool.run(plan)
-            if outcome.failure is None:
-                return
-            self._on_outcome(outcome, 1)
-            shrinker = Shrinker(
-                outcome,
-                pool.run,
-                jobs=jobs,
-                on_better=self._on_outcome,
-                stop=lambda: time.monotonic() - self._started > self._seconds,
-            )
-            await shrinker.shrink()
+            if outcome.failure is not None:
+                on_better(outcome, 1)
+                await Shrinker(outcome, pool.run, jobs=jobs, on_better=on_better, stop=time_is_up).shrink()
 
-    def _on_outcome(self, outcome: Outcome, runs: int) -> None:
-        from oarlock.sim.plan import in_short
-
-        self.best = outcome
-        elapsed = time.monotonic() - self._started
-        print(f"{elapsed:5.0f} s, {runs:4} runs: {in_short(outcome.plan)}", file=sys.stderr)
+    try:
+        run_async(search(jobs or os.cpu_count() or 1))
+    except KeyboardInterrupt:
+        if not found:
+            raise
+    if not found:
+        raise UsageError(f"seed {plan.seed} passes: there is nothing to shrink")
+    best = found[-1]
+    save(best, output)
+    click.echo("\n".join(describe(best.plan)))
+    click.echo(f"\nfails: {_place(best)}{best.failure}")
+    click.echo(f"    oarlock sim replay {output} --log")
+    return 0

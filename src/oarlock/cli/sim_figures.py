@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from oarlock.cli.failure import file_errors
 from oarlock.cli.flags import command
 from oarlock.cli.options import json_option
 from oarlock.cli.streams import for_drawing
-from oarlock.errors import UsageError
 
 if TYPE_CHECKING:
     from oarlock.sim.figures import Figure, MeasuredSeries
@@ -29,12 +29,7 @@ _NUMBERS = ("9.5", "9.7", "9.8a", "9.8b", "9.9")
     type=click.Choice(_NUMBERS),
     help="Figure to reproduce; can be repeated. [all]",
 )
-@click.option(
-    "--runs",
-    default=0,
-    type=click.IntRange(0),
-    help="Elections per table row. [as published]",
-)
+@click.option("--runs", default=0, type=click.IntRange(0), help="Elections per table row. [as published]")
 @click.option("--seed", default=1, show_default=True, help="Seed for all random choices.")
 @click.option(
     "--plots",
@@ -53,12 +48,13 @@ def figures_command(
     compared with the formulas (9.5, 9.7), the measurements on a LAN (9.8) and the simulated WAN (9.9). The
     same seed gives the same results, with any number of processes.
     """
-    from oarlock.sim.figures import FIGURES, play
+    from oarlock.sim.figures import FIGURES, play, table
 
     chosen = [FIGURES[number] for number in numbers or _NUMBERS]
     found = []
     if plots is not None:
-        _make(plots)
+        with file_errors(f"--plots {plots}"):
+            plots.mkdir(parents=True, exist_ok=True)
     with _progress() as progress:
         task = progress.add_task("elections", total=None)
         played = play(
@@ -72,24 +68,18 @@ def figures_command(
             found.append((figure, series))
             if plots is not None:
                 _draw(plots, figure, series)
-    _print(found, seed, write_out)
-
-
-def _make(directory: Path) -> None:
-    try:
-        directory.mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        raise UsageError(f"--plots {directory}: {error.strerror}") from None
+    if write_out == "json":
+        click.echo(json.dumps({"seed": seed, "figures": [table.as_json(*each) for each in found]}))
+    else:
+        click.echo("\n\n".join(table.text(*each) for each in found))
 
 
 def _draw(directory: Path, figure: Figure, series: list[MeasuredSeries]) -> None:
     from oarlock.sim.figures.plots import plots
 
     for name, text in plots(figure, series).items():
-        try:
+        with file_errors(directory / name):
             (directory / name).write_text(text, encoding="utf-8")
-        except OSError as error:
-            raise UsageError(f"{directory / name}: {error.strerror}") from None
 
 
 def _progress() -> Any:
@@ -107,12 +97,3 @@ def _progress() -> Any:
         disable=not console.is_terminal,
         transient=True,
     )
-
-
-def _print(found: list[tuple[Figure, list[MeasuredSeries]]], seed: int, write_out: str) -> None:
-    from oarlock.sim.figures import table
-
-    if write_out == "json":
-        click.echo(json.dumps({"seed": seed, "figures": [table.as_json(*each) for each in found]}))
-        return
-    click.echo("\n\n".join(table.text(*each) for each in found))

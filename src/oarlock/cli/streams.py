@@ -12,6 +12,8 @@ import io
 import os
 import select
 import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, TextIO
 
 from oarlock.host.escapes import for_terminal
@@ -95,6 +97,19 @@ def for_drawing(stream: TextIO) -> TextIO:
     raw = type(whole)(whole.fileno())
     raw.escapes = False
     return _text(raw, stream.encoding)
+
+
+@contextmanager
+def status_line() -> Iterator[Callable[[str], None]]:
+    """Yield a function that shows progress on standard error, or does nothing if that is no terminal."""
+    from rich.console import Console
+
+    console = Console(file=for_drawing(sys.stderr))
+    if not console.is_terminal:
+        yield lambda text: None
+        return
+    with console.status("") as status:
+        yield status.update
 
 
 def _text(file: io.FileIO, encoding: str) -> io.TextIOWrapper:

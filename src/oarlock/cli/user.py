@@ -15,10 +15,7 @@ from oarlock.cli.standard_input import input_lines, read_password
 from oarlock.host.escapes import one_line
 
 _interactive_option = click.option(
-    "--interactive",
-    is_flag=True,
-    default=True,
-    help="Set to false to read the password from standard input.",
+    "--interactive", is_flag=True, default=True, help="Set to false to read the password from standard input."
 )
 
 

@@ -10,7 +10,7 @@ import asyncio
 import os
 import threading
 from asyncio.subprocess import DEVNULL
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 import msgspec
@@ -24,13 +24,10 @@ from oarlock.cli.output import as_fields, as_json, header_fields, json_line, lin
 from oarlock.cli.quoting import quoted
 from oarlock.cli.running import run_program
 from oarlock.cli.standard_input import input_lines, read_command
-from oarlock.client import Compacted
+from oarlock.client import Batch, Client, Compacted, Event, KeyValue, Watch
 from oarlock.errors import OarlockError, UsageError
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.rpc.grpc import RpcError
-
-if TYPE_CHECKING:
-    from oarlock.client import Batch, Client, Event, KeyValue, Watch
 
 
 class _WithCommand(Command):
@@ -54,9 +51,7 @@ class _WithCommand(Command):
 )
 @click.option("--prev-kv", is_flag=True, help="Also print the key and value before the change.")
 @click.option(
-    "--progress-notify",
-    is_flag=True,
-    help="Periodically print the server's revision while nothing changes.",
+    "--progress-notify", is_flag=True, help="Periodically print the server's revision while nothing changes."
 )
 @click.option(
     "-i", "--interactive", is_flag=True, help="Read `watch …` and `progress` commands from standard input."
@@ -108,6 +103,12 @@ async def _serve_input(client: Client, options: dict[str, Any]) -> None:
     tasks: list[asyncio.Task[None]] = []
     typed = _input_lines()
 
+    async def follow(chosen: dict[str, Any]) -> None:
+        try:
+            await _follow(client, chosen, chosen.get("command") or [], watches)
+        except (Failure, OarlockError) as error:  # the other watches continue
+            click.echo(str(error), err=True)
+
     def ended(task: asyncio.Task[None]) -> None:
         if not task.cancelled() and task.exception() is not None:
             typed.put_nowait(None)
@@ -124,7 +125,7 @@ async def _serve_input(client: Client, options: dict[str, Any]) -> None:
                 click.echo(f"Invalid command {line} ({error.format_message()})", err=True)
                 continue
             shown = {name: options[name] for name in ("write_out", "hex")}
-            task = asyncio.create_task(_one_of_many(client, {**chosen, **shown}, watches))
+            task = asyncio.create_task(follow({**chosen, **shown}))
             task.add_done_callback(ended)
             tasks.append(task)
     finally:
@@ -135,14 +136,6 @@ async def _serve_input(client: Client, options: dict[str, Any]) -> None:
         if isinstance(result, Exception):  # for example, the output cannot be written
             raise result
     raise Failure("the input has ended", INVALID_INPUT)
-
-
-async def _one_of_many(client: Client, options: dict[str, Any], watches: list[Watch]) -> None:
-    """Run one of several watches; if it fails, the others continue."""
-    try:
-        await _follow(client, options, options.get("command") or [], watches)
-    except (Failure, OarlockError) as error:
-        click.echo(str(error), err=True)
 
 
 def _input_lines() -> asyncio.Queue[str | None]:

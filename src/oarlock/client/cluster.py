@@ -9,16 +9,10 @@ from typing import Any
 import msgspec
 from google.protobuf.message import Message
 
+from oarlock.client import results
 from oarlock.client.calls import Calls, decoded
 from oarlock.client.endpoints import Endpoint
-from oarlock.client.results import (
-    MemberAddResponse,
-    MemberListResponse,
-    MoveLeaderResponse,
-    header,
-    member,
-    members,
-)
+from oarlock.client.results import MemberAddResponse, MemberListResponse, MoveLeaderResponse
 from oarlock.client.retry import RetryDecision, classify
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import RpcError, StatusCode
@@ -47,7 +41,8 @@ class Cluster(Calls):
         response = await self._send(
             "Cluster/MemberAdd", write=True, timeout=timeout, peerURLs=peer_urls, isLearner=learner
         )
-        return MemberAddResponse(header(response.header), member(response.member), members(response.members))
+        listed = results.member_list(response)
+        return MemberAddResponse(listed.header, results.member(response.member), listed.members)
 
     async def member_remove(self, member_id: int, *, timeout: float | None = None) -> MemberListResponse:
         """Remove a member permanently, and return the remaining ones."""
@@ -65,8 +60,7 @@ class Cluster(Calls):
 
     async def _member_list(self, method: str, timeout: float | None, **options: Any) -> MemberListResponse:
         """Make a call that returns the member list. `options` are passed to `_send`."""
-        response = await self._send(f"Cluster/{method}", timeout=timeout, **options)
-        return MemberListResponse(header(response.header), members(response.members))
+        return results.member_list(await self._send(f"Cluster/{method}", timeout=timeout, **options))
 
     async def change_members(
         self,
@@ -89,8 +83,7 @@ class Cluster(Calls):
             "priorities": {f"{node:x}": priority for node, priority in (priorities or {}).items()},
         }
         reply = await self._unary("/oarlock.Cluster/Change", msgspec.json.encode(body), True, timeout)
-        response = decoded("Change", reply, rpc_pb2.MemberListResponse)
-        return MemberListResponse(header(response.header), members(response.members))
+        return results.member_list(decoded("Change", reply, rpc_pb2.MemberListResponse))
 
     async def move_leader(self, target: int, *, timeout: float | None = None) -> MoveLeaderResponse:
         """Transfer leadership to another voting member.

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any
 
 from oarlock.client.calls import Calls
@@ -202,7 +203,5 @@ class Leases(Calls):
         """Revoke leases abandoned during an outage, so that nobody has to wait for them to expire."""
         abandoned, self._abandoned = self._abandoned, ()
         for lease_id in abandoned:
-            try:
+            with suppress(OarlockError):  # the lease has expired, or will
                 await self.lease_revoke(lease_id)
-            except OarlockError:
-                pass  # the lease has expired, or will

@@ -73,11 +73,9 @@ class WaitQueues(Keys, Transactions, Watches, Leases):
         first_try = done.responses[0] if not done.succeeded else None
         token = first_try.kvs[0].create_revision if first_try is not None else done.header.revision
         while True:
-            try:
+            with suppress(RequestTimeout, Compacted):  # keep waiting: the lease detects a long outage
                 if not await self._wait_for_predecessor(queue, token):
                     break
-            except (RequestTimeout, Compacted):
-                pass  # keep waiting: the lease detects a long outage
         lock = Lock(key, token)
         lease._guard(self._watch_key(lock, lease, await self._confirm(lock)))
         return lock

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -178,18 +177,15 @@ def pair(message: kv_pb2.KeyValue) -> KeyValue:
     )
 
 
-def pairs(messages: Iterable[kv_pb2.KeyValue]) -> list[KeyValue]:
-    return [pair(message) for message in messages]
-
-
 def member(message: rpc_pb2.Member) -> Member:
     return Member(
         message.ID, message.name, list(message.peerURLs), list(message.clientURLs), message.isLearner
     )
 
 
-def members(messages: Iterable[rpc_pb2.Member]) -> list[Member]:
-    return [member(message) for message in messages]
+def member_list(message: Any) -> MemberListResponse:
+    """Convert any response of the Cluster service."""
+    return MemberListResponse(header(message.header), list(map(member, message.members)))
 
 
 def put_done(message: rpc_pb2.PutResponse) -> PutResponse:
@@ -198,17 +194,16 @@ def put_done(message: rpc_pb2.PutResponse) -> PutResponse:
 
 
 def range_done(message: rpc_pb2.RangeResponse) -> GetResponse:
-    return GetResponse(header(message.header), pairs(message.kvs), message.more, message.count)
+    return GetResponse(header(message.header), list(map(pair, message.kvs)), message.more, message.count)
 
 
 def deleted(message: rpc_pb2.DeleteRangeResponse) -> DeleteResponse:
-    return DeleteResponse(header(message.header), message.deleted, pairs(message.prev_kvs))
+    return DeleteResponse(header(message.header), message.deleted, list(map(pair, message.prev_kvs)))
 
 
 def txn_done(message: rpc_pb2.TxnResponse) -> TxnResponse:
-    return TxnResponse(
-        header(message.header), message.succeeded, list(map(_operation_done, message.responses))
-    )
+    responses = list(map(_operation_done, message.responses))
+    return TxnResponse(header(message.header), message.succeeded, responses)
 
 
 def _operation_done(message: rpc_pb2.ResponseOp) -> Any:

@@ -63,18 +63,9 @@ class Field:
     def _compare(self, result: str, other: Any) -> Comparison:
         comparison = Comparison(key=self._key, range_end=self._range_end)
         comparison.result = Comparison.CompareResult.Value(result)
-        comparison.target = Comparison.CompareTarget.Value(_TARGETS[self._name])
+        comparison.target = Comparison.CompareTarget.Value(self._name.removesuffix("_revision").upper())
         setattr(comparison, self._name, to_bytes(other) if self._name == "value" else other)
         return comparison
-
-
-_TARGETS = {
-    "value": "VALUE",
-    "version": "VERSION",
-    "create_revision": "CREATE",
-    "mod_revision": "MOD",
-    "lease": "LEASE",
-}
 
 
 def value(key: Key, **options: Unpack[RangeOptions]) -> Field:

@@ -35,15 +35,11 @@ def with_dual_stack(settings: Settings) -> Settings:
         hosts = filter(_has_family_of, _WILDCARDS)
         return [Address(f"{scheme}://{format_host(host)}:{port}", host, port) for host in hosts] or [address]
 
-    def completed(addresses: tuple[Address, ...]) -> tuple[Address, ...]:
-        return tuple(each for address in addresses for each in both(address))
-
-    return replace(
-        settings,
-        listen_peer=completed(settings.listen_peer),
-        listen_client=completed(settings.listen_client),
-        listen_metrics=completed(settings.listen_metrics),
-    )
+    expanded = {
+        field: tuple(each for address in getattr(settings, field) for each in both(address))
+        for field in ("listen_peer", "listen_client", "listen_metrics")
+    }
+    return replace(settings, **expanded)
 
 
 def _has_family_of(host: str) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -11,7 +10,6 @@ from msgspec.structs import replace
 from oarlock.errors import UsageError
 from oarlock.host import server_name
 from oarlock.server.settings import Settings
-from oarlock.server.values import Address
 from oarlock.tls import Certificates, client_context, server_context
 
 CLIENT_PROTOCOLS = ("h2", "http/1.1")
@@ -35,11 +33,8 @@ def contexts(settings: Settings) -> Contexts:
     Raises:
         UsageError: A file cannot be used.
     """
-    clients = _or_self_signed(
-        settings.client_tls, settings.auto_tls, "client", settings.listen_client, settings
-    )
-    peers = _or_self_signed(settings.peer_tls, settings.peer_auto_tls, "peer", settings.listen_peer, settings)
-    ours = peers
+    clients = _or_self_signed(settings, "client", settings.client_tls, settings.auto_tls)
+    peers = ours = _or_self_signed(settings, "peer", settings.peer_tls, settings.peer_auto_tls)
     if settings.peer_client_cert_file:
         ours = replace(
             peers, cert_file=settings.peer_client_cert_file, key_file=settings.peer_client_key_file
@@ -51,9 +46,7 @@ def contexts(settings: Settings) -> Contexts:
     )
 
 
-def _or_self_signed(
-    given: Certificates, auto: bool, whose: str, listen: Sequence[Address], settings: Settings
-) -> Certificates:
+def _or_self_signed(settings: Settings, whose: str, given: Certificates, auto: bool) -> Certificates:
     if given.cert_file or not auto:
         return given
     from oarlock.tls.authority import THIS_MACHINE, self_signed
@@ -61,7 +54,10 @@ def _or_self_signed(
     directory = settings.data_dir / "certificates" / whose
     try:
         settings.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        named = (server_name(address.path) or address.host for address in listen)
+        named = (
+            server_name(address.path) or address.host
+            for address in settings.listening[f"listen-{whose}-urls"]
+        )
         hosts = dict.fromkeys((*THIS_MACHINE, *filter(str.isascii, named)))
         return self_signed(directory, tuple(hosts), settings.self_signed_cert_validity * DAYS_OF_A_YEAR)
     except OSError as error:

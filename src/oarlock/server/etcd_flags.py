@@ -66,16 +66,14 @@ IGNORED: dict[str, str] = {flag: reason for reason, flags in _REASONS.items() fo
 """Maps each ignored flag to the reason why it has no effect."""
 
 _NO_DISCOVERY = "etcd's discovery service is not supported; use --discovery-srv or --initial-cluster"
-REJECTED: dict[str, tuple[frozenset[str], str]] = {
-    "discovery": (frozenset({""}), _NO_DISCOVERY),
-    "discovery-proxy": (frozenset({""}), _NO_DISCOVERY),
-    "discovery-token": (frozenset({""}), _NO_DISCOVERY),
-    "discovery-endpoints": (frozenset({""}), _NO_DISCOVERY),
+_DISCOVERY_FLAGS = ("discovery", "discovery-proxy", "discovery-token", "discovery-endpoints")
+REJECTED: dict[str, tuple[set[str], str]] = {
+    **dict.fromkeys(_DISCOVERY_FLAGS, ({""}, _NO_DISCOVERY)),
     "force-new-cluster-bump-amount": (
-        frozenset({"", "0"}),
+        {"", "0"},
         "a new cluster always continues with the revision of its data",
     ),
-    "proxy": (frozenset({"off"}), "there is no proxy mode"),
+    "proxy": ({"off"}, "there is no proxy mode"),
 }
 """Maps each rejected flag to its harmless values, and to the error message for any other value."""
 

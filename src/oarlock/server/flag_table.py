@@ -11,30 +11,8 @@ from typing import Any
 import msgspec
 
 from oarlock.raft.membership import PRIORITY_MAX
-from oarlock.server import etcd_flags
+from oarlock.server import etcd_flags, values
 from oarlock.server.flag_syntax import parse_bool
-from oarlock.server.values import (
-    Parser,
-    at_least_one,
-    ciphers,
-    client_urls,
-    duration_or_never,
-    items,
-    log_level,
-    member_name,
-    members,
-    milliseconds,
-    one_of,
-    optional,
-    period,
-    progress_interval,
-    quota,
-    streams,
-    text,
-    token_kind,
-    urls,
-    whole_number,
-)
 from oarlock.tls.contexts import VERSIONS
 
 REQUEST_BYTES_MAX = 32 * 1024 * 1024
@@ -52,7 +30,7 @@ class Option(msgspec.Struct, frozen=True):
     flag: str
     help: str
     default: str = ""
-    parse: Parser = text
+    parse: values.Parser = values.text
     metavar: str = ""
     zero_is_default: bool = False
 
@@ -71,6 +49,11 @@ def switch(flag: str, help: str, default: str = "false") -> Option:
     return Option(flag, help, default, parse_bool)
 
 
+def file(flag: str, help: str) -> Option:
+    """A flag whose value is a file name."""
+    return Option(flag, help, metavar="FILE")
+
+
 def environment_names(flag: str) -> tuple[str, str]:
     """The environment variables of a flag: Oarlock's, which takes precedence, and etcd's."""
     name = flag.upper().replace("-", "_")
@@ -78,39 +61,41 @@ def environment_names(flag: str) -> tuple[str, str]:
 
 
 SUPPORTED: tuple[Option, ...] = (
-    Option("name", "Name of this member.", "default", member_name),
+    Option("name", "Name of this member.", "default", values.member_name),
     Option("data-dir", "Data directory. Default: <name>.oarlock.", metavar="PATH"),
     Option(
         "listen-client-urls",
         "Addresses to listen on for clients: URLs, or unix:///PATH for a Unix socket.",
         "http://localhost:2379",
-        at_least_one(client_urls),
+        values.at_least_one(values.client_urls),
     ),
     Option(
         "advertise-client-urls",
         "Client addresses to advertise. Default: the listen addresses, with this machine's address for "
         "0.0.0.0.",
         "",
-        client_urls,
+        values.client_urls,
     ),
     Option(
         "listen-peer-urls",
         "Addresses to listen on for peers.",
         "http://localhost:2380",
-        at_least_one(urls),
+        values.at_least_one(values.urls),
     ),
     Option(
         "initial-advertise-peer-urls",
         "Peer addresses to advertise. Default: this member's in --initial-cluster, or the listen addresses.",
         "",
-        urls,
+        values.urls,
     ),
-    Option("initial-cluster", "All members, as NAME=PEER-URL,… Default: only this member.", "", members),
+    Option(
+        "initial-cluster", "All members, as NAME=PEER-URL,… Default: only this member.", "", values.members
+    ),
     Option(
         "initial-cluster-state",
         "new: bootstrap the cluster; existing: join it, after `oarlock member add`.",
         "new",
-        one_of("new", "existing"),
+        values.one_of("new", "existing"),
         metavar="STATE",
     ),
     Option(
@@ -129,27 +114,30 @@ SUPPORTED: tuple[Option, ...] = (
         "Join the cluster of these members, after `oarlock member add`. The peer address of one member is "
         "enough, and --initial-cluster is not needed.",
         "",
-        urls,
+        values.urls,
         metavar="URL,…",
     ),
     Option(
         "initial-cluster-token", "Name that distinguishes clusters with the same addresses.", "etcd-cluster"
     ),
     Option(
-        "heartbeat-interval", "Milliseconds between a leader's heartbeats.", "100", milliseconds(1, 10000)
+        "heartbeat-interval",
+        "Milliseconds between a leader's heartbeats.",
+        "100",
+        values.milliseconds(1, 10000),
     ),
     Option(
         "election-timeout",
         "Milliseconds without a leader before a member starts an election.",
         "1000",
-        milliseconds(5, 50000),
+        values.milliseconds(5, 50000),
     ),
     Option(
         "snapshot-count",
         "Write a snapshot after this number of log entries, or after 64 MiB of log, but not before the log "
         "is four times as large as the last snapshot.",
         "100000",
-        whole_number(),
+        values.whole_number(),
         zero_is_default=True,
     ),
     Option(
@@ -158,7 +146,7 @@ SUPPORTED: tuple[Option, ...] = (
         "up-to-date voter with a higher priority. Default: unchanged, so 0 or the value that `oarlock "
         "member update --priority` has set.",
         "",
-        optional(whole_number(0, PRIORITY_MAX)),
+        values.optional(values.whole_number(0, PRIORITY_MAX)),
         metavar="N",
     ),
     switch(
@@ -170,7 +158,7 @@ SUPPORTED: tuple[Option, ...] = (
         "max-learners",
         "Maximum number of learners. Every new member starts as a learner.",
         "5",
-        whole_number(),
+        values.whole_number(),
     ),
     switch(
         "lease-reads",
@@ -188,13 +176,13 @@ SUPPORTED: tuple[Option, ...] = (
         "quota-backend-bytes",
         "Store size in bytes at which new data is rejected. 0: 2 GiB; negative: no limit.",
         "0",
-        quota,
+        values.quota,
     ),
     Option(
         "auto-compaction-mode",
         "Unit of --auto-compaction-retention: periodic for time, revision for revisions.",
         "periodic",
-        one_of("periodic", "revision"),
+        values.one_of("periodic", "revision"),
         metavar="MODE",
     ),
     Option(
@@ -230,93 +218,88 @@ SUPPORTED: tuple[Option, ...] = (
         "max-request-bytes",
         "Maximum size of a client request in bytes.",
         "1572864",
-        whole_number(1, REQUEST_BYTES_MAX),
+        values.whole_number(1, REQUEST_BYTES_MAX),
     ),
     Option(
-        "max-txn-ops", "Maximum number of operations in each list of a transaction.", "128", whole_number()
+        "max-txn-ops",
+        "Maximum number of operations in each list of a transaction.",
+        "128",
+        values.whole_number(),
     ),
     Option(
         "auth-token",
         "Auth token type: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m.",
         "simple",
-        token_kind,
+        values.token_kind,
         metavar="KIND",
     ),
     Option(
         "auth-token-ttl",
         "Seconds after which an unused simple token expires.",
         "300",
-        whole_number(),
+        values.whole_number(),
         zero_is_default=True,
     ),
     Option(
         "bcrypt-cost",
         "Cost of hashing a password. Each increment doubles the work.",
         "10",
-        whole_number(4, 31),
+        values.whole_number(4, 31),
     ),
     Option(
         "listen-metrics-urls",
         "Additional addresses for /metrics and the health endpoints, without the API.",
         "",
-        client_urls,
+        values.client_urls,
     ),
     Option(
         "listen-client-http-urls",
         "Additional client addresses, which are not advertised. All client addresses serve HTTP and gRPC.",
         "",
-        client_urls,
+        values.client_urls,
     ),
     switch("enable-grpc-gateway", "Also serve the API as JSON over HTTP, under /v3/.", "true"),
     Option(
-        "cors", "Origins of web pages that may use the API from a browser.", "*", items, metavar="ORIGIN,…"
+        "cors",
+        "Origins of web pages that may use the API from a browser.",
+        "*",
+        values.items,
+        metavar="ORIGIN,…",
     ),
     Option(
         "host-whitelist",
         "Host names that HTTP requests without TLS may use for this server. Protects against DNS rebinding.",
         "*",
-        items,
+        values.items,
         metavar="HOST,…",
     ),
-    Option("cert-file", "Server certificate for https client addresses.", metavar="FILE"),
-    Option(
-        "key-file", "Private key of --cert-file. Renewed files are loaded without a restart.", metavar="FILE"
-    ),
-    Option(
+    file("cert-file", "Server certificate for https client addresses."),
+    file("key-file", "Private key of --cert-file. Renewed files are loaded without a restart."),
+    file(
         "trusted-ca-file",
         "CA certificates for verifying clients. With this flag, clients need a certificate.",
-        metavar="FILE",
     ),
     switch(
         "client-cert-auth",
         "Require client certificates. A client without a token is authenticated by its common name.",
     ),
-    Option("client-crl-file", "List of revoked client certificates, in PEM or DER.", metavar="FILE"),
+    file("client-crl-file", "List of revoked client certificates, in PEM or DER."),
     Option(
         "client-cert-allowed-hostname",
         "Host name for which client certificates must be valid.",
         metavar="HOST",
     ),
     switch("auto-tls", "Use a self-signed certificate for clients. For testing only."),
-    Option(
-        "peer-cert-file",
-        "Certificate for incoming and outgoing peer connections.",
-        metavar="FILE",
-    ),
-    Option("peer-key-file", "Private key of --peer-cert-file.", metavar="FILE"),
-    Option(
-        "peer-client-cert-file",
-        "Certificate for outgoing peer connections, instead of --peer-cert-file.",
-        metavar="FILE",
-    ),
-    Option("peer-client-key-file", "Private key of --peer-client-cert-file.", metavar="FILE"),
-    Option(
+    file("peer-cert-file", "Certificate for incoming and outgoing peer connections."),
+    file("peer-key-file", "Private key of --peer-cert-file."),
+    file("peer-client-cert-file", "Certificate for outgoing peer connections, instead of --peer-cert-file."),
+    file("peer-client-key-file", "Private key of --peer-client-cert-file."),
+    file(
         "peer-trusted-ca-file",
         "CA certificates for verifying peers. With this flag, peers need a certificate.",
-        metavar="FILE",
     ),
     switch("peer-client-cert-auth", "Require certificates from peers."),
-    Option("peer-crl-file", "List of revoked member certificates, in PEM or DER.", metavar="FILE"),
+    file("peer-crl-file", "List of revoked member certificates, in PEM or DER."),
     Option("peer-cert-allowed-cn", "Common name that members' certificates must have.", metavar="NAME"),
     Option(
         "peer-cert-allowed-hostname",
@@ -332,28 +315,28 @@ SUPPORTED: tuple[Option, ...] = (
         "cipher-suites",
         "Ciphers to accept with TLS 1.2, in order of preference. Default: Python's defaults.",
         "",
-        ciphers,
+        values.ciphers,
         metavar="NAME,…",
     ),
     Option(
         "tls-min-version",
         "Oldest TLS version to accept.",
         "TLS1.2",
-        one_of(*VERSIONS),
+        values.one_of(*VERSIONS),
         metavar="TLS1.2|TLS1.3",
     ),
     Option(
         "tls-max-version",
         "Newest TLS version to accept. Default: the newest supported.",
         "",
-        one_of("", *VERSIONS),
+        values.one_of("", *VERSIONS),
         metavar="TLS1.2|TLS1.3",
     ),
     Option(
         "self-signed-cert-validity",
         "Years for which self-signed certificates are valid.",
         "1",
-        whole_number(),
+        values.whole_number(),
         zero_is_default=True,
     ),
     Option(
@@ -361,7 +344,7 @@ SUPPORTED: tuple[Option, ...] = (
         "Interval of the full corruption check, which hashes the whole history. 0s: never. The "
         "incremental check always runs.",
         "0s",
-        period,
+        values.period,
     ),
     switch(
         "experimental-initial-corrupt-check",
@@ -372,32 +355,32 @@ SUPPORTED: tuple[Option, ...] = (
         "watch-progress-notify-interval",
         "Interval of progress notifications to idle watches that request them; at least 100ms.",
         "10m",
-        progress_interval,
+        values.progress_interval,
         zero_is_default=True,
     ),
     Option(
         "max-concurrent-streams",
         "Maximum number of concurrent requests and watches on one connection, up to 65536. 0: 16384.",
         "0",
-        streams,
+        values.streams,
     ),
     Option(
         "grpc-keepalive-interval",
         "Idle time after which the server pings a client. 0s: never.",
         "30s",
-        duration_or_never,
+        values.duration_or_never,
     ),
     Option(
         "grpc-keepalive-timeout",
         "Time to wait for a ping response before closing the connection. 0s: no limit.",
         "15s",
-        duration_or_never,
+        values.duration_or_never,
     ),
     Option(
         "log-level",
         "Lowest level to log: debug, info, warn, error or panic.",
         "info",
-        log_level,
+        values.log_level,
         metavar="LEVEL",
     ),
 )
@@ -412,10 +395,6 @@ BOOLEANS: frozenset[str] = etcd_flags.BOOLEANS.union(
 )
 """Flags that take no separate value."""
 
-KNOWN: frozenset[str] = frozenset(
-    {option.flag for option in SUPPORTED}
-    | {CONFIG_FILE.flag}
-    | set(etcd_flags.RENAMED)
-    | set(etcd_flags.IGNORED)
-    | set(etcd_flags.REJECTED)
+KNOWN = frozenset(option.flag for option in (*SUPPORTED, CONFIG_FILE)).union(
+    etcd_flags.RENAMED, etcd_flags.IGNORED, etcd_flags.REJECTED
 )

@@ -7,9 +7,9 @@ its clients. To keep requests fast, only whole batches or a sample of the calls 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import cache
-from typing import Any, Protocol
+from typing import Any
 
 from prometheus_client.metrics_core import Metric
 
@@ -23,9 +23,9 @@ from oarlock.monitoring.metrics import (
 )
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Server, StatusCode
-from oarlock.runtime.status import Status
+from oarlock.runtime import Runtime
+from oarlock.runtime.metrics import Histogram
 from oarlock.server.api import ETCD_VERSION, WatchHub
-from oarlock.server.latencies import Latencies
 from oarlock.server.operations import CountedStore
 
 _POOL = rpc_pb2.DESCRIPTOR.pool
@@ -38,10 +38,8 @@ _CODES = {code: code.name.title().replace("_", "") for code in StatusCode} | {
     StatusCode.CANCELLED: "Canceled",
 }
 """Go's names for the status codes."""
-
-
-class _Replica(Protocol):
-    def status(self) -> Status: ...
+CALL_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+"""etcd's latency buckets for calls, in seconds. Histograms can only be aggregated if their buckets match."""
 
 
 class Metrics(MetricsPage):
@@ -49,11 +47,11 @@ class Metrics(MetricsPage):
 
     def __init__(
         self,
-        replica: _Replica,
+        replica: Runtime,
         store: CountedStore,
         server: Server,
         hub: WatchHub,
-        latencies: Latencies,
+        latencies: Mapping[str, Histogram],
         quota_bytes: int,
     ) -> None:
         super().__init__(self._all)
@@ -145,7 +143,7 @@ class Metrics(MetricsPage):
             "grpc_server_handling_seconds",
             "Time from headers to response, for an evenly spread sample of unary calls.",
             labels,
-            {tuple(_names(method)): histogram for method, histogram in self._latencies.calls.items()},
+            {tuple(_names(method)): histogram for method, histogram in self._latencies.items()},
         )
         watchers, lagging = self._hub.count()
         streams = call_counters[_WATCH].in_flight

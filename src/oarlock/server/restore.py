@@ -5,6 +5,7 @@ Revisions are preserved. The code shared with the library is in `oarlock.node.re
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -48,16 +49,8 @@ def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool =
     member_id = next(member.id for member in configuration.members if member.name == settings.name)
 
     def build(path: Path) -> Restored:
-        return build_member(
-            path,
-            saved,
-            fingerprint(saved),
-            configuration,
-            member_id,
-            settings.initial_cluster_token,
-            skipped,
-            verify,
-        )
+        token = settings.initial_cluster_token
+        return build_member(path, saved, fingerprint(saved), configuration, member_id, token, skipped, verify)
 
     return create_directory(settings.data_dir, build, "--data-dir")
 
@@ -89,11 +82,8 @@ def build_member(
         snapshot = Snapshot(
             index, TERM, configuration, configuration_index=index, time=store.reset_for_restore()
         )
-        capture = store.capture()
-        try:
+        with closing(store.capture()) as capture:
             begin_with(data_dir, snapshot, capture.chunks(), cluster_id, member_id)
-        finally:
-            capture.close()
         revision = store.revision
     finally:
         store.close()

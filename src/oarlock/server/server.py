@@ -11,6 +11,7 @@ import asyncio
 import logging
 import math
 import time
+from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -39,6 +40,7 @@ from oarlock.runtime import (
     RuntimeLimits,
     SnapshotPolicy,
 )
+from oarlock.runtime.metrics import Histogram
 from oarlock.runtime.status import AlarmStatus
 from oarlock.server import api, certificates
 from oarlock.server.addresses import check_free, listen, resolve
@@ -48,8 +50,7 @@ from oarlock.server.http_router import HttpRouter
 from oarlock.server.identity import bootstrap_of, warn_of_mismatch
 from oarlock.server.import_etcd import import_from_etcd
 from oarlock.server.kv import Store
-from oarlock.server.latencies import Latencies
-from oarlock.server.metrics import Metrics
+from oarlock.server.metrics import CALL_BOUNDS, Metrics
 from oarlock.server.operations import CountedStore
 from oarlock.server.settings import Settings
 from oarlock.server.startup_listener import StartupListener
@@ -90,7 +91,7 @@ class Server(Application):
         self.settings = replace(settings, data_dir=settings.data_dir.absolute())
         self._files = files or (UnsyncedFiles() if settings.unsafe_no_fsync else RealFiles())
         self._store_manager = StoreManager()
-        self._latencies = Latencies()
+        self._latencies: defaultdict[str, Histogram] = defaultdict(lambda: Histogram(CALL_BOUNDS))
         self._node: Node | None = None
         self._stopping = False
         self._began = time.monotonic()
@@ -280,7 +281,7 @@ class Server(Application):
         background = api.register_services(
             server, store, replica, limits, auth, disk, hub, corruption_check, check
         )
-        server.time_calls(self._latencies.add_call)
+        server.time_calls(lambda method, seconds: self._latencies[method].add(seconds))
         parts.callback(replica.spawn(background()).cancel)
         if settings.initial_corrupt_check:
             await corruption_check.check_initially()

@@ -176,7 +176,7 @@ class KeepAliveClient:
         """When the in-flight renewal was sent."""
 
     def start(self) -> None:
-        self._run.tasks.append(asyncio.get_running_loop().create_task(self._renew()))
+        self._run.tasks.append(asyncio.create_task(self._renew()))
 
     async def _renew(self) -> None:
         """Renew the lease until the run is over. After an error, the client opens another stream."""
@@ -228,7 +228,7 @@ class WatchClient:
         self._channel = channel
 
     def start(self) -> None:
-        self._run.tasks.append(asyncio.get_running_loop().create_task(self._watch()))
+        self._run.tasks.append(asyncio.create_task(self._watch()))
 
     async def _watch(self) -> None:
         run = self._run

@@ -6,32 +6,14 @@ import asyncio
 import enum
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from random import Random
 from ssl import SSLContext
 
 import msgspec
 
-from oarlock.cli.loadgen.clients import (
-    TIME_BYTES,
-    KeepAliveClient,
-    Run,
-    StmClient,
-    UnaryClient,
-    WatchClient,
-    writing,
-)
+from oarlock.cli.loadgen import clients, requests
 from oarlock.cli.loadgen.latency import Percentiles
-from oarlock.cli.loadgen.requests import (
-    PUT,
-    RANGE,
-    TXN,
-    key_of,
-    put_requests,
-    range_requests,
-    stm_reads,
-    txn_put_requests,
-    txn_requests,
-)
 from oarlock.client.endpoints import Address
 from oarlock.errors import OarlockError, UsageError
 from oarlock.rpc.etcd_pb import rpc_pb2
@@ -98,8 +80,8 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
             raise UsageError(f"{self.connections} connections for {self.clients} clients: some would be idle")
         if self.total <= 0 and self.seconds <= 0:
             raise UsageError("give a number of requests or a duration")
-        if self.operation is Operation.WATCH and (self.total or self.value_size < TIME_BYTES):
-            raise UsageError(f"watches take a duration, and values of {TIME_BYTES} bytes or more")
+        if self.operation is Operation.WATCH and (self.total or self.value_size < clients.TIME_BYTES):
+            raise UsageError(f"watches take a duration, and values of {clients.TIME_BYTES} bytes or more")
         if self.value_size < 0:
             raise UsageError(f"value size must not be negative, not {self.value_size}")
 
@@ -149,7 +131,7 @@ async def run_load(load: Load, progress: Callable[[int], None] | None = None) ->
             await channel.connect()
         if load.operation is not Operation.WATCH:
             return await _drive(load, run, channels, progress)
-        async with writing(channels[0], load.keys, load.key_size, load.value_size):
+        async with clients.writing(channels[0], load.keys, load.key_size, load.value_size):
             return await _drive(load, run, channels, progress)
     finally:
         run.stopping = True  # otherwise the clients keep retrying after a cancellation
@@ -159,39 +141,41 @@ async def run_load(load: Load, progress: Callable[[int], None] | None = None) ->
             await channel.close()
 
 
-def _run_of(load: Load) -> Run:
+def _run_of(load: Load) -> clients.Run:
     """Create the clients' shared state, including the factory for unary requests."""
     random, keys, key_size, value_size = Random(load.seed), load.keys, load.key_size, load.value_size
     warmup = load.warmup_seconds > 0
     match load.operation:
         case Operation.PUT:
-            make = put_requests(random, keys, key_size, value_size, load.key_prefix.encode())
-            method = PUT
+            make = requests.put_requests(random, keys, key_size, value_size, load.key_prefix.encode())
+            method = requests.PUT
         case Operation.RANGE:
-            make, method = range_requests(random, keys, key_size, load.linearizable), RANGE
+            make, method = requests.range_requests(random, keys, key_size, load.linearizable), requests.RANGE
         case Operation.TXN:
-            make, method = txn_requests(random, keys, key_size, value_size), TXN
+            make, method = requests.txn_requests(random, keys, key_size, value_size), requests.TXN
         case Operation.TXN_PUT:
-            make, method = txn_put_requests(random, keys, key_size, value_size), TXN
+            make, method = requests.txn_put_requests(random, keys, key_size, value_size), requests.TXN
         case Operation.STM:
-            make, method = stm_reads(random, keys, key_size), TXN
+            make, method = requests.stm_reads(random, keys, key_size), requests.TXN
         case _:
             make, method = bytes, ""
-    return Run(method, make, load.total, warmup, load.rate, b"v" * value_size)
+    return clients.Run(method, make, load.total, warmup, load.rate, b"v" * value_size)
 
 
-_CLIENTS: dict[Operation, type[StmClient | KeepAliveClient | WatchClient]] = {
-    Operation.STM: StmClient,
-    Operation.KEEP_ALIVE: KeepAliveClient,
-    Operation.WATCH: WatchClient,
+_CLIENTS: dict[Operation, type[clients.StmClient | clients.KeepAliveClient | clients.WatchClient]] = {
+    Operation.STM: clients.StmClient,
+    Operation.KEEP_ALIVE: clients.KeepAliveClient,
+    Operation.WATCH: clients.WatchClient,
 }
 """The client class for each operation that is more than a single unary request."""
 
 
 async def _drive(
-    load: Load, run: Run, channels: Sequence[Channel], progress: Callable[[int], None] | None
+    load: Load, run: clients.Run, channels: Sequence[Channel], progress: Callable[[int], None] | None
 ) -> Report:
-    client: type[UnaryClient | KeepAliveClient | WatchClient] = _CLIENTS.get(load.operation, UnaryClient)
+    client: type[clients.UnaryClient | clients.KeepAliveClient | clients.WatchClient] = _CLIENTS.get(
+        load.operation, clients.UnaryClient
+    )
     for number in range(load.clients):
         client(run, channels[number % len(channels)]).start()
     if load.warmup_seconds > 0:
@@ -203,10 +187,8 @@ async def _drive(
     while not run.finished.is_set() and (now := time.perf_counter()) < end:
         if progress is not None:
             progress(len(run.samples))
-        try:
+        with suppress(TimeoutError):
             await asyncio.wait_for(run.finished.wait(), min(0.1, end - now))
-        except TimeoutError:
-            pass
     seconds, cpu = time.perf_counter() - started, time.process_time() - cpu
     samples = list(run.samples)
     run.stopping = True
@@ -236,15 +218,11 @@ async def fill(
         value = b"v" * value_size
         for start in range(0, keys, 256):
             numbers = range(start, min(start + 256, keys))
+            puts = (
+                rpc_pb2.PutRequest(key=requests.key_of(number, key_size), value=value) for number in numbers
+            )
             await asyncio.gather(
-                *(
-                    channel.unary(
-                        PUT,
-                        rpc_pb2.PutRequest(key=key_of(number, key_size), value=value).SerializeToString(),
-                        timeout=CALL_TIMEOUT,
-                    )
-                    for number in numbers
-                )
+                *(channel.unary(requests.PUT, put.SerializeToString(), timeout=CALL_TIMEOUT) for put in puts)
             )
     except RpcError as error:
         raise OarlockError(f"cannot fill {endpoints[0]} with keys: {error}") from error

@@ -46,7 +46,6 @@ class Channel:
     Args:
         host, port: the server to connect to. An absolute path as the host means a Unix socket.
         ssl: a client-side context for TLS.
-        authority: the value of ``:authority``; by default, host and port.
         limits: limits of the connection.
         max_message_bytes: size of the largest response accepted.
     """
@@ -57,7 +56,6 @@ class Channel:
         port: int,
         *,
         ssl: tls.SSLContext | None = None,
-        authority: str | None = None,
         limits: Limits | None = None,
         max_message_bytes: int = MAX_RESPONSE,
     ) -> None:
@@ -67,7 +65,7 @@ class Channel:
         self._path = host if host.startswith("/") else ""
         shown = f"[{host}]" if ":" in host else host
         self._target = f"unix:{host}" if self._path else f"{shown}:{port}"
-        self._authority = (authority or ("localhost" if self._path else self._target)).encode("latin-1")
+        self._authority = ("localhost" if self._path else self._target).encode("latin-1")
         self._limits = limits or CLIENT_LIMITS
         self._max_message_bytes = max_message_bytes
         self._wheel = TimerWheel()
@@ -100,7 +98,7 @@ class Channel:
         connection = ClientConnection(self._limits)
         settled: asyncio.Future[str | None] = loop.create_future()
         protocol = ClientProtocol(connection, loop, lambda reason: self._lost(connection, reason, settled))
-        connection.on_first_settings = functools.partial(_settle, settled)
+        connection.on_first_settings = functools.partial(_settle, settled, None)
         connection.on_capacity = self._start_waiting
         connection.going_away = self._going_away
         self._gone = asyncio.Event()
@@ -126,21 +124,15 @@ class Channel:
         self._headers = RequestHeaders(connection.encoder, scheme, self._authority)
 
     async def _open_socket(self, protocol: ClientProtocol) -> None:
-        loop = asyncio.get_running_loop()
+        loop, ssl = asyncio.get_running_loop(), self._ssl
         if self._path:
-            name = server_name(self._path) if self._ssl else None
-            await loop.create_unix_connection(
-                lambda: protocol, self._path, ssl=self._ssl, server_hostname=name
-            )
-        else:
-            name = self._host if self._ssl else None
-            await loop.create_connection(
-                lambda: protocol, self._host, self._port, ssl=self._ssl, server_hostname=name
-            )
+            name = server_name(self._path) if ssl else None
+            await loop.create_unix_connection(lambda: protocol, self._path, ssl=ssl, server_hostname=name)
+        else:  # with TLS, asyncio verifies the host name by default
+            await loop.create_connection(lambda: protocol, self._host, self._port, ssl=ssl)
 
     def _lost(self, connection: ClientConnection, reason: str, settled: asyncio.Future[str | None]) -> None:
-        if not settled.done():
-            settled.set_result(reason)
+        _settle(settled, reason)
         if connection is self._connection or self._connection is None:
             self._connection = self._shell = None
             self._reason = self._goaway_reason or reason
@@ -283,7 +275,7 @@ def _error_text(error: OSError) -> str:
     return os.strerror(error.errno)
 
 
-def _settle(settled: asyncio.Future[str | None]) -> None:
-    """Signal that the server's SETTINGS have arrived."""
+def _settle(settled: asyncio.Future[str | None], problem: str | None) -> None:
+    """Complete a connection attempt. `problem` is None if the server's SETTINGS have arrived."""
     if not settled.done():
-        settled.set_result(None)
+        settled.set_result(problem)

@@ -13,13 +13,7 @@ from oarlock.rpc.grpc.deadlines import TimerWheel
 from oarlock.rpc.grpc.framing import PREFIX, PREFIX_SIZE, MessageReader, frame_message
 from oarlock.rpc.grpc.metadata import decode_message
 from oarlock.rpc.grpc.request_headers import CallMetadata, RequestHeaders
-from oarlock.rpc.grpc.status import (
-    RpcError,
-    StatusCode,
-    status_from_http,
-    status_from_number,
-    status_from_reset,
-)
+from oarlock.rpc.grpc.status import FROM_HTTP, FROM_NUMBER, FROM_RESET, RpcError, StatusCode
 from oarlock.rpc.http2.errors import ErrorCode
 from oarlock.rpc.http2.hpack import HeaderBlock
 from oarlock.rpc.http2.stream import Stream
@@ -46,20 +40,19 @@ class Outcome:
 
     def __init__(self, block: HeaderBlock) -> None:
         number = block.get(b"grpc-status")
-        http_status = block.get(b":status")
+        http_status, content_type = block.get(b":status"), block.get(b"content-type") or b""
         self.code: StatusCode | None = None
         self.message = decode_message(block.get(b"grpc-message") or b"")
         self.error: tuple[StatusCode, str] | None = None
         if number is not None:
-            self.code = status_from_number(int(number) if number.isdigit() and len(number) < 4 else 2)
+            valid = number.isdigit() and len(number) < 4
+            self.code = FROM_NUMBER.get(int(number) if valid else -1, StatusCode.UNKNOWN)
             if self.code is not StatusCode.OK:
                 self.error = (self.code, self.message)
         elif http_status is not None and http_status != b"200":
             text = f"the server responded with HTTP status {http_status.decode('latin-1')}"
-            self.error = (status_from_http(int(http_status)), text)
-        elif http_status is not None and not (block.get(b"content-type") or b"").startswith(
-            b"application/grpc"
-        ):
+            self.error = (FROM_HTTP.get(int(http_status), StatusCode.UNKNOWN), text)
+        elif http_status is not None and not content_type.startswith(b"application/grpc"):
             self.error = (StatusCode.UNKNOWN, "the server's response is not gRPC")
 
 
@@ -140,7 +133,7 @@ class OutgoingCall(Stream):
         self.end(None)
 
     def on_closed(self, code: int, reason: str, *, processed: bool) -> None:
-        self.end(RpcError(status_from_reset(code), reason, not_processed=not processed))
+        self.end(RpcError(FROM_RESET.get(code, StatusCode.INTERNAL), reason, not_processed=not processed))
 
 
 class ClientCall(OutgoingCall):

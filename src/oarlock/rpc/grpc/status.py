@@ -48,16 +48,10 @@ class RpcError(OarlockError):
         super().__init__(f"{code.name}: {message}" if message else code.name)
 
 
-def status_from_number(number: int) -> StatusCode:
-    """Return the status code for a number; UNKNOWN if the number is not defined."""
-    try:
-        return StatusCode(number)
-    except ValueError:
-        return StatusCode.UNKNOWN
+FROM_NUMBER: Final = {int(code): code for code in StatusCode}
 
-
-# From "HTTP2 Transport Mapping", section "Errors".
-_FROM_RESET: Final[dict[int, StatusCode]] = {
+# The status for a RST_STREAM code, from "HTTP2 Transport Mapping", section "Errors".
+FROM_RESET: Final[dict[int, StatusCode]] = {
     CONNECTION_LOST: StatusCode.UNAVAILABLE,
     ErrorCode.REFUSED_STREAM: StatusCode.UNAVAILABLE,
     ErrorCode.CANCEL: StatusCode.CANCELLED,
@@ -65,8 +59,8 @@ _FROM_RESET: Final[dict[int, StatusCode]] = {
     ErrorCode.INADEQUATE_SECURITY: StatusCode.PERMISSION_DENIED,
 }
 
-# From "HTTP to gRPC Status Code Mapping".
-_FROM_HTTP: Final = {
+# The status of a response without a grpc-status, from "HTTP to gRPC Status Code Mapping".
+FROM_HTTP: Final = {
     400: StatusCode.INTERNAL,
     401: StatusCode.UNAUTHENTICATED,
     403: StatusCode.PERMISSION_DENIED,
@@ -76,13 +70,3 @@ _FROM_HTTP: Final = {
     503: StatusCode.UNAVAILABLE,
     504: StatusCode.UNAVAILABLE,
 }
-
-
-def status_from_reset(code: int) -> StatusCode:
-    """Return the status of a call that was ended by RST_STREAM with this code."""
-    return _FROM_RESET.get(code, StatusCode.INTERNAL)
-
-
-def status_from_http(status: int) -> StatusCode:
-    """Return the status of a call whose response has an HTTP status but no gRPC status."""
-    return _FROM_HTTP.get(status, StatusCode.UNKNOWN)

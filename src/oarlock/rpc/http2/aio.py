@@ -282,15 +282,12 @@ class Listener:
         for socket_ in server.sockets:
             keep_from_children(socket_.fileno())
         if self._ticker is None:
-            self._schedule_tick(loop)
+            self._ticker = loop.call_later(self.limits.tick, self._tick, loop)
         name = server.sockets[0].getsockname()
         return (host, port) if host in self._unix else (name[0], name[1])
 
-    def _schedule_tick(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._ticker = loop.call_later(self.limits.tick, self._tick, loop)
-
     def _tick(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._schedule_tick(loop)
+        self._ticker = loop.call_later(self.limits.tick, self._tick, loop)
         now = loop.time()
         for protocol in list(self._protocols):
             protocol.tick(now)
@@ -393,13 +390,10 @@ class ClientProtocol(HttpProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.attach(self._client)
-        self._schedule_tick()
-
-    def _schedule_tick(self) -> None:
         self._ticker = self._loop.call_later(self._limits.tick, self._tick)
 
     def _tick(self) -> None:
-        self._schedule_tick()
+        self._ticker = self._loop.call_later(self._limits.tick, self._tick)
         self.tick(self._loop.time())
 
     def connection_lost(self, exc: Exception | None) -> None:

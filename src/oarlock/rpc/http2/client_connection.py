@@ -7,6 +7,7 @@ from collections.abc import Callable
 from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.connection import Connection
 from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault, code_name
+from oarlock.rpc.http2.exchange import noop
 from oarlock.rpc.http2.headers import RESPONSE, TRAILERS, validate
 from oarlock.rpc.http2.hpack import Encoder, HeaderBlock
 from oarlock.rpc.http2.limits import Limits
@@ -28,9 +29,9 @@ class ClientConnection(Connection):
     def __init__(self, limits: Limits) -> None:
         super().__init__(limits)
         self.encoder = Encoder()
-        self.on_capacity: Callable[[], None] | None = None
-        self.on_first_settings: Callable[[], None] | None = None
-        self.going_away: Callable[[str], None] | None = None
+        self.on_capacity: Callable[[], None] = noop
+        self.on_first_settings: Callable[[], None] = noop
+        self.going_away: Callable[[str], None] = lambda reason: None
         self.settled = False
         """Whether the server's first SETTINGS have been processed."""
         self._next_id = 1
@@ -115,14 +116,14 @@ class ClientConnection(Connection):
             self.settled = True
             self.open_limit = frames.MAX_STREAM_ID  # unlimited, unless this frame sets a limit
         super()._on_settings(flags, stream_id, payload)
-        if first and self.on_first_settings is not None:
+        if first:
             self.on_first_settings()
 
     def stream_closed(self) -> None:
         if self.draining:
             if not self.streams:
                 self.closed = True  # fully drained
-        elif self.on_capacity is not None and len(self.streams) < self.open_limit:
+        elif len(self.streams) < self.open_limit:
             self.on_capacity()
 
     def connection_lost(self, reason: str) -> None:
@@ -136,6 +137,5 @@ class ClientConnection(Connection):
         for stream in [s for s in self.streams.values() if s.id > last_stream]:
             self._forget(stream)
             stream.on_closed(ErrorCode.REFUSED_STREAM, reason, processed=False)
-        if self.going_away is not None:
-            self.going_away(reason)
+        self.going_away(reason)
         self.stream_closed()

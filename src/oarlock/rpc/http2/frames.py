@@ -69,7 +69,7 @@ SETTINGS_ACK: Final = frame(SETTINGS, ACK, 0)
 
 def parse_settings(payload: bytes) -> list[tuple[int, int]]:
     """Return the settings in a SETTINGS payload, whose length must be a multiple of six."""
-    return [(key, value) for key, value in _SETTING.iter_unpack(payload)]
+    return list(_SETTING.iter_unpack(payload))
 
 
 def ping(payload: bytes, *, ack: bool = False) -> bytes:

@@ -140,9 +140,7 @@ class AuthService(Service):
     async def user_get(self, call: Call, message: bytes) -> Message:
         name = parsed(rpc_pb2.AuthUserGetRequest, message).name
         await self._replica.barrier(self._timeout)
-        access = self._authorizer.access(call)
-        if access is not None:
-            access.user(name)
+        self._authorizer.require(call, lambda access: access.user(name))
         user = self._store.accounts.user(name)
         if user is None:
             raise AuthRefused(AuthReason.USER_NOT_FOUND)
@@ -156,9 +154,7 @@ class AuthService(Service):
     async def role_get(self, call: Call, message: bytes) -> Message:
         name = parsed(rpc_pb2.AuthRoleGetRequest, message).role
         await self._replica.barrier(self._timeout)
-        access = self._authorizer.access(call)
-        if access is not None:
-            access.role(name)
+        self._authorizer.require(call, lambda access: access.role(name))
         role = self._store.accounts.role(name)
         if role is None:
             raise AuthRefused(AuthReason.ROLE_NOT_FOUND)

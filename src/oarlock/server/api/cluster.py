@@ -14,7 +14,8 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
@@ -75,7 +76,7 @@ class ClusterService(Service):
             await self._replica.barrier(self._limits.timeout)
         while self._addresses_are_missing():  # noqa: ASYNC110  # nothing tells when they are complete
             await asyncio.sleep(_POLL_SECONDS)
-        return self._list(self._replica.configuration)
+        return self._respond(rpc_pb2.MemberListResponse, self._replica.configuration)
 
     def _addresses_are_missing(self) -> bool:
         """Whether to wait briefly for the initial members to publish their client URLs.
@@ -92,12 +93,9 @@ class ClusterService(Service):
         self._addresses_expected_until = self._addresses_expected_until or now + self._limits.leaderless
         return now < self._addresses_expected_until
 
-    def _list(self, configuration: Configuration) -> Message:
-        return rpc_pb2.MemberListResponse(header=self._header(), members=_members(configuration))
-
-    def _header(self) -> rpc_pb2.ResponseHeader:
-        """A header without a revision: etcd omits it in this service."""
-        return self._headers.message(0)
+    def _respond(self, kind: Callable[..., Message], configuration: Configuration, **fields: Any) -> Message:
+        """Build a response with the member list. As in etcd, its header has no revision."""
+        return kind(header=self._headers.message(0), members=_members(configuration), **fields)
 
     # ---- Changes
 
@@ -111,23 +109,21 @@ class ClusterService(Service):
         after = await self._make(Change(add=(member,), learners=request.isLearner))
         # As in etcd, `member` echoes the request, while `members` shows the current state.
         added = rpc_pb2.Member(ID=member.id, peerURLs=member.peer_urls, isLearner=request.isLearner)
-        return rpc_pb2.MemberAddResponse(header=self._header(), member=added, members=_members(after))
+        return self._respond(rpc_pb2.MemberAddResponse, after, member=added)
 
     async def member_remove(self, call: Call, message: bytes) -> Message:
         request = parsed(rpc_pb2.MemberRemoveRequest, message)
-        after = await self._make(Change(remove=(request.ID,)))
-        return rpc_pb2.MemberRemoveResponse(header=self._header(), members=_members(after))
+        return self._respond(rpc_pb2.MemberRemoveResponse, await self._make(Change(remove=(request.ID,))))
 
     async def member_promote(self, call: Call, message: bytes) -> Message:
         request = parsed(rpc_pb2.MemberPromoteRequest, message)
-        after = await self._make(Change(promote=(request.ID,)))
-        return rpc_pb2.MemberPromoteResponse(header=self._header(), members=_members(after))
+        return self._respond(rpc_pb2.MemberPromoteResponse, await self._make(Change(promote=(request.ID,))))
 
     async def member_update(self, call: Call, message: bytes) -> Message:
         request = parsed(rpc_pb2.MemberUpdateRequest, message)
         urls = _checked(request.peerURLs)
         after = await self._update(Change(), {request.ID: {"peer_urls": urls}})
-        return rpc_pb2.MemberUpdateResponse(header=self._header(), members=_members(after))
+        return self._respond(rpc_pb2.MemberUpdateResponse, after)
 
     async def change(self, call: Call, message: bytes) -> Message:
         """Apply several membership changes atomically: see `ChangeRequest`."""
@@ -144,7 +140,8 @@ class ClusterService(Service):
                 text = f"priority {priority} is not in 0 … {PRIORITY_MAX}"
                 raise RpcError(StatusCode.INVALID_ARGUMENT, text)
         updates: dict[int, dict[str, object]] = {key: {"priority": n} for key, n in priorities.items()}
-        return self._list(await (self._update(change, updates) if updates else self._make(change)))
+        after = await (self._update(change, updates) if updates else self._make(change))
+        return self._respond(rpc_pb2.MemberListResponse, after)
 
     async def _update(self, change: Change, updates: dict[int, dict[str, object]]) -> Configuration:
         """Apply a change that also updates some fields of members, preserving their other fields."""

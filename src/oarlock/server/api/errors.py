@@ -20,50 +20,42 @@ _log = logging.getLogger("oarlock.etcd")
 
 Status = tuple[StatusCode, str]
 
-MALFORMED: Status = (StatusCode.INTERNAL, "grpc: error unmarshalling request")
-REQUEST_TOO_LARGE: Status = (StatusCode.INVALID_ARGUMENT, "etcdserver: request is too large")
-NO_SPACE: Status = (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
-NO_LEADER: Status = (StatusCode.UNAVAILABLE, "etcdserver: no leader")
-TOO_MANY_REQUESTS: Status = (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
-TIMED_OUT: Status = (StatusCode.UNAVAILABLE, "etcdserver: request timed out")
-LOST_WITH_LEADER: Status = (
+_PRECONDITION = StatusCode.FAILED_PRECONDITION
+_INVALID = StatusCode.INVALID_ARGUMENT
+_EXHAUSTED = StatusCode.RESOURCE_EXHAUSTED
+
+MALFORMED = (StatusCode.INTERNAL, "grpc: error unmarshalling request")
+REQUEST_TOO_LARGE = (_INVALID, "etcdserver: request is too large")
+NO_SPACE = (_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
+NO_LEADER = (StatusCode.UNAVAILABLE, "etcdserver: no leader")
+TOO_MANY_REQUESTS = (_EXHAUSTED, "etcdserver: too many requests")
+TIMED_OUT = (StatusCode.UNAVAILABLE, "etcdserver: request timed out")
+LOST_WITH_LEADER = (
     StatusCode.UNAVAILABLE,
     "etcdserver: request timed out, possibly due to previous leader failure",
 )
-RESPONSE_TOO_LARGE: Status = (
-    StatusCode.RESOURCE_EXHAUSTED,
-    "etcdserver: the answer is too large: ask for less at a time",
-)
+RESPONSE_TOO_LARGE = (_EXHAUSTED, "etcdserver: the answer is too large: ask for less at a time")
 """Not an etcd error: etcd sends up to 2 GiB, or runs out of memory."""
-CORRUPT: Status = (StatusCode.DATA_LOSS, "etcdserver: corrupt cluster")
-LEASE_TTL_TOO_LARGE: Status = (StatusCode.OUT_OF_RANGE, "etcdserver: too large lease TTL")
-MEMBER_NOT_FOUND: Status = (StatusCode.NOT_FOUND, "etcdserver: member not found")
-PEER_URL_EXISTS: Status = (StatusCode.FAILED_PRECONDITION, "etcdserver: Peer URLs already exists")
-BAD_MEMBER_URLS: Status = (StatusCode.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
-NOT_A_LEARNER: Status = (StatusCode.FAILED_PRECONDITION, "etcdserver: can only promote a learner member")
-LEARNER_NOT_READY: Status = (
-    StatusCode.FAILED_PRECONDITION,
+CORRUPT = (StatusCode.DATA_LOSS, "etcdserver: corrupt cluster")
+LEASE_TTL_TOO_LARGE = (StatusCode.OUT_OF_RANGE, "etcdserver: too large lease TTL")
+MEMBER_NOT_FOUND = (StatusCode.NOT_FOUND, "etcdserver: member not found")
+PEER_URL_EXISTS = (_PRECONDITION, "etcdserver: Peer URLs already exists")
+BAD_MEMBER_URLS = (_INVALID, "etcdserver: given member URLs are invalid")
+NOT_A_LEARNER = (_PRECONDITION, "etcdserver: can only promote a learner member")
+LEARNER_NOT_READY = (
+    _PRECONDITION,
     "etcdserver: can only promote a learner member which is in sync with leader",
 )
-TOO_MANY_LEARNERS: Status = (
-    StatusCode.FAILED_PRECONDITION,
-    "etcdserver: too many learner members in cluster",
-)
-UNHEALTHY: Status = (StatusCode.UNAVAILABLE, "etcdserver: unhealthy cluster")
-NOT_ENOUGH_MEMBERS: Status = (
+TOO_MANY_LEARNERS = (_PRECONDITION, "etcdserver: too many learner members in cluster")
+UNHEALTHY = (StatusCode.UNAVAILABLE, "etcdserver: unhealthy cluster")
+NOT_ENOUGH_MEMBERS = (
     StatusCode.UNKNOWN,  # etcd's source says FAILED_PRECONDITION, but this is what it sends
     "etcdserver: re-configuration failed due to not enough started members",
 )
-NOT_LEADER: Status = (StatusCode.FAILED_PRECONDITION, "etcdserver: not leader")
-BAD_TRANSFEREE: Status = (StatusCode.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
-TRANSFER_TIMED_OUT: Status = (
-    StatusCode.UNKNOWN,
-    "etcdserver: request timed out, leader transfer took too long",
-)
-CHANGE_IN_PROGRESS: Status = (
-    StatusCode.UNAVAILABLE,
-    "etcdserver: another change of the membership is in progress",
-)
+NOT_LEADER = (_PRECONDITION, "etcdserver: not leader")
+BAD_TRANSFEREE = (_PRECONDITION, "etcdserver: bad leader transferee")
+TRANSFER_TIMED_OUT = (StatusCode.UNKNOWN, "etcdserver: request timed out, leader transfer took too long")
+CHANGE_IN_PROGRESS = (StatusCode.UNAVAILABLE, "etcdserver: another change of the membership is in progress")
 """Not an etcd error: in etcd, the second change waits and times out."""
 
 _CHANGE_REFUSED: dict[ChangeReason, Status] = {
@@ -81,59 +73,41 @@ _CHANGE_REFUSED: dict[ChangeReason, Status] = {
 """Reasons that are not listed arise only from Oarlock's extensions, and keep their own messages."""
 
 _AUTH_REFUSED: dict[AuthReason, Status] = {
-    AuthReason.NO_ROOT_USER: (StatusCode.FAILED_PRECONDITION, "etcdserver: root user does not exist"),
-    AuthReason.NO_ROOT_ROLE: (
-        StatusCode.FAILED_PRECONDITION,
-        "etcdserver: root user does not have root role",
-    ),
-    AuthReason.NOT_ENABLED: (StatusCode.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"),
-    AuthReason.USER_EXISTS: (StatusCode.FAILED_PRECONDITION, "etcdserver: user name already exists"),
-    AuthReason.USER_EMPTY: (StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty"),
-    AuthReason.USER_NOT_FOUND: (StatusCode.FAILED_PRECONDITION, "etcdserver: user name not found"),
-    AuthReason.ROLE_EXISTS: (StatusCode.FAILED_PRECONDITION, "etcdserver: role name already exists"),
-    AuthReason.ROLE_EMPTY: (StatusCode.INVALID_ARGUMENT, "etcdserver: role name is empty"),
-    AuthReason.ROLE_NOT_FOUND: (StatusCode.FAILED_PRECONDITION, "etcdserver: role name not found"),
-    AuthReason.ROLE_NOT_GRANTED: (
-        StatusCode.FAILED_PRECONDITION,
-        "etcdserver: role is not granted to the user",
-    ),
-    AuthReason.PERMISSION_MISSING: (StatusCode.INVALID_ARGUMENT, "etcdserver: permission not given"),
-    AuthReason.PERMISSION_NOT_GRANTED: (
-        StatusCode.FAILED_PRECONDITION,
-        "etcdserver: permission is not granted to the role",
-    ),
-    AuthReason.WRONG_PASSWORD: (
-        StatusCode.INVALID_ARGUMENT,
-        "etcdserver: authentication failed, invalid user ID or password",
-    ),
+    AuthReason.NO_ROOT_USER: (_PRECONDITION, "etcdserver: root user does not exist"),
+    AuthReason.NO_ROOT_ROLE: (_PRECONDITION, "etcdserver: root user does not have root role"),
+    AuthReason.NOT_ENABLED: (_PRECONDITION, "etcdserver: authentication is not enabled"),
+    AuthReason.USER_EXISTS: (_PRECONDITION, "etcdserver: user name already exists"),
+    AuthReason.USER_EMPTY: (_INVALID, "etcdserver: user name is empty"),
+    AuthReason.USER_NOT_FOUND: (_PRECONDITION, "etcdserver: user name not found"),
+    AuthReason.ROLE_EXISTS: (_PRECONDITION, "etcdserver: role name already exists"),
+    AuthReason.ROLE_EMPTY: (_INVALID, "etcdserver: role name is empty"),
+    AuthReason.ROLE_NOT_FOUND: (_PRECONDITION, "etcdserver: role name not found"),
+    AuthReason.ROLE_NOT_GRANTED: (_PRECONDITION, "etcdserver: role is not granted to the user"),
+    AuthReason.PERMISSION_MISSING: (_INVALID, "etcdserver: permission not given"),
+    AuthReason.PERMISSION_NOT_GRANTED: (_PRECONDITION, "etcdserver: permission is not granted to the role"),
+    AuthReason.WRONG_PASSWORD: (_INVALID, "etcdserver: authentication failed, invalid user ID or password"),
     AuthReason.NO_PASSWORD: (
         StatusCode.UNKNOWN,
         "auth: authentication failed, password was given for no password user",
     ),
     AuthReason.DENIED: (StatusCode.PERMISSION_DENIED, "etcdserver: permission denied"),
-    AuthReason.OLD_REVISION: (StatusCode.INVALID_ARGUMENT, "etcdserver: revision of auth store is old"),
+    AuthReason.OLD_REVISION: (_INVALID, "etcdserver: revision of auth store is old"),
     AuthReason.INVALID_TOKEN: (StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token"),
-    AuthReason.PROTECTED: (StatusCode.INVALID_ARGUMENT, "etcdserver: invalid auth management"),
+    AuthReason.PROTECTED: (_INVALID, "etcdserver: invalid auth management"),
 }
 """etcd's clients reauthenticate on "invalid auth token" and "revision of auth store is old"."""
 
 _TABLE: dict[type[BaseException], Status] = {
-    kv.KeyNotProvided: (StatusCode.INVALID_ARGUMENT, "etcdserver: key is not provided"),
-    kv.KeyNotFound: (StatusCode.INVALID_ARGUMENT, "etcdserver: key not found"),
-    kv.ValueProvided: (StatusCode.INVALID_ARGUMENT, "etcdserver: value is provided"),
-    kv.LeaseProvided: (StatusCode.INVALID_ARGUMENT, "etcdserver: lease is provided"),
-    kv.TooManyOperations: (
-        StatusCode.INVALID_ARGUMENT,
-        "etcdserver: too many operations in txn request",
-    ),
-    kv.DuplicateKey: (StatusCode.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request"),
-    kv.InvalidSortOption: (StatusCode.INVALID_ARGUMENT, "etcdserver: invalid sort option"),
-    kv.LeaseExists: (StatusCode.FAILED_PRECONDITION, "etcdserver: lease already exists"),
+    kv.KeyNotProvided: (_INVALID, "etcdserver: key is not provided"),
+    kv.KeyNotFound: (_INVALID, "etcdserver: key not found"),
+    kv.ValueProvided: (_INVALID, "etcdserver: value is provided"),
+    kv.LeaseProvided: (_INVALID, "etcdserver: lease is provided"),
+    kv.TooManyOperations: (_INVALID, "etcdserver: too many operations in txn request"),
+    kv.DuplicateKey: (_INVALID, "etcdserver: duplicate key given in txn request"),
+    kv.InvalidSortOption: (_INVALID, "etcdserver: invalid sort option"),
+    kv.LeaseExists: (_PRECONDITION, "etcdserver: lease already exists"),
     kv.LeaseNotFound: (StatusCode.NOT_FOUND, "etcdserver: requested lease not found"),
-    kv.FutureRevision: (
-        StatusCode.OUT_OF_RANGE,
-        "etcdserver: mvcc: required revision is a future revision",
-    ),
+    kv.FutureRevision: (StatusCode.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"),
     kv.NoSpace: NO_SPACE,
     TooManyKeys: RESPONSE_TOO_LARGE,
     kv.Corrupt: CORRUPT,
@@ -153,7 +127,7 @@ def status_of(error: BaseException) -> Status:
     if isinstance(error, RpcError):
         return error.code, error.message
     if isinstance(error, errors.ChangeRefused):
-        own = (StatusCode.FAILED_PRECONDITION, f"etcdserver: {error}")
+        own = (_PRECONDITION, f"etcdserver: {error}")
         return _CHANGE_REFUSED.get(error.reason, own)
     if isinstance(error, AuthRefused):
         return _AUTH_REFUSED[error.reason]

@@ -68,17 +68,15 @@ class LargeReads(Service):
         task.add_done_callback(self._tasks.discard)
 
     async def _answer(self, call: Call, read: Read, check: Callable[[Access], None]) -> None:
+        is_grpc = isinstance(call, UnaryCall)
+
         def work() -> list[bytes | LazyPairs]:
             try:
-                found = read(
-                    ReadBudget(LOADED_BYTES, RESPONSE_BYTES) if isinstance(call, UnaryCall) else None
-                )
+                found = read(ReadBudget(LOADED_BYTES, RESPONSE_BYTES) if is_grpc else None)
             except TooManyKeys:
                 # A last resort for the gateway, which converts chunks on the event loop but whole messages in
                 # a thread.
-                if not (
-                    isinstance(call, GatewayCall) and call.takes_parts and call.method.endswith("/Range")
-                ):
+                if not (isinstance(call, GatewayCall) and call.takes_parts):
                     raise
                 found = read(ReadBudget(0, RESPONSE_BYTES))
             # `Headers` caches the last header, so the event loop's instance must not be used in this thread.
@@ -93,9 +91,7 @@ class LargeReads(Service):
                 if len(parts) == 1 and isinstance(parts[0], bytes):
                     call.reply(parts[0])
                 elif isinstance(call, UnaryCall | GatewayCall):
-                    held = sum(
-                        len(part.entries if isinstance(part, LazyPairs) else part) for part in parts[1:]
-                    )
+                    held = sum(len(one.entries if isinstance(one, LazyPairs) else one) for one in parts[1:])
                     await call.reply_in_parts(sum(map(len, parts)), self._loaded(parts), held)
         except Exception as error:
             call.fail(*status_of(error))
@@ -122,23 +118,19 @@ class LargeReads(Service):
     async def range_stream(self, stream: ServerStream) -> None:
         """Stream a range of any size in chunks. As in etcd, only the last chunk has header and count."""
         request = parsed(rpc_pb2.RangeRequest, await stream.receive() or b"")
+        check = partial(Access.range, request=request)
         try:
             if not request.serializable:
                 await self._replica.barrier(self._limits.timeout)
-            self._check(stream, request)
+            self._authorizer.require(stream, check)
             with self._keeping_history():
                 read = partial(self._store.range_in_thread, request, ReadBudget(PART_BYTES, math.inf))
                 found = await self._worker.run(stream, read)
-                self._check(stream, request)  # permissions may have changed during the read
+                self._authorizer.require(stream, check)  # permissions may have changed during the read
                 rest = chain.from_iterable(self._store.load_lazily(found.unread)) if found.unread else ()
                 await self._send(stream, found, chain(found.kvs, rest))
         except OarlockError as error:
             raise RpcError(*status_of(error)) from None
-
-    def _check(self, stream: ServerStream, request: rpc_pb2.RangeRequest) -> None:
-        access = self._authorizer.access(stream)
-        if access is not None:
-            access.range(request)
 
     async def _send(self, stream: ServerStream, found: RangeResult, pairs: Iterable[bytes]) -> None:
         part: list[bytes] = []

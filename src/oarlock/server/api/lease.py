@@ -103,9 +103,8 @@ class LeaseService(Service):
 
     async def revoke(self, call: Call, message: bytes) -> Message:
         request = parsed(rpc_pb2.LeaseRevokeRequest, message)
-        result: DeleteResult = await self._submit(
-            self._authorizer.signed(call, LEASE_REVOKE + message), request
-        )
+        command = self._authorizer.signed(call, LEASE_REVOKE + message)
+        result: DeleteResult = await self._submit(command, request)
         return rpc_pb2.LeaseRevokeResponse(header=self._headers.message(result.revision))
 
     async def _submit(self, command: bytes, request: Any) -> Any:
@@ -160,9 +159,7 @@ class LeaseService(Service):
         now = await self._now()
         lease, keys = self._store.leases.get(request.ID), list[bytes]()
         if lease is not None and request.keys:
-            access = self._authorizer.access(call)
-            if access is not None:
-                access.lease_keys(request.ID)
+            self._authorizer.require(call, lambda access: access.lease_keys(request.ID))
             keys = await self._in_thread(call, lambda leases: leases.keys(request.ID))
         response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
         if lease is not None:

@@ -161,15 +161,9 @@ class _Client:
             puts=_Filter.NOPUT not in request.filters,
             deletes=_Filter.NODELETE not in request.filters,
         )
-        refused = _Response(watch_id=ALL_WATCHES, created=True, canceled=True)
-        if request.start_revision < 0:
-            refused.cancel_reason = COMPACTED
-        elif denial := self._service.authorizer.denial(self.stream, interest.key, interest.range_end):
-            refused.cancel_reason = denial
-        else:
-            refused.cancel_reason = self._refusal(request.watch_id, interest)
-        if refused.cancel_reason:
-            return self.respond(revision, refused)
+        if reason := self._cancel_reason(request, interest):
+            rejected = _Response(watch_id=ALL_WATCHES, created=True, canceled=True, cancel_reason=reason)
+            return self.respond(revision, rejected)
         request.start_revision = request.start_revision or revision + 1
         watch_id = request.watch_id or self._free_id()
         watch = self._watches[watch_id] = _Watch(self, watch_id, interest, request)
@@ -179,11 +173,15 @@ class _Client:
         if watch.progress_notify and self._timer is None:
             self._schedule_notices()
 
-    def _refusal(self, watch_id: int, interest: WatchFilter) -> str:
-        """The cancel reason if such a watch must be rejected, or an empty string."""
+    def _cancel_reason(self, request: rpc_pb2.WatchCreateRequest, interest: WatchFilter) -> str:
+        """Return why a new watch must be rejected, or an empty string."""
+        if request.start_revision < 0:
+            return COMPACTED
+        if denial := self._service.authorizer.denial(self.stream, interest.key, interest.range_end):
+            return denial
         if interest.range_end not in (b"", NO_END) and interest.key >= interest.range_end:
             return EMPTY_RANGE
-        if watch_id and watch_id in self._watches:
+        if request.watch_id and request.watch_id in self._watches:
             return DUPLICATE_ID
         if self._service.held > WATCHES_BYTES_MAX:
             return TOO_MANY

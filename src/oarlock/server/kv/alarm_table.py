@@ -7,12 +7,9 @@ The store's table `meta` holds the alarms under the key "alarms", as an encoded 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import lmdb
 
 from oarlock.rpc.etcd_pb import rpc_pb2
-
-if TYPE_CHECKING:
-    import lmdb
 
 Alarms = tuple[tuple[int, int], ...]
 """Kind (`AlarmType`) and member ID of each alarm, sorted."""

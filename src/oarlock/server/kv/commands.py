@@ -109,6 +109,12 @@ _DECODERS: dict[int, Callable[[bytes], Any]] = {
 _signature = struct.Struct(">cQI")
 
 
+def alarm_command(kind: Any, member: int, *, active: bool) -> bytes:
+    """The command that raises or clears a member's alarm."""
+    action = rpc_pb2.AlarmRequest.ACTIVATE if active else rpc_pb2.AlarmRequest.DEACTIVATE
+    return ALARM + rpc_pb2.AlarmRequest(action=action, memberID=member, alarm=kind).SerializeToString()
+
+
 def sign(name: str, revision: int) -> bytes:
     """The signature for a command of user `name`, who was authenticated at this auth revision."""
     encoded = name.encode()

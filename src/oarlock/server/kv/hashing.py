@@ -11,8 +11,8 @@ store, and its file can grow.
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING
 
+import lmdb
 from google_crc32c import extend
 
 from oarlock.server.kv.records import (
@@ -27,9 +27,6 @@ from oarlock.server.kv.records import (
     stored_key,
     unpack_revision,
 )
-
-if TYPE_CHECKING:
-    import lmdb
 
 _PIECE_BYTES = 8 << 20
 _RECORD_BYTES = 1 << 10

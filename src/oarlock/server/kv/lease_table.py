@@ -18,19 +18,14 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
+import lmdb
 import msgspec
 
 from oarlock.errors import invariant
 from oarlock.server.kv.errors import LeaseNotFound
-from oarlock.server.kv.records import MAX_STORED_KEY
+from oarlock.server.kv.records import MAX_STORED_KEY, Tables
 from oarlock.server.kv.scan import Index
-
-if TYPE_CHECKING:
-    import lmdb
-
-    from oarlock.server.kv.records import Tables
 
 pack_id = struct.Struct(">q").pack
 """Lease ID → its key in the tables. IDs are int64 in the API, and never 0."""

@@ -12,6 +12,7 @@ from functools import wraps
 from pathlib import Path
 from typing import Concatenate, ParamSpec, TypeVar
 
+import lmdb
 from msgspec.structs import replace
 
 from oarlock.errors import invariant
@@ -252,18 +253,16 @@ class ReadableFile(MappedFile):
         """
         hasher: Hasher | None = None
         while True:
-            with self._reading():
-                invariant(not self._closed, "the store is closed")
-                with self._env.begin() as txn:
-                    _, current, compacted = state.load(txn, self._tables.meta)
-                    if hasher is None or hasher.compacted != compacted:
-                        if revision > current:
-                            raise FutureRevision(revision, current)
-                        if 0 < revision <= compacted:
-                            raise Compacted(revision, compacted)
-                        began, hasher = current, Hasher(max(revision, 0) if revision else current, compacted)
-                    if not hasher.step(txn, self._tables):
-                        return HistoryHash(hasher.value, began, compacted)
+            with self._txn_in_thread() as txn:
+                _, current, compacted = state.load(txn, self._tables.meta)
+                if hasher is None or hasher.compacted != compacted:
+                    if revision > current:
+                        raise FutureRevision(revision, current)
+                    if 0 < revision <= compacted:
+                        raise Compacted(revision, compacted)
+                    began, hasher = current, Hasher(max(revision, 0) if revision else current, compacted)
+                if not hasher.step(txn, self._tables):
+                    return HistoryHash(hasher.value, began, compacted)
 
     def hash_slice(self, part: Slice) -> tuple[Slice, bytes, Slice | None] | None:
         """Hash a small part of the history, in another thread.
@@ -273,37 +272,40 @@ class ReadableFile(MappedFile):
             None: this member's applied index does not match the slice, or it has yet to remove compacted
             history.
         """
-        with self._reading():
-            invariant(not self._closed, "the store is closed")
-            with self._env.begin() as txn:
-                applied, revision, compacted = state.load(txn, self._tables.meta)
-                if not part.applied:
-                    part = replace(part, applied=applied, revision=revision, compacted=compacted)
-                if applied < part.applied or compacted != part.compacted:
-                    return None
-                if self.removal_error:
-                    raise StoreDamaged(self.removal_error)  # otherwise, the stores would never be compared
-                if applied != part.applied and not part.table.has_history:
-                    return None
-                if compaction.is_due(txn, self._tables, compacted):
-                    return None
-                if revision < part.revision:
-                    return part, LACKS_REVISIONS, part.following(b"")
-                value, following = hash_slice(txn, self._tables, part)
-                return part, value, part.following(following)
+        with self._txn_in_thread() as txn:
+            applied, revision, compacted = state.load(txn, self._tables.meta)
+            if not part.applied:
+                part = replace(part, applied=applied, revision=revision, compacted=compacted)
+            if applied < part.applied or compacted != part.compacted:
+                return None
+            if self.removal_error:
+                raise StoreDamaged(self.removal_error)  # otherwise, the stores would never be compared
+            if applied != part.applied and not part.table.has_history:
+                return None
+            if compaction.is_due(txn, self._tables, compacted):
+                return None
+            if revision < part.revision:
+                return part, LACKS_REVISIONS, part.following(b"")
+            value, following = hash_slice(txn, self._tables, part)
+            return part, value, part.following(following)
 
     @contextmanager
     def _view_in_thread(self) -> Iterator[tuple[Index, int, int]]:
         """The current index, revision and compacted revision, for another thread."""
+        with self._txn_in_thread() as txn:
+            try:
+                _, revision, compacted = state.load(txn, self._tables.meta)
+                yield Index(txn, self._tables), revision, compacted
+            except DAMAGE as error:
+                self.on_damage(error)
+                raise
+
+    @contextmanager
+    def _txn_in_thread(self) -> Iterator[lmdb.Transaction[bytes]]:
         with self._reading():
             invariant(not self._closed, "the store is closed")
             with self._env.begin() as txn:
-                try:
-                    _, revision, compacted = state.load(txn, self._tables.meta)
-                    yield Index(txn, self._tables), revision, compacted
-                except DAMAGE as error:
-                    self.on_damage(error)
-                    raise
+                yield txn
 
     def _check_revision(self, revision: int) -> None:
         if revision > self.revision:

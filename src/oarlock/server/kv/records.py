@@ -24,14 +24,11 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from typing import TYPE_CHECKING
 
+import lmdb
 import msgspec
 
 from oarlock.errors import invariant
-
-if TYPE_CHECKING:
-    import lmdb
 
 MAX_STORED_KEY = 511
 """LMDB's limit, for keys and for duplicates."""

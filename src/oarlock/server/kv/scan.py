@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING
+
+import lmdb
 
 from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.kv.history import ChangeRecords, revision_of
@@ -28,9 +29,6 @@ from oarlock.server.kv.records import (
     stored_key,
     unpack_revision,
 )
-
-if TYPE_CHECKING:
-    import lmdb
 
 NO_END = b"\0"
 _LACKS_RECORD = "an index entry has no record"

@@ -15,15 +15,12 @@ from __future__ import annotations
 import enum
 import struct
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
+import lmdb
 import msgspec
 from google_crc32c import extend
 
 from oarlock.server.kv.records import Tables, newest_at, revision_key
-
-if TYPE_CHECKING:
-    import lmdb
 
 _SLICE_BYTES = 256 << 10
 """A slice ends with the record that reaches this size."""

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, NamedTuple
+from pathlib import Path
+from typing import NamedTuple
+
+import lmdb
 
 from oarlock.errors import DataDirError
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    import lmdb
 
 FORMAT = 1
 """Version of the layout in `oarlock.server.kv.records`. A store with another version is rejected."""

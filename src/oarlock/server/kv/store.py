@@ -108,12 +108,9 @@ class Store(ReadableFile):
         """
         path = Path(path)
         try:
-            for unfinished in (
-                staging_directory(path),
-                path / _REWRITTEN,
-                path.with_name(f"{path.name}.new"),
-            ):
-                environment.clear(unfinished)  # compat: 0.1 used the last of these directories
+            old_staging = path.with_name(f"{path.name}.new")  # compat: 0.1
+            for unfinished in (staging_directory(path), path / _REWRITTEN, old_staging):
+                environment.clear(unfinished)
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise DataDirError(f"{path}: cannot open the key-value store: {error}") from error
@@ -121,11 +118,10 @@ class Store(ReadableFile):
         env = environment.open_at(path, map_bytes)
         try:
             return cls(path, env, map_bytes)
-        except (lmdb.Error, *DAMAGE) as error:
+        except BaseException as error:
             env.close()
-            raise DataDirError(f"{path}: cannot open the key-value store: {error}") from error
-        except BaseException:
-            env.close()
+            if isinstance(error, (lmdb.Error, *DAMAGE)):
+                raise DataDirError(f"{path}: cannot open the key-value store: {error}") from error
             raise
 
     @staticmethod

@@ -121,6 +121,12 @@ class Authorizer:
             return None
         return self._store.access(auth, self.identity.of(call, auth))
 
+    def require(self, call: ServerCall, check: Callable[[Access], None]) -> None:
+        """Raise `AuthRefused` unless auth is disabled or the caller passes `check`."""
+        access = self.access(call)
+        if access is not None:
+            check(access)
+
     def allows(self, call: Call, check: Callable[[Access], None]) -> bool:
         """Return True if the caller passes `check`; otherwise fail the call and return False."""
         try:
@@ -135,9 +141,7 @@ class Authorizer:
     def denial(self, call: ServerCall, key: bytes, range_end: bytes) -> str:
         """Return etcd's cancel reason if the caller may not watch these keys, or an empty string."""
         try:
-            access = self.access(call)
-            if access is not None:
-                access.read(key, range_end)
+            self.require(call, lambda access: access.read(key, range_end))
         except AuthRefused as refused:
             code, text = status_of(refused)
             return f"rpc error: code = {code.name.title().replace('_', '')} desc = {text}"

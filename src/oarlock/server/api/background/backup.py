@@ -14,7 +14,7 @@ import hashlib
 import shutil
 import tempfile
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import IO
 
@@ -117,11 +117,8 @@ def _write(capture: Capture, directory: Path, abandoned: threading.Event) -> IO[
     file = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115  # the caller closes it
     try:
         with tempfile.TemporaryDirectory(dir=directory, prefix=COPY_PREFIX) as copy:
-            try:
-                with (Path(copy) / DATA_FILE).open("wb") as pages:
-                    pages.writelines(capture.chunks())
-            finally:
-                capture.close()
+            with closing(capture), (Path(copy) / DATA_FILE).open("wb") as pages:
+                pages.writelines(capture.chunks())
             export_store(Path(copy), file, abandoned.is_set)
         file.flush()
         return file

@@ -17,7 +17,8 @@ from collections.abc import Callable
 from oarlock.errors import RequestError, StorageError
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.api.ports import ReplicaPort
-from oarlock.server.kv import ALARM, Store
+from oarlock.server.kv import Store
+from oarlock.server.kv.commands import alarm_command
 from oarlock.server.kv.errors import StoreDamaged
 
 _log = logging.getLogger("oarlock.etcd")
@@ -86,9 +87,7 @@ class CorruptionHandler:
 
 async def set_alarm(replica: ReplicaPort, member: int, active: bool, timeout: float) -> None:
     """Raise or disarm the CORRUPT alarm for a member."""
-    action = rpc_pb2.AlarmRequest.ACTIVATE if active else rpc_pb2.AlarmRequest.DEACTIVATE
-    alarm = rpc_pb2.AlarmRequest(action=action, memberID=member, alarm=rpc_pb2.CORRUPT)
     try:
-        await replica.submit(ALARM + alarm.SerializeToString(), timeout=timeout)
+        await replica.submit(alarm_command(rpc_pb2.CORRUPT, member, active=active), timeout=timeout)
     except RequestError as error:
         _log.warning("could not %s the CORRUPT alarm: %s", "raise" if active else "disarm", error)

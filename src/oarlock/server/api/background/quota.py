@@ -23,8 +23,9 @@ from contextlib import suppress
 from oarlock.errors import RequestError
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.api.ports import Disk, ReplicaPort
-from oarlock.server.kv import ALARM, Store
+from oarlock.server.kv import Store
 from oarlock.server.kv.alarm_table import DISK_FULL
+from oarlock.server.kv.commands import alarm_command
 
 _log = logging.getLogger("oarlock.etcd")
 
@@ -208,13 +209,8 @@ class Quota:
 
     async def _change(self, kind: int, member: int, *, active: bool) -> bool:
         """Raise or clear an alarm. Returns whether the cluster has recorded the change."""
-        request = rpc_pb2.AlarmRequest(
-            action=rpc_pb2.AlarmRequest.ACTIVATE if active else rpc_pb2.AlarmRequest.DEACTIVATE,
-            memberID=member,
-            alarm=kind,  # type: ignore[arg-type]
-        )
         try:
-            await self._replica.submit(ALARM + request.SerializeToString(), timeout=self._timeout)
+            await self._replica.submit(alarm_command(kind, member, active=active), timeout=self._timeout)
         except RequestError as error:
             _log.debug("could not change the alarm of %x yet: %s", member, error)
             return False

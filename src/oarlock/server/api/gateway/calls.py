@@ -222,8 +222,8 @@ class GatewayCall(_GatewayCall):
 
     @property
     def takes_parts(self) -> bool:
-        """Whether `reply_in_parts` works. A WebSocket needs the length of its message in advance."""
-        return not isinstance(self.exchange, SocketExchange)
+        """Whether `reply_in_parts` works: only for Range, and not on a WebSocket, which needs the length."""
+        return self.method.endswith("/Range") and not isinstance(self.exchange, SocketExchange)
 
     async def reply_in_parts(self, size: int, parts: Iterator[bytes], held: int) -> None:
         """Send a large `RangeResponse` as JSON in chunks, as fast as the client reads them."""

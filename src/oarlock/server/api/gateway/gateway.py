@@ -20,22 +20,13 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from oarlock.rpc.etcd_pb.pool import POOL
-from oarlock.rpc.grpc import RpcError, Server, StatusCode, UnaryHandler
+from oarlock.rpc.grpc import RpcError, Server, StatusCode
 from oarlock.rpc.grpc.call_context import status_of_failure
 from oarlock.rpc.grpc.framing import check_prefix
 from oarlock.rpc.grpc.server_calls import StreamingCall
 from oarlock.rpc.http2.exchange import Exchange
 from oarlock.server.api.errors import Status
-from oarlock.server.api.gateway.calls import (
-    METADATA,
-    GatewayCall,
-    GatewayStream,
-    GatewayWait,
-    Sender,
-    SocketStream,
-    refuse,
-    refuse_stream,
-)
+from oarlock.server.api.gateway import calls
 from oarlock.server.api.gateway.json_messages import fill, values
 from oarlock.server.api.gateway.paths import PATHS
 from oarlock.server.api.gateway.websocket import SocketExchange, open_websocket, wants_websocket
@@ -70,7 +61,9 @@ class Gateway:
     def _call(self, exchange: Exchange, service: str, name: str) -> None:
         method = f"/{service}/{name}"
         if method not in self._server.call_counters:
-            return refuse(exchange, StatusCode.UNIMPLEMENTED, f"unknown method {name} for service {service}")
+            return calls.refuse(
+                exchange, StatusCode.UNIMPLEMENTED, f"unknown method {name} for service {service}"
+            )
         kind, handler = self._server.handler(method, lambda name: _metadata(exchange, name))
         descriptor = _describe(service, name)
         response = GetMessageClass(descriptor.output_type)
@@ -78,21 +71,26 @@ class Gateway:
 
         def call(messages: list[bytes] | Status) -> None:
             if isinstance(messages, tuple):
-                return refuse(exchange, *messages)
+                return calls.refuse(exchange, *messages)
             try:
                 if isinstance(exchange, SocketExchange) and descriptor.client_streaming:
                     more = partial(_read, method=descriptor, limit=self._server.max_message_bytes)
-                    SocketStream(self._server, exchange, method, response, handler, messages, more)
+                    calls.SocketStream(self._server, exchange, method, response, handler, messages, more)
                 elif kind is StreamingCall:
-                    wait = GatewayStream if descriptor.server_streaming else GatewayWait
+                    wait = calls.GatewayStream if descriptor.server_streaming else calls.GatewayWait
                     wait(self._server, exchange, method, response, handler, messages)
                 else:
-                    unary = GatewayCall(self._worker, self._server, exchange, method, response)
-                    _enter(handler, unary, messages[0])
+                    unary = calls.GatewayCall(self._worker, self._server, exchange, method, response)
+                    try:
+                        handler(unary, messages[0])
+                    except Exception as error:
+                        unary.fail(*status_of_failure(error, method))
             except RpcError as error:
-                refuse(exchange, error.code, error.message)
+                calls.refuse(exchange, error.code, error.message)
 
-        sender = Sender(exchange, method, refuse_stream if descriptor.server_streaming else refuse)
+        sender = calls.Sender(
+            exchange, method, calls.refuse_stream if descriptor.server_streaming else calls.refuse
+        )
         go_on = partial(sender.convert, self._worker, len(exchange.body), read, call)
         if len(exchange.body) <= _SMALL_BYTES:
             return go_on()  # the caller is authorized once the body is decoded
@@ -101,12 +99,7 @@ class Gateway:
 
 def _metadata(exchange: Exchange, name: bytes) -> bytes:
     """Return a gRPC metadata value from the HTTP headers."""
-    return exchange.header(METADATA + name.decode()).encode("latin-1")
-
-
-@cache
-def _describe(service: str, name: str) -> MethodDescriptor:
-    return POOL.FindServiceByName(service).methods_by_name[name]
+    return exchange.header(calls.METADATA + name.decode()).encode("latin-1")
 
 
 def _read(body: bytes, method: MethodDescriptor, limit: int) -> list[bytes] | Status:
@@ -139,8 +132,6 @@ def _message(kind: type[Message], value: object, limit: int) -> bytes:
     return data
 
 
-def _enter(handler: UnaryHandler, call: GatewayCall, message: bytes) -> None:
-    try:
-        handler(call, message)
-    except Exception as error:
-        call.fail(*status_of_failure(error, call.method))
+@cache
+def _describe(service: str, name: str) -> MethodDescriptor:
+    return POOL.FindServiceByName(service).methods_by_name[name]

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from oarlock.rpc.http2 import websocket as ws
-from oarlock.rpc.http2.exchange import Exchange, Handler, Headers
+from oarlock.rpc.http2.exchange import Exchange, Handler, Headers, noop
 
 _KEY: Final = re.compile("[A-Za-z0-9+/]{22}==")
 _MESSAGE_OVERHEAD: Final = 100
@@ -51,7 +51,7 @@ class SocketExchange(Exchange):
 
     def __init__(self, http: Exchange, handler: Handler, max_message: int, headers: Headers) -> None:
         super().__init__("POST", http.target, _with_token(http), b"", http.peer)
-        self.on_message: Callable[[], None] = _nothing
+        self.on_message: Callable[[], None] = noop
         self._http = http
         self._handler = handler
         self._max_waiting = max_message
@@ -98,7 +98,7 @@ class SocketExchange(Exchange):
         self._waiting.append(message)
         self._waiting_bytes += len(message) + _MESSAGE_OVERHEAD
         if self._waiting_bytes > self._max_waiting:
-            raise ws.Violation(ws.TOO_LARGE, "too many requests wait")
+            raise ws.Violation(ws.TOO_LARGE, "too many queued requests")
         self.on_message()
 
     def _account(self) -> None:
@@ -121,7 +121,7 @@ class SocketExchange(Exchange):
 
     def _finish(self) -> None:
         super()._finish()
-        self.on_message = _nothing
+        self.on_message = noop
 
     @property
     def writable(self) -> bool:
@@ -164,7 +164,3 @@ def _with_token(http: Exchange) -> Headers:
         return http.headers
     others = [(name, value) for name, value in http.headers if name != "authorization"]
     return [*others, ("authorization", f"Bearer {token.strip()}")]
-
-
-def _nothing() -> None:
-    """Do nothing: no handler waits for messages."""

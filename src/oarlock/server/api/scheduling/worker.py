@@ -12,10 +12,10 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from oarlock.errors import Busy
-from oarlock.rpc.grpc import RpcError, StatusCode
+from oarlock.rpc.grpc import RpcError, ServerCall, StatusCode
 from oarlock.server.api.scheduling.fair_queue import FairQueue
 from oarlock.server.api.scheduling.read_scheduler import READER_SECONDS
 
@@ -25,18 +25,7 @@ WAITING_MAX = 256
 Result = TypeVar("Result")
 
 
-class Client(Protocol):
-    """The client of a job: its address, and whether it is still connected and reading responses."""
-
-    @property
-    def peer(self) -> str: ...
-    @property
-    def cancelled(self) -> bool: ...
-    @property
-    def writable(self) -> bool: ...
-
-
-_Job = tuple[Client, Callable[[], Any], asyncio.Future[Any]]
+_Job = tuple[ServerCall, Callable[[], Any], asyncio.Future[Any]]
 
 
 class Worker:
@@ -55,7 +44,7 @@ class Worker:
         """Whether a job is in progress."""
         return bool(self._running)
 
-    def run(self, client: Client, job: Callable[[], Result]) -> asyncio.Future[Result]:
+    def run(self, client: ServerCall, job: Callable[[], Result]) -> asyncio.Future[Result]:
         """Run `job` in a worker thread, and return a future for its result.
 
         The future fails with `Busy` if the job is evicted from a full queue, or with `RpcError` (CANCELLED)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from types import TracebackType
 
 from oarlock.server.api.watching.events import Batch, Change
 from oarlock.server.api.watching.hub import WatchHub
@@ -43,12 +42,7 @@ class Subscription(Watcher):
         self._hub.add(self)
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._hub.remove(self)
         self._queue.clear()
         self._writable.set()
@@ -91,5 +85,4 @@ class Subscription(Watcher):
         self._readable.set()
 
     def compacted(self, revision: int) -> None:
-        self._end = Compacted(self.next_revision, revision)
-        self._readable.set()
+        self.broken(Compacted(self.next_revision, revision))

@@ -11,6 +11,7 @@ looking up its prefixes, and then checked one by one.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import takewhile
 from typing import NamedTuple, Protocol
 
 from oarlock.server.api.watching.events import Batch, Change
@@ -206,9 +207,5 @@ def _stem(interest: WatchFilter) -> bytes:
     """The common prefix of all keys in the range."""
     if interest.range_end == NO_END:
         return b""
-    length = 0
-    for ours, theirs in zip(interest.key, interest.range_end, strict=False):
-        if ours != theirs:
-            break
-        length += 1
-    return interest.key[:length]
+    same = takewhile(lambda pair: pair[0] == pair[1], zip(interest.key, interest.range_end, strict=False))
+    return bytes(byte for byte, _ in same)

@@ -229,16 +229,13 @@ HANDLERS: dict[type, Callable[[Writer, Any], Any]] = {
     RenewToken: renew_token,
 }
 
+_NEED_ROOT = HANDLERS.keys() - {GrantToken, RenewToken}
 _ALLOWED_BY: dict[type, Callable[[Access, Any], None]] = {
     Put: Access.put,
     rpc_pb2.DeleteRangeRequest: Access.delete_range,
     Transaction: Access.txn,
     rpc_pb2.LeaseRevokeRequest: lambda access, request: access.lease(request.ID),
-    **{
-        kind: lambda access, request: access.root()
-        for kind in HANDLERS
-        if kind not in (GrantToken, RenewToken)
-    },
+    **dict.fromkeys(_NEED_ROOT, lambda access, request: access.root()),
 }
 
 

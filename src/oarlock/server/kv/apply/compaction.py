@@ -13,9 +13,11 @@ from __future__ import annotations
 
 import struct
 from itertools import islice
-from typing import TYPE_CHECKING
+
+import lmdb
 
 from oarlock.rpc.etcd_pb import rpc_pb2
+from oarlock.server.kv.apply.writer import Writer
 from oarlock.server.kv.errors import Compacted, FutureRevision, StoreDamaged
 from oarlock.server.kv.records import (
     MAIN_TOP,
@@ -29,11 +31,6 @@ from oarlock.server.kv.records import (
     unpack_revision,
 )
 from oarlock.server.kv.results import CompactResult
-
-if TYPE_CHECKING:
-    import lmdb
-
-    from oarlock.server.kv.apply.writer import Writer
 
 _REMOVAL = b"removal"
 _progress = struct.Struct(">QIQ")

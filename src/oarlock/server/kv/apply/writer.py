@@ -11,13 +11,16 @@ expires several leases counts as one command for each lease.)
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+
+import lmdb
 
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
+from oarlock.server.kv.alarm_table import Alarms
 from oarlock.server.kv.auth.rights import Auth
 from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.auth.tokens import Tokens
 from oarlock.server.kv.errors import KeyNotFound, KeyNotProvided, LeaseProvided, ValueProvided
+from oarlock.server.kv.history import ChangeRecords
 from oarlock.server.kv.lease_table import Leases
 from oarlock.server.kv.protobuf import UINT64, field, varint
 from oarlock.server.kv.records import (
@@ -35,12 +38,6 @@ from oarlock.server.kv.records import (
 from oarlock.server.kv.requests import Put
 from oarlock.server.kv.results import DeleteResult, HashReport, PutResult
 from oarlock.server.kv.scan import Index
-
-if TYPE_CHECKING:
-    import lmdb
-
-    from oarlock.server.kv.alarm_table import Alarms
-    from oarlock.server.kv.history import ChangeRecords
 
 _decode = kv_pb2.KeyValue.FromString
 

@@ -33,7 +33,7 @@ class Ranges:
         self._begins: list[bytes] = []
         self._ends: list[bytes] = []
         for begin, range_end in sorted(permissions):
-            end = UNBOUNDED if range_end == NO_END else range_end or _after(begin)
+            end = UNBOUNDED if range_end == NO_END else range_end or begin + b"\0"
             last = self._ends[-1] if self._ends else None
             if last is None or (last != UNBOUNDED and last < begin):
                 self._begins.append(begin)
@@ -57,8 +57,3 @@ class Ranges:
             return None
         end = self._ends[at]
         return end if end == UNBOUNDED or key < end else None
-
-
-def _after(key: bytes) -> bytes:
-    """The smallest key after `key`."""
-    return key + b"\0"

@@ -9,7 +9,7 @@ a transaction, the comparisons and the operations of both branches are checked.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -18,12 +18,9 @@ from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
 from oarlock.server.kv.auth.ranges import UNBOUNDED, Ranges
 from oarlock.server.kv.auth.tables import ROOT, Accounts, has_role
 from oarlock.server.kv.lease_table import pack_id
-from oarlock.server.kv.records import SHORT_KEY
+from oarlock.server.kv.records import SHORT_KEY, Tables
 from oarlock.server.kv.requests import Put, Transaction
 from oarlock.server.kv.scan import Index
-
-if TYPE_CHECKING:
-    from oarlock.server.kv.records import Tables
 
 _READ = (auth_pb2.Permission.READ, auth_pb2.Permission.READWRITE)
 _WRITE = (auth_pb2.Permission.WRITE, auth_pb2.Permission.READWRITE)

@@ -12,13 +12,12 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
+
+import lmdb
 
 from oarlock.rpc.etcd_pb import auth_pb2
 from oarlock.server.kv.records import stored_key
-
-if TYPE_CHECKING:
-    import lmdb
 
 ROOT = "root"
 """The user that must exist before auth can be enabled, and the role that has all permissions."""

@@ -12,12 +12,10 @@ a new token is granted.
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING
+
+import lmdb
 
 from oarlock.server.kv.records import stored_key
-
-if TYPE_CHECKING:
-    import lmdb
 
 _TOKEN = b"t"
 _END = b"x"

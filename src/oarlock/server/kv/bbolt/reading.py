@@ -5,23 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from oarlock.server.kv.bbolt.layout import (
-    BRANCH,
-    BUCKET,
-    LEAF,
-    MAGIC,
-    META,
-    PAGE_SIZES,
-    VERSION,
-    InvalidFile,
-    branch_element,
-    bucket_header,
-    checksum,
-    fnv1a,
-    leaf_element,
-    meta,
-    page_header,
-)
+from oarlock.server.kv.bbolt import layout
 
 
 class _Element(NamedTuple):
@@ -45,44 +29,50 @@ class Database:
         self._data = data
         found = [state for number in (0, 1) if (state := self._meta(number)) is not None]
         if not found:
-            raise InvalidFile("not a bbolt file, or both of its meta pages are damaged")
+            raise layout.InvalidFile("not a bbolt file, or both of its meta pages are damaged")
         _, self._page_bytes, self._root, self._pages = max(found)
 
     @staticmethod
     def recognizes(start: bytes) -> bool:
         """Return whether `start` looks like the beginning of a bbolt file."""
-        if len(start) < page_header.size + meta.size:
+        if len(start) < layout.page_header.size + layout.meta.size:
             return False
-        return bool(meta.unpack_from(start, page_header.size)[0] == MAGIC)
+        return bool(layout.meta.unpack_from(start, layout.page_header.size)[0] == layout.MAGIC)
 
     def buckets(self) -> list[bytes]:
         """Return the names of all buckets."""
-        return [element.key for element in self._elements(self._root) if element.flags & BUCKET]
+        return [element.key for element in self._elements(self._root) if element.flags & layout.BUCKET]
 
     def items(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the keys and values of a bucket, in key order. A missing bucket is empty."""
-        found = (each for each in self._elements(self._root) if each.flags & BUCKET and each.key == bucket)
+        found = (
+            each for each in self._elements(self._root) if each.flags & layout.BUCKET and each.key == bucket
+        )
         for value in (each.value for each in found):
-            root, _ = bucket_header.unpack_from(value)
+            root, _ = layout.bucket_header.unpack_from(value)
             last = b""
-            for each in self._elements(root) if root else _in_leaf(value, bucket_header.size, len(value)):
+            for each in (
+                self._elements(root) if root else _in_leaf(value, layout.bucket_header.size, len(value))
+            ):
                 if each.key <= last:
-                    raise InvalidFile("the file is damaged: its keys are not in order")
+                    raise layout.InvalidFile("the file is damaged: its keys are not in order")
                 last = each.key
-                if not each.flags & BUCKET:
+                if not each.flags & layout.BUCKET:
                     yield each.key, each.value
 
     def _meta(self, number: int) -> tuple[int, int, int, int] | None:
         """Return transaction, page size, root page and number of pages of a valid meta page, or None."""
-        for page_bytes in PAGE_SIZES:
-            begin = number * page_bytes + page_header.size
-            fields = self._data[begin : begin + meta.size]
-            stored = self._data[begin + meta.size : begin + meta.size + checksum.size]
-            if len(stored) < checksum.size:
+        for page_bytes in layout.PAGE_SIZES:
+            begin = number * page_bytes + layout.page_header.size
+            fields = self._data[begin : begin + layout.meta.size]
+            stored = self._data[begin + layout.meta.size : begin + layout.meta.size + layout.checksum.size]
+            if len(stored) < layout.checksum.size:
                 return None
-            magic, version, size, _, root, _, _, pages, transaction = meta.unpack(fields)
-            if (magic, version, size) == (MAGIC, VERSION, page_bytes) or (number == 0 and magic == MAGIC):
-                if version == VERSION and checksum.unpack(stored)[0] == fnv1a(fields):
+            magic, version, size, _, root, _, _, pages, transaction = layout.meta.unpack(fields)
+            if (magic, version, size) == (layout.MAGIC, layout.VERSION, page_bytes) or (
+                number == 0 and magic == layout.MAGIC
+            ):
+                if version == layout.VERSION and layout.checksum.unpack(stored)[0] == layout.fnv1a(fields):
                     return transaction, size, root, pages
                 return None
         return None
@@ -94,34 +84,36 @@ class Database:
             number = following.pop()
             begin = number * self._page_bytes
             if not 1 < number < self._pages or begin + self._page_bytes > len(self._data):
-                raise InvalidFile(f"the file is damaged or truncated: page {number} is missing")
-            own, kind, count, overflow = page_header.unpack_from(self._data, begin)
+                raise layout.InvalidFile(f"the file is damaged or truncated: page {number} is missing")
+            own, kind, count, overflow = layout.page_header.unpack_from(self._data, begin)
             end = begin + (1 + overflow) * self._page_bytes
             left -= 1 + overflow  # a corrupt tree may contain cycles
-            if own != number or kind & META or end > len(self._data) or left < 0:
-                raise InvalidFile(f"page {number} of the file is damaged")
-            if kind & LEAF:
+            if own != number or kind & layout.META or end > len(self._data) or left < 0:
+                raise layout.InvalidFile(f"page {number} of the file is damaged")
+            if kind & layout.LEAF:
                 yield from _in_leaf(self._data, begin, end)
-            elif kind & BRANCH:
-                begin += page_header.size
-                children = self._data[begin : min(begin + count * branch_element.size, end)]
-                following += reversed([child for _, _, child in branch_element.iter_unpack(children)])
+            elif kind & layout.BRANCH:
+                begin += layout.page_header.size
+                children = self._data[begin : min(begin + count * layout.branch_element.size, end)]
+                following += reversed([child for _, _, child in layout.branch_element.iter_unpack(children)])
             else:
-                raise InvalidFile(f"page {number} of the file is damaged: it has kind {kind}")
+                raise layout.InvalidFile(f"page {number} of the file is damaged: it has kind {kind}")
 
 
 def _in_leaf(data: bytes, begin: int, end: int) -> Iterator[_Element]:
     """Yield the elements of the leaf page at data[begin:end]."""
-    _, _, count, _ = page_header.unpack_from(data, begin)
-    begin += page_header.size
-    used = begin + count * leaf_element.size
+    _, _, count, _ = layout.page_header.unpack_from(data, begin)
+    begin += layout.page_header.size
+    used = begin + count * layout.leaf_element.size
     if used > end:
-        raise InvalidFile("a page of the file is damaged: it has too many elements")
-    for at in range(begin, used, leaf_element.size):
-        flags, offset, key_bytes, value_bytes = leaf_element.unpack_from(data, at)
+        raise layout.InvalidFile("a page of the file is damaged: it has too many elements")
+    for at in range(begin, used, layout.leaf_element.size):
+        flags, offset, key_bytes, value_bytes = layout.leaf_element.unpack_from(data, at)
         key_at = at + offset
         value_at = key_at + key_bytes
         if key_at < used or value_at + value_bytes > end:
-            raise InvalidFile("a page of the file is damaged: a value exceeds it, or overlaps another one")
+            raise layout.InvalidFile(
+                "a page of the file is damaged: a value exceeds it, or overlaps another one"
+            )
         used = value_at + value_bytes
         yield _Element(flags, data[key_at:value_at], data[value_at:used])

@@ -2,30 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import BinaryIO
+from collections.abc import Callable, Iterable, Iterator
+from typing import BinaryIO, TypeVar
 
 from oarlock.errors import invariant
-from oarlock.server.kv.bbolt.layout import (
-    BRANCH,
-    BUCKET,
-    FREELIST,
-    LEAF,
-    MAGIC,
-    META,
-    PAGE_BYTES,
-    VERSION,
-    branch_element,
-    bucket_header,
-    checksum,
-    fnv1a,
-    leaf_element,
-    meta,
-    page_header,
-)
+from oarlock.server.kv.bbolt import layout
 
 _FREELIST_PAGE = 2
 _FIRST_PAGE = 3
+Item = TypeVar("Item")
 _Child = tuple[bytes, int]
 """The first key of a page, and its number."""
 
@@ -38,9 +23,31 @@ def write_database(file: BinaryIO, buckets: Iterable[tuple[bytes, Iterable[tuple
         buckets: the name of each bucket, and its keys and values. Names and keys are sorted, and not empty.
     """
     writer = _Writer(file)
-    roots = [(name, bucket_header.pack(writer.tree(items, 0), 0)) for name, items in buckets]
-    root = writer.tree(roots, BUCKET)
+    roots = [(name, layout.bucket_header.pack(writer.tree(items, 0), 0)) for name, items in buckets]
+    root = writer.tree(roots, layout.BUCKET)
     writer.finish(root)
+
+
+def _sorted(items: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+    last = b""
+    for item in items:
+        invariant(item[0] > last, "the keys of a bucket are sorted, and not empty")
+        last = item[0]
+        yield item
+
+
+def _batches(items: Iterable[Item], size_of: Callable[[Item], int], at_least: int) -> Iterator[list[Item]]:
+    """Group items into pages. A page overflows rather than hold fewer than `at_least` items."""
+    batch: list[Item] = []
+    size = layout.page_header.size
+    for item in items:
+        more = size_of(item)
+        if len(batch) >= at_least and size + more > layout.PAGE_BYTES:
+            yield batch
+            batch, size = [], layout.page_header.size
+        batch.append(item)
+        size += more
+    yield batch
 
 
 class _Writer:
@@ -49,74 +56,44 @@ class _Writer:
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._next = _FIRST_PAGE
-        file.seek(_FIRST_PAGE * PAGE_BYTES)
+        file.seek(_FIRST_PAGE * layout.PAGE_BYTES)
 
     def tree(self, items: Iterable[tuple[bytes, bytes]], flags: int) -> int:
         """Write the pages of a bucket. Return the number of its root page."""
-        children = self._leaves(items, flags)
+        leaves = _batches(_sorted(items), lambda pair: layout.leaf_element.size + sum(map(len, pair)), 1)
+        children = [self._leaf(batch, flags) for batch in leaves]
         while len(children) > 1:
-            children = self._branches(children)
+            # A branch has at least two children: otherwise, huge keys could make the tree infinitely high.
+            branches = _batches(children, lambda child: layout.branch_element.size + len(child[0]), 2)
+            children = [self._branch(batch) for batch in branches]
         return children[0][1]
 
-    def _leaves(self, items: Iterable[tuple[bytes, bytes]], flags: int) -> list[_Child]:
-        pages: list[_Child] = []
-        batch: list[tuple[bytes, bytes]] = []
-        size = page_header.size
-        last = b""
-        for key, value in items:
-            invariant(key > last, "the keys of a bucket are sorted, and not empty")
-            last = key
-            more = leaf_element.size + len(key) + len(value)
-            if batch and size + more > PAGE_BYTES:
-                pages.append(self._leaf(batch, flags))
-                batch, size = [], page_header.size
-            batch.append((key, value))
-            size += more
-        if batch or not pages:
-            pages.append(self._leaf(batch, flags))
-        return pages
-
     def _leaf(self, batch: list[tuple[bytes, bytes]], flags: int) -> _Child:
-        offset = len(batch) * leaf_element.size
+        offset = len(batch) * layout.leaf_element.size
         elements = []
         for key, value in batch:
-            elements.append(leaf_element.pack(flags, offset, len(key), len(value)))
-            offset += len(key) + len(value) - leaf_element.size
+            elements.append(layout.leaf_element.pack(flags, offset, len(key), len(value)))
+            offset += len(key) + len(value) - layout.leaf_element.size
         content = b"".join((*elements, *(part for pair in batch for part in pair)))
-        return (batch[0][0] if batch else b""), self._page(LEAF, len(batch), content)
-
-    def _branches(self, children: list[_Child]) -> list[_Child]:
-        pages: list[_Child] = []
-        batch: list[_Child] = []
-        size = page_header.size
-        for child in children:
-            more = branch_element.size + len(child[0])
-            # A branch has at least two children: otherwise, huge keys could make the tree infinitely high.
-            if len(batch) > 1 and size + more > PAGE_BYTES:
-                pages.append(self._branch(batch))
-                batch, size = [], page_header.size
-            batch.append(child)
-            size += more
-        pages.append(self._branch(batch))
-        return pages
+        return (batch[0][0] if batch else b""), self._page(layout.LEAF, len(batch), content)
 
     def _branch(self, batch: list[_Child]) -> _Child:
-        offset = len(batch) * branch_element.size
+        offset = len(batch) * layout.branch_element.size
         elements = []
         for key, number in batch:
-            elements.append(branch_element.pack(offset, len(key), number))
-            offset += len(key) - branch_element.size
+            elements.append(layout.branch_element.pack(offset, len(key), number))
+            offset += len(key) - layout.branch_element.size
         content = b"".join((*elements, *(key for key, _ in batch)))
-        return batch[0][0], self._page(BRANCH, len(batch), content)
+        return batch[0][0], self._page(layout.BRANCH, len(batch), content)
 
     def _page(self, kind: int, count: int, content: bytes) -> int:
         """Append a page, with as many overflow pages as it needs, and return its number."""
         number = self._next
-        size = page_header.size + len(content)
-        pages = -(-size // PAGE_BYTES)
-        self._file.write(page_header.pack(number, kind, count, pages - 1))
+        size = layout.page_header.size + len(content)
+        pages = -(-size // layout.PAGE_BYTES)
+        self._file.write(layout.page_header.pack(number, kind, count, pages - 1))
         self._file.write(content)
-        self._file.write(bytes(pages * PAGE_BYTES - size))
+        self._file.write(bytes(pages * layout.PAGE_BYTES - size))
         self._next += pages
         return number
 
@@ -124,10 +101,26 @@ class _Writer:
         """Write the meta pages, which point to the root bucket, and an empty freelist."""
         self._file.seek(0)
         for transaction in (0, 1):
-            fields = meta.pack(
-                *(MAGIC, VERSION, PAGE_BYTES, 0, root, 0, _FREELIST_PAGE, self._next, transaction)
+            fields = layout.meta.pack(
+                *(
+                    layout.MAGIC,
+                    layout.VERSION,
+                    layout.PAGE_BYTES,
+                    0,
+                    root,
+                    0,
+                    _FREELIST_PAGE,
+                    self._next,
+                    transaction,
+                )
             )
-            page = page_header.pack(transaction, META, 0, 0) + fields + checksum.pack(fnv1a(fields))
-            self._file.write(page.ljust(PAGE_BYTES, b"\0"))
-        self._file.write(page_header.pack(_FREELIST_PAGE, FREELIST, 0, 0).ljust(PAGE_BYTES, b"\0"))
+            page = (
+                layout.page_header.pack(transaction, layout.META, 0, 0)
+                + fields
+                + layout.checksum.pack(layout.fnv1a(fields))
+            )
+            self._file.write(page.ljust(layout.PAGE_BYTES, b"\0"))
+        self._file.write(
+            layout.page_header.pack(_FREELIST_PAGE, layout.FREELIST, 0, 0).ljust(layout.PAGE_BYTES, b"\0")
+        )
         self._file.seek(0, 2)

@@ -7,14 +7,10 @@ time and reinserts them in order, which fills the pages. The content of the stor
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+import lmdb
 import msgspec
 
-if TYPE_CHECKING:
-    import lmdb
-
-    from oarlock.server.kv.records import Tables
+from oarlock.server.kv.records import Tables
 
 VALUE_MAX = 1900
 """Values above this size live on overflow pages, so moving them frees no space."""

@@ -11,9 +11,10 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Callable
+from contextlib import closing
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import lmdb
 from google.protobuf.message import DecodeError
@@ -37,9 +38,6 @@ from oarlock.server.kv.records import (
     revision_key,
     stored_key,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _revision = struct.Struct(">QxQ")
 _number = struct.Struct(">Q")
@@ -86,31 +84,25 @@ def import_database(
     """
     map_bytes = _GROWTH * size + _HEADROOM_BYTES
     while True:
-        work = _Import(database, directory)
         try:
-            _import(work, directory, map_bytes, release)
-            return
+            with closing(_Import(database, directory)) as work:
+                return _import(work, directory, map_bytes, release)
         except lmdb.MapFullError:
             map_bytes *= 2
             (directory / environment.DATA_FILE).unlink()
         except lmdb.Error as error:
             raise StorageError(f"{directory}: cannot create the key-value store: {error}") from error
-        finally:
-            work.close()
 
 
 def _import(work: _Import, directory: Path, map_bytes: int, release: Callable[[], None]) -> None:
     """Write the store in chunks, closing it after each one to release the mapped memory."""
     complete, used = False, 0
     while not complete:
-        env = environment.open_at(directory, map_bytes)
-        try:
+        with environment.open_at(directory, map_bytes) as env:
             tables = Tables.of(env)
             with env.begin(write=True) as txn:
                 complete = work.write(txn, tables)
             used = (int(env.info()["last_pgno"]) + 1) * int(env.stat()["psize"])
-        finally:
-            env.close()
         release()
     # LMDB never shrinks its file, so return the unused space to the file system.
     os.truncate(directory / environment.DATA_FILE, used + min(used // 2, HEADROOM_BYTES))

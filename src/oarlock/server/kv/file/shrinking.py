@@ -46,21 +46,17 @@ def shrink(path: Path, staging: Path, map_bytes: int, check: Callable[[lmdb.Envi
     if not file.exists() or file.stat().st_size < SHRINK_BYTES:
         return
     try:
-        env = environment.open_at(path, map_bytes)
-        try:
+        with environment.open_at(path, map_bytes) as env:
             check(env)
             page_size, pages = env.stat()["psize"], env.info()["last_pgno"] + 1
             free = free_pages.count(file, page_size)
             if free * 2 < pages or free * page_size < SHRINK_BYTES:
                 return
-            with closing(
-                Rewrite(env, staging, max(map_bytes, int((pages - free) * page_size * SIZE_FACTOR)))
-            ) as copy:
+            size = max(map_bytes, int((pages - free) * page_size * SIZE_FACTOR))
+            with closing(Rewrite(env, staging, size)) as copy:
                 while copy.step():
                     pass
                 os.replace(staging / DATA_FILE, file)
-        finally:
-            env.close()
         _log.info("%s: returned %d MiB of free space to the disk", path, free * page_size >> 20)
     except (lmdb.Error, OSError, StorageError) as error:
         _log.warning("%s: could not shrink the key-value store: %s", path, error)

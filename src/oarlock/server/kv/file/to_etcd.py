@@ -10,7 +10,7 @@ import struct
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 
 import lmdb
 
@@ -20,11 +20,8 @@ from oarlock.server.kv import state
 from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.bbolt import write_database
 from oarlock.server.kv.file import environment
-from oarlock.server.kv.lease_table import Leases
+from oarlock.server.kv.lease_table import Lease, Leases
 from oarlock.server.kv.records import DELETION_TAG, Tables, key_span, revision_key, unpack_revision
-
-if TYPE_CHECKING:
-    from oarlock.server.kv.lease_table import Lease
 
 _revision = struct.Struct(">QcQ").pack
 _number = struct.Struct(">Q").pack
@@ -52,13 +49,10 @@ def export_store(directory: Path, file: BinaryIO, abandoned: Callable[[], bool] 
 @contextmanager
 def _opened(directory: Path) -> Iterator[tuple[lmdb.Transaction[bytes], Tables]]:
     """Open the store for reading. Closing it releases the mapped memory."""
-    env = environment.open_at(directory)
-    try:
+    with environment.open_at(directory) as env:
         tables = Tables.of(env)
         with env.begin() as txn:
             yield txn, tables
-    finally:
-        env.close()
 
 
 def _buckets(directory: Path, abandoned: Callable[[], bool]) -> Iterator[tuple[bytes, Iterable[_Pair]]]:
