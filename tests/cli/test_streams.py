@@ -14,7 +14,7 @@ import click
 import pytest
 
 from oarlock.cli import main
-from oarlock.cli.streams import OutputLost, replace_streams
+from oarlock.cli.streams import OutputError, replace_streams
 from tests.unused import unused_address
 
 MUCH = 3_000_000
@@ -64,10 +64,10 @@ def test_a_closed_pipe_is_distinguished_from_a_full_disk(standard_output: Callab
     reading, writing = os.pipe()
     os.close(reading)
     standard_output(writing)
-    with pytest.raises(OutputLost) as left:
+    with pytest.raises(OutputError) as left:
         click.echo("x")
     standard_output(os.open("/dev/full", os.O_WRONLY))
-    with pytest.raises(OutputLost, match="No space left on device") as full:
+    with pytest.raises(OutputError, match="No space left on device") as full:
         click.echo(b"x")
     assert (left.value.broken_pipe, full.value.broken_pipe) == (True, False)
     click.echo("standard error is full too", err=True)

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from oarlock.server import advertising
+from oarlock.server import advertise_urls
 from oarlock.server.settings import Settings, load_settings
 
 
@@ -14,7 +14,7 @@ from oarlock.server.settings import Settings, load_settings
 def routes(monkeypatch: pytest.MonkeyPatch) -> dict[bool, str]:
     """The machine's address, by whether it is an IPv6 address."""
     known = {False: "10.0.0.7", True: "fd00::7"}
-    monkeypatch.setattr(advertising, "own_address", known.get)
+    monkeypatch.setattr(advertise_urls, "own_address", known.get)
     return known
 
 

@@ -16,7 +16,7 @@ import pytest
 from oarlock.errors import DataDirError, UsageError
 from oarlock.node import replacement
 from oarlock.server.processes import HOST, PortReservation
-from oarlock.server.transient import is_transient
+from oarlock.server.transient_errors import is_transient
 from oarlock.storage import DataDir
 from oarlock.transport.joining import ask_to_join
 from tests.polling import PATIENCE

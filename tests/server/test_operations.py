@@ -11,18 +11,18 @@ import pytest
 
 from oarlock.machine.ports import Command, TakesLong
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.server import operations
+from oarlock.server import operation_counters
 from oarlock.server.kv import DELETE_RANGE, LEASE_EXPIRE, LEASE_GRANT, PUT, TXN
 from oarlock.server.kv.requests import Transaction
-from oarlock.server.operations import CountedStore
+from oarlock.server.operation_counters import InstrumentedStore
 from tests.polling import eventually
 
 _Op = rpc_pb2.RequestOp
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[CountedStore]:
-    opened = CountedStore.open(tmp_path)
+def store(tmp_path: Path) -> Iterator[InstrumentedStore]:
+    opened = InstrumentedStore.open(tmp_path)
     yield opened
     opened.close()
 
@@ -31,13 +31,13 @@ def put(key: bytes, **options: Any) -> bytes:
     return PUT + rpc_pb2.PutRequest(key=key, **options).SerializeToString()
 
 
-def apply(store: CountedStore, *commands: bytes) -> None:
+def apply(store: InstrumentedStore, *commands: bytes) -> None:
     first = store.applied_index + 1
     batch = [Command(first + number, 1, data) for number, data in enumerate(commands)]
     store.apply(batch, batch[-1].index)
 
 
-def test_operations_are_counted_alone_and_in_transactions(store: CountedStore) -> None:
+def test_operations_are_counted_alone_and_in_transactions(store: InstrumentedStore) -> None:
     request_put = rpc_pb2.PutRequest(key=b"t")
     read = _Op(request_range=rpc_pb2.RangeRequest(key=b"t"))
     delete = rpc_pb2.DeleteRangeRequest(key=b"a")
@@ -69,7 +69,7 @@ def test_operations_are_counted_alone_and_in_transactions(store: CountedStore) -
     }
 
 
-async def test_a_long_running_batch_is_counted(store: CountedStore) -> None:
+async def test_a_long_running_batch_is_counted(store: InstrumentedStore) -> None:
     apply(store, put(b"a"), put(b"b"))
     store.inline_keys_max = 1
     everything = rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0").SerializeToString()
@@ -79,9 +79,9 @@ async def test_a_long_running_batch_is_counted(store: CountedStore) -> None:
     assert (store.operations.deletes, store.count_keys()) == (1, 0)
 
 
-async def test_keys_are_counted_in_steps(store: CountedStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(operations, "INLINE_KEYS_MAX", 3)
-    monkeypatch.setattr(operations, "PAUSE_SECONDS", 0)
+async def test_keys_are_counted_in_steps(store: InstrumentedStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(operation_counters, "INLINE_KEYS_MAX", 3)
+    monkeypatch.setattr(operation_counters, "PAUSE_SECONDS", 0)
     assert store.count_keys() == 0
     apply(store, *(put(b"%d" % number) for number in range(10)), put(b"1"))
     apply(store, DELETE_RANGE + rpc_pb2.DeleteRangeRequest(key=b"5").SerializeToString())

@@ -9,7 +9,7 @@ import pytest
 from oarlock.errors import UsageError
 from oarlock.host import service_records
 from oarlock.server.discovery import with_members
-from oarlock.server.transient import is_transient
+from oarlock.server.transient_errors import is_transient
 from tests.name_server import Answer, name_server, with_records
 from tests.server.place import Place
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import click
 
 from oarlock.cli.failure import BROKEN_PIPE, code_of, explained
-from oarlock.cli.streams import OutputLost, replace_streams
+from oarlock.cli.streams import OutputError, replace_streams
 from oarlock.errors import DataDirError, OarlockError, UsageError
 from oarlock.host import fill_standard_streams
 
@@ -163,7 +163,7 @@ def run(arguments: list[str]) -> int:
         if error.name != "fcntl":
             raise
         return _fail(str(error))  # a member cannot run on Windows
-    except OutputLost as error:
+    except OutputError as error:
         return BROKEN_PIPE if error.broken_pipe else _fail(str(error))
     except OSError as error:
         if error.filename is None:

@@ -30,7 +30,7 @@ MODELS = ("kv", "kv-whole", "lock", "register")
 SECONDS_BETWEEN_LINES = 0.2
 
 
-class _Check(Group):
+class _CheckGroup(Group):
     """The group `oarlock check`, in which `check FILE` is short for `check history FILE`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -38,7 +38,7 @@ class _Check(Group):
         return super().parse_args(ctx, args if named else ["history", *args])
 
 
-@group("check", cls=_Check)
+@group("check", cls=_CheckGroup)
 def check_command() -> None:
     """Check whether a history is linearizable (`oarlock check FILE`), or a cluster's performance."""
 

@@ -33,7 +33,7 @@ PAGE = 1000
 PREFIX = b"check/"
 
 
-class Writers:
+class WriteLoad:
     """Clients that write numbered keys until they are stopped, and record the acknowledged writes.
 
     A write with an unknown outcome is retried until it is acknowledged, which is safe because it is
@@ -178,7 +178,7 @@ async def _storm(processes: ProcessCluster, progress: _Progress) -> CheckResults
     progress.begin("start three members")
     async with processes as cluster:
         progress.done(", ".join(f"{member.name} {member.endpoint}" for member in cluster.members))
-        writers = Writers(cluster.endpoints)
+        writers = WriteLoad(cluster.endpoints)
         try:
             progress.begin(f"write with {WRITERS} clients")
             await writers.wait_for(WRITES_BEFORE, progress.show)

@@ -90,7 +90,7 @@ def hashkv_command(cluster: bool, rev: int, **options: Any) -> int:
     return code
 
 
-class Health(NamedTuple):
+class EndpointHealth(NamedTuple):
     took: str
     """The duration of the read, in milliseconds with the unit."""
     error: str
@@ -105,7 +105,7 @@ def health_command(cluster: bool, **options: Any) -> None:
     The exit code is 1 if any member fails the read or has an alarm.
     """
 
-    async def ask(client: Client) -> Health:
+    async def ask(client: Client) -> EndpointHealth:
         began = time.monotonic()
         try:
             await client.get("health")
@@ -114,16 +114,16 @@ def health_command(cluster: bool, **options: Any) -> None:
                 raise
         took = f"{(time.monotonic() - began) * 1000:.6f}ms"
         kinds = "".join(f"{kind} " for _, kind in (await client.alarms()).alarms)
-        return Health(took, f"Active Alarm(s): {kinds}" if kinds else "")
+        return EndpointHealth(took, f"Active Alarm(s): {kinds}" if kinds else "")
 
     answers = query_all(ask, cluster, options)
-    found = [(name, got if isinstance(got, Health) else Health("0s", str(got))) for name, got in answers]
+    found = [(name, got if isinstance(got, EndpointHealth) else EndpointHealth("0s", str(got))) for name, got in answers]
     _print_health(found, options)
     if any(health.error for _, health in found):
         raise click.ClickException("unhealthy cluster")
 
 
-def _print_health(found: list[tuple[str, Health]], options: dict[str, Any]) -> None:
+def _print_health(found: list[tuple[str, EndpointHealth]], options: dict[str, Any]) -> None:
     rows = [[name, "false" if error else "true", took, error] for name, (took, error) in found]
 
     def simple() -> str:

@@ -18,7 +18,7 @@ from oarlock.cli.failure import BAD_ARGUMENTS, INTERRUPTED, Failure, exit_code
 from oarlock.cli.flags import command, group
 from oarlock.cli.options import client_options
 from oarlock.cli.output import comma_rows, header_fields, human_bytes, json_line, lines, show, show_as, table
-from oarlock.cli.streams import OutputLost
+from oarlock.cli.streams import OutputError
 from oarlock.rpc.etcd_pb import rpc_pb2
 
 if TYPE_CHECKING:
@@ -145,7 +145,7 @@ def save_command(file: str, **options: Any) -> None:
         with exit_code(INTERRUPTED):
             run_client(lambda client: client.snapshot(path), options)
     except OSError as error:
-        raise OutputLost(error) if to_output else Failure(f"{file}: {error.strerror}") from None
+        raise OutputError(error) if to_output else Failure(f"{file}: {error.strerror}") from None
     click.echo(f"Snapshot saved at {file}", err=to_output)
 
 

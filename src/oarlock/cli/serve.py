@@ -17,7 +17,7 @@ _HELP = frozenset({"-h", "-help", "--help"})
 _VERSION = frozenset({"-version", "--version"})
 
 
-class _Serve(click.Command):
+class _ServeCommand(click.Command):
     """A click command that leaves flag parsing to `oarlock.server.settings`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -56,12 +56,12 @@ class _Serve(click.Command):
         )
 
 
-@click.command("serve", cls=_Serve)
+@click.command("serve", cls=_ServeCommand)
 def serve_command(flags: tuple[str, ...]) -> int:
     """Run one member of a cluster until SIGTERM or Ctrl-C."""
     from oarlock.server.serve import run
     from oarlock.server.settings import load_settings
-    from oarlock.server.transient import is_transient
+    from oarlock.server.transient_errors import is_transient
 
     try:
         return run(load_settings(flags, os.environ))

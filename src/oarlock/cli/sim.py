@@ -132,7 +132,7 @@ def run(
     plans, total = _plans(seeds, number, workload, members, short)
     jobs = min(jobs or os.cpu_count() or 1, total or 256)
     with Progress(total, seconds, jobs) as progress:
-        campaign = _Campaign(progress, failures, FAILURES_MAX if keep_going else 1)
+        campaign = _SimulationBatch(progress, failures, FAILURES_MAX if keep_going else 1)
         try:
             run_async(campaign.run(plans, jobs, limit, seconds))
         except KeyboardInterrupt:
@@ -165,7 +165,7 @@ def _plans(
     return plans, None if filtered else min(len(seeds), number or len(seeds))
 
 
-class _Campaign:
+class _SimulationBatch:
     """One run of `oarlock sim run`: simulates many fault plans and saves those that fail."""
 
     def __init__(self, progress: Any, failures: Path, failures_max: int) -> None:

@@ -25,7 +25,7 @@ _UNPRINTABLE = "oarlock.unprintable"
 """The name under which `_replaced` is registered with `codecs`."""
 
 
-class OutputLost(Exception):
+class OutputError(Exception):
     """Standard output cannot be written. Not an `OSError`, which libraries might swallow.
 
     Attributes:
@@ -65,7 +65,7 @@ class _CompleteWriter(io.FileIO):
         return size
 
     def _failed(self, error: OSError, size: int) -> int:
-        raise OutputLost(error) from None
+        raise OutputError(error) from None
 
 
 class _StderrWriter(_CompleteWriter):
@@ -78,7 +78,7 @@ class _StderrWriter(_CompleteWriter):
 def replace_streams() -> None:
     """Replace `sys.stdout` and `sys.stderr` with unbuffered streams that write everything.
 
-    Writing raises `OutputLost` if standard output fails. Characters that the encoding lacks are written as
+    Writing raises `OutputError` if standard output fails. Characters that the encoding lacks are written as
     `?`. ASCII usually means that no locale is set, so UTF-8 is used instead.
     """
     codecs.register_error(_UNPRINTABLE, _replaced)

@@ -1,7 +1,7 @@
 """`oarlock watch`: prints changes to keys, or runs a program for every change.
 
 The program and its arguments follow `--`, as in `oarlock watch KEY -- echo changed`. click would mistake them
-for arguments of `oarlock watch`, so `_WithCommand` removes them before click parses the rest.
+for arguments of `oarlock watch`, so `_WatchCommand` removes them before click parses the rest.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.rpc.grpc import RpcError
 
 
-class _WithCommand(Command):
+class _WatchCommand(Command):
     """The click command of `oarlock watch`. Its parameter `command` holds the words after `--`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -42,7 +42,7 @@ class _WithCommand(Command):
         return super().parse_args(ctx, args)
 
 
-@command("watch", cls=_WithCommand)
+@command("watch", cls=_WatchCommand)
 @click.argument("key", required=False, envvar="ETCDCTL_WATCH_KEY")
 @click.argument("range_end", required=False, envvar="ETCDCTL_WATCH_RANGE_END")
 @click.option("--prefix", is_flag=True, help="Watch all keys that begin with KEY.")

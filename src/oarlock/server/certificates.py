@@ -16,7 +16,7 @@ CLIENT_PROTOCOLS = ("h2", "http/1.1")
 DAYS_OF_A_YEAR = 365
 
 
-class Contexts(NamedTuple):
+class TlsContexts(NamedTuple):
     """The TLS contexts of a member, one for each kind of connection.
 
     Where a context is None, those connections do not use TLS.
@@ -27,7 +27,7 @@ class Contexts(NamedTuple):
     to_peers: ssl.SSLContext
 
 
-def contexts(settings: Settings) -> Contexts:
+def contexts(settings: Settings) -> TlsContexts:
     """Load the certificates, or create self-signed ones for `--auto-tls` and `--peer-auto-tls`.
 
     Raises:
@@ -39,7 +39,7 @@ def contexts(settings: Settings) -> Contexts:
         ours = replace(
             peers, cert_file=settings.peer_client_cert_file, key_file=settings.peer_client_key_file
         )
-    return Contexts(
+    return TlsContexts(
         server_context(clients, CLIENT_PROTOCOLS) if clients.cert_file else None,
         server_context(peers) if peers.cert_file else None,
         client_context(ours),

@@ -37,7 +37,7 @@ IMPORTED = "IMPORTED"
 """The file that records which etcd database was imported, so that none is imported twice or overlooked."""
 
 
-class _Imported(msgspec.Struct, frozen=True):
+class _ImportRecord(msgspec.Struct, frozen=True):
     """The content of the file IMPORTED."""
 
     database: tuple[int, int]
@@ -78,7 +78,7 @@ def _import(directory: Path, theirs: Path) -> None:
         if not has_data:
             raise
         restored = None  # corrupt leftovers must not stop a member that has its own data
-    before = read_file(files, directory / IMPORTED, _Imported)
+    before = read_file(files, directory / IMPORTED, _ImportRecord)
     if restored is None:
         if has_data and before is not None and database.exists() and before.database != _stamp(database):
             raise DataDirError(
@@ -93,7 +93,7 @@ def _import(directory: Path, theirs: Path) -> None:
             "restore. Give this member another --data-dir, and create that from etcd's data with "
             f"`oarlock snapshot restore {database}` (docs/guide/space.md#coming-from-etcd)"
         )
-    done = _Imported(_stamp(database), complete=True)
+    done = _ImportRecord(_stamp(database), complete=True)
     if has_data and (before is None or before.database != done.database):
         raise DataDirError(
             f"{directory}: has this member's data, and a restore of etcd that was not imported. To keep the "

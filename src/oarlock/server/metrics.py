@@ -26,7 +26,7 @@ from oarlock.rpc.grpc import Server, StatusCode
 from oarlock.runtime import Runtime
 from oarlock.runtime.metrics import Histogram
 from oarlock.server.api import ETCD_VERSION, WatchHub
-from oarlock.server.operations import CountedStore
+from oarlock.server.operation_counters import InstrumentedStore
 
 _POOL = rpc_pb2.DESCRIPTOR.pool
 _Alarm: Any = rpc_pb2.AlarmType
@@ -48,7 +48,7 @@ class Metrics(MetricsPage):
     def __init__(
         self,
         replica: Runtime,
-        store: CountedStore,
+        store: InstrumentedStore,
         server: Server,
         hub: WatchHub,
         latencies: Mapping[str, Histogram],

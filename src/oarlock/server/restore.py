@@ -20,7 +20,7 @@ from oarlock.server.settings import Settings
 from oarlock.storage import DataDir
 
 
-class Restored(msgspec.Struct, frozen=True):
+class RestoredMember(msgspec.Struct, frozen=True):
     """A member that was created from a snapshot file: its ID, its cluster's ID, and its data's revision."""
 
     cluster_id: int
@@ -28,7 +28,7 @@ class Restored(msgspec.Struct, frozen=True):
     revision: int
 
 
-def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool = True) -> Restored:
+def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool = True) -> RestoredMember:
     """Create the data directory of the member `settings.name` of the cluster `settings.initial_cluster`.
 
     Blocking: do not call it on an event loop.
@@ -48,7 +48,7 @@ def restore(saved: Path, settings: Settings, skipped: int = 0, *, verify: bool =
     configuration = initial_configuration(settings)
     member_id = next(member.id for member in configuration.members if member.name == settings.name)
 
-    def build(path: Path) -> Restored:
+    def build(path: Path) -> RestoredMember:
         token = settings.initial_cluster_token
         return build_member(path, saved, fingerprint(saved), configuration, member_id, token, skipped, verify)
 
@@ -64,7 +64,7 @@ def build_member(
     token: str = "",
     skipped: int = 0,
     verify: bool = True,
-) -> Restored:
+) -> RestoredMember:
     """Write a member's data to a new directory. `digest` identifies `saved`, and is equal on all members."""
     # The ID differs from that of a cluster bootstrapped with these flags, and is the same on all members.
     content = [digest, skipped] if skipped else [digest]
@@ -88,4 +88,4 @@ def build_member(
     finally:
         store.close()
         data_dir.close(clean=True)
-    return Restored(cluster_id, member_id, revision)
+    return RestoredMember(cluster_id, member_id, revision)

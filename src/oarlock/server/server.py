@@ -51,7 +51,7 @@ from oarlock.server.identity import bootstrap_of, warn_of_mismatch
 from oarlock.server.import_etcd import import_from_etcd
 from oarlock.server.kv import Store
 from oarlock.server.metrics import CALL_BOUNDS, Metrics
-from oarlock.server.operations import CountedStore
+from oarlock.server.operation_counters import InstrumentedStore
 from oarlock.server.settings import Settings
 from oarlock.server.startup_listener import StartupListener
 from oarlock.server.values import Address
@@ -96,10 +96,10 @@ class Server(Application):
         self._stopping = False
         self._began = time.monotonic()
         # Set by `start` and `open`.
-        self._contexts: certificates.Contexts
+        self._contexts: certificates.TlsContexts
         self._startup_listener: StartupListener
         self._directory: DataDir
-        self._store: CountedStore
+        self._store: InstrumentedStore
 
     @property
     def node(self) -> Node:
@@ -206,13 +206,13 @@ class Server(Application):
         transport.introductions.unlogged_renewals = settings.unlogged_renewals
         return transport
 
-    def open(self, directory: DataDir | None, parts: AsyncExitStack) -> CountedStore:
+    def open(self, directory: DataDir | None, parts: AsyncExitStack) -> InstrumentedStore:
         if directory is None:
             raise UsageError("a server needs a data directory")
         mark = directory.mark_store()
         mark.note_crashes()
         mark.writing(OPENING_NS)
-        self._directory, self._store = directory, self._store_manager.open(directory, CountedStore.open)
+        self._directory, self._store = directory, self._store_manager.open(directory, InstrumentedStore.open)
         parts.callback(self._store.close)
         self._store.mark = mark
         mark.written()
@@ -243,7 +243,7 @@ class Server(Application):
 
     # ---- Clients
 
-    async def _serve_clients(self, store: CountedStore, replica: Runtime, parts: AsyncExitStack) -> None:
+    async def _serve_clients(self, store: InstrumentedStore, replica: Runtime, parts: AsyncExitStack) -> None:
         settings = self.settings
         connection = GrpcLimits(
             max_concurrent_streams=settings.max_concurrent_streams,

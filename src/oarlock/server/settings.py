@@ -21,7 +21,7 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.server import flag_table, values
-from oarlock.server.advertising import reachable, unspecified
+from oarlock.server.advertise_urls import reachable, unspecified
 from oarlock.server.config_file import read_config_file
 from oarlock.server.environment import read_environment, unknown_variables
 from oarlock.server.etcd_flags import IGNORED, REJECTED, RENAMED

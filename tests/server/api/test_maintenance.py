@@ -153,7 +153,7 @@ async def test_a_copy_is_abandoned_when_its_reader_pauses_for_too_long(
             await asyncio.Event().wait()
 
     monkeypatch.setattr(backup, "STALL_SECONDS", 0)
-    backups = backup.Backups(member.store, member.replica)
+    backups = backup.BackupService(member.store, member.replica)
     with pytest.raises(RpcError, match="the client read nothing for 0 s"):
         await asyncio.wait_for(backups.snapshot(Paused()), PATIENCE)  # type: ignore[arg-type]
     assert backups._sending == 0
@@ -166,7 +166,7 @@ def test_a_member_removes_only_the_copies_that_a_killed_process_has_left(tmp_pat
         directory.mkdir()
         (directory / "data.mdb").touch()
     with closing(Store.open(tmp_path / "kv")) as store:
-        backup.Backups(store, LocalReplica(store))
+        backup.BackupService(store, LocalReplica(store))
     assert not left.exists()
     assert (tmp_path / "backup-monday" / "data.mdb").exists()
 

@@ -18,7 +18,7 @@ from oarlock.server.api import ETCD_VERSION, kv, large_reads
 from oarlock.server.api.header import Headers
 from oarlock.server.api.scheduling import admission
 from oarlock.server.kv import PUT, RangeResult, Store
-from oarlock.server.kv.apply import costly_writes
+from oarlock.server.kv.apply import write_cost
 from oarlock.server.kv.requests import Put
 from tests.server.api.single import SingleMember, limits_with
 
@@ -290,7 +290,7 @@ async def test_members_are_listed_with_their_urls(member: SingleMember) -> None:
 async def test_a_write_that_reads_too_much_is_refused_before_it_is_replicated(
     member: SingleMember, channel: Channel, monkeypatch: pytest.MonkeyPatch, method: str
 ) -> None:
-    monkeypatch.setattr(costly_writes, "BYTES_MAX", 500)
+    monkeypatch.setattr(write_cost, "BYTES_MAX", 500)
     put = rpc_pb2.PutRequest(key=b"k", value=bytes(600))
     await channel.unary("/etcdserverpb.KV/Put", put.SerializeToString())
     deletion = rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0", prev_kv=True)

@@ -17,7 +17,7 @@ from google.protobuf.message import Message
 from oarlock.machine.ports import Command
 from oarlock.rpc.etcd_pb import auth_pb2, rpc_pb2
 from oarlock.server.kv import Expire, KeepAlive, KvError, Store, commands
-from oarlock.server.kv.apply.txn_rules import decode_txn
+from oarlock.server.kv.apply.txn_validation import decode_txn
 from oarlock.server.kv.commands import GrantToken, RenewToken
 from oarlock.server.kv.file import mapped_file
 from oarlock.server.kv.file.defragmentation import ResumePoint

@@ -62,7 +62,7 @@ async def leader_endpoint(endpoints: Sequence[str], timeout: float = 60.0) -> st
     raise OarlockError(f"no leader within {timeout:g} s at {', '.join(endpoints)}")
 
 
-class _Acknowledged(NamedTuple):
+class _AcknowledgedWrite(NamedTuple):
     """An acknowledged write: its send and response times, from `time.monotonic`."""
 
     sent: float
@@ -113,13 +113,13 @@ async def measure_leader_transfer(endpoints: Sequence[str], stop: Callable[[], A
 
 
 @asynccontextmanager
-async def _writing(endpoints: Sequence[str]) -> AsyncIterator[asyncio.Queue[_Acknowledged]]:
+async def _writing(endpoints: Sequence[str]) -> AsyncIterator[asyncio.Queue[_AcknowledgedWrite]]:
     """Keep writing to each of `endpoints`; the queue receives every acknowledged write.
 
     Raises:
         OarlockError: the whole measurement takes too long.
     """
-    acknowledged: asyncio.Queue[_Acknowledged] = asyncio.Queue()
+    acknowledged: asyncio.Queue[_AcknowledgedWrite] = asyncio.Queue()
     channels = [Channel(*parse_endpoint(endpoint)) for endpoint in endpoints]
     writers: list[asyncio.Task[None]] = []
     try:
@@ -138,7 +138,7 @@ async def _writing(endpoints: Sequence[str]) -> AsyncIterator[asyncio.Queue[_Ack
             await channel.close()
 
 
-async def _write_forever(channel: Channel, acknowledged: asyncio.Queue[_Acknowledged]) -> None:
+async def _write_forever(channel: Channel, acknowledged: asyncio.Queue[_AcknowledgedWrite]) -> None:
     request = rpc_pb2.PutRequest(key=b"failover", value=b"x" * 64).SerializeToString()
 
     def send() -> None:
@@ -146,7 +146,7 @@ async def _write_forever(channel: Channel, acknowledged: asyncio.Queue[_Acknowle
 
         def done(_: bytes | None, error: RpcError | None) -> None:
             if error is None:
-                acknowledged.put_nowait(_Acknowledged(sent, time.monotonic()))
+                acknowledged.put_nowait(_AcknowledgedWrite(sent, time.monotonic()))
 
         channel.call(PUT, request, done, timeout=WRITE_TIMEOUT)
 

@@ -26,7 +26,7 @@ _NOT_CONNECTED: Any = None
 """Placeholder for a call's connection until `ClientConnection.open` assigns one."""
 
 
-class Outcome:
+class ResponseStatus:
     """The result of a gRPC call, as read from one block of response headers.
 
     An outcome is cached in `HeaderBlock.memo`, so identical blocks are interpreted only once.
@@ -117,9 +117,9 @@ class OutgoingCall(Stream):
         self.finish(error)
 
     def on_headers(self, block: HeaderBlock, end: bool) -> None:
-        verdict: Outcome | None = block.memo
+        verdict: ResponseStatus | None = block.memo
         if verdict is None:
-            verdict = block.memo = Outcome(block)
+            verdict = block.memo = ResponseStatus(block)
         if verdict.error is not None:
             self.end(RpcError(*verdict.error))
         elif end:

@@ -14,7 +14,7 @@ _RESOLUTION: Final = 0.01  # seconds by which a call may expire late
 _FAR: Final = 86_400.0 * 30  # a month: later deadlines are ignored
 
 
-class Expiring(Protocol):
+class CallWithDeadline(Protocol):
     """A call that `TimerWheel` expires at its deadline."""
 
     def expire(self) -> None:
@@ -25,10 +25,10 @@ class TimerWheel:
     """Expires the calls of one event loop at their deadlines."""
 
     def __init__(self) -> None:
-        self._buckets: dict[int, dict[Expiring, None]] = {}
+        self._buckets: dict[int, dict[CallWithDeadline, None]] = {}
         self._timers: dict[int, asyncio.TimerHandle] = {}
 
-    def add(self, call: Expiring, deadline: float, loop: asyncio.AbstractEventLoop) -> int:
+    def add(self, call: CallWithDeadline, deadline: float, loop: asyncio.AbstractEventLoop) -> int:
         """Schedule ``call.expire()`` at ``deadline``, in the loop's time.
 
         Returns:
@@ -44,7 +44,7 @@ class TimerWheel:
         bucket[call] = None
         return key
 
-    def discard(self, call: Expiring, key: int) -> None:
+    def discard(self, call: CallWithDeadline, key: int) -> None:
         """Remove a call that completed in time."""
         bucket = self._buckets.get(key)
         if bucket is not None:

@@ -17,7 +17,7 @@ _CONTINUE: Final = encode_stateless([(b":status", b"100")])
 _HOP_BY_HOP: Final = frozenset(("connection", "transfer-encoding", "keep-alive"))
 
 
-class PlainStream(Stream):
+class PlainHttpStream(Stream):
     """A plain HTTP/2 request, passed to its handler once it is complete."""
 
     def __init__(self, connection: Connection, stream_id: int, block: HeaderBlock) -> None:
@@ -80,7 +80,7 @@ class PlainStream(Stream):
 class _Http2Exchange(Exchange):
     """A plain HTTP/2 request and its response."""
 
-    def __init__(self, stream: PlainStream, block: HeaderBlock, body: bytes) -> None:
+    def __init__(self, stream: PlainHttpStream, block: HeaderBlock, body: bytes) -> None:
         text = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in block.fields]
         headers = [("host", value) for name, value in text if name == ":authority"]
         headers += [(name, value) for name, value in text if not name.startswith(":")]

@@ -21,7 +21,7 @@ from oarlock.rpc.grpc.call_context import AnyHandler, CallContext, Route
 from oarlock.rpc.grpc.call_counts import CallCounter
 from oarlock.rpc.grpc.calls import Call, EarlyHandler, StreamHandler, UnaryHandler
 from oarlock.rpc.grpc.framing import DEFAULT_MAX_MESSAGE
-from oarlock.rpc.grpc.http_requests import PlainStream
+from oarlock.rpc.grpc.http_requests import PlainHttpStream
 from oarlock.rpc.grpc.metadata import parse_timeout
 from oarlock.rpc.grpc.server_calls import GrpcCall, RejectedCall, StreamingCall, UnaryCall
 from oarlock.rpc.grpc.status import RpcError, StatusCode
@@ -213,7 +213,7 @@ class Server(CallContext):
     def _resolve(self, block: HeaderBlock) -> Route:
         path = (block.get(b":path") or b"").decode("latin-1")
         if not (block.get(b"content-type") or b"").startswith(b"application/grpc"):
-            return Route(self, path, PlainStream, self._plain)
+            return Route(self, path, PlainHttpStream, self._plain)
         try:
             if block.get(b":method") != b"POST":
                 raise RpcError(StatusCode.INTERNAL, "gRPC calls are POST requests")

@@ -19,9 +19,9 @@ from typing import Final
 from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault, code_name
 from oarlock.rpc.http2.flood_budget import FloodBudget
-from oarlock.rpc.http2.flow_control import Output
+from oarlock.rpc.http2.flow_control import FrameSender
 from oarlock.rpc.http2.frames import HEAD_SIZE, MAX_STREAM_ID, MAX_WINDOW
-from oarlock.rpc.http2.header_blocks import IncomingBlock, check_dependency, unpad
+from oarlock.rpc.http2.header_blocks import HeaderBlockAssembler, check_dependency, unpad
 from oarlock.rpc.http2.hpack import TABLE_SIZE_ZERO, Decoder, HeaderBlock
 from oarlock.rpc.http2.keepalive import Keepalive
 from oarlock.rpc.http2.limits import Limits
@@ -53,7 +53,7 @@ class Connection:
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
         self.streams: dict[int, Stream] = {}
-        self.output = Output(limits, self._local_end, end_matters=self.is_server)
+        self.output = FrameSender(limits, self._local_end, end_matters=self.is_server)
         self.decoder = Decoder(limits)
         self.closed = self.draining = self.notify_closed = self.encrypted = False
         self.fault: ConnectionFault | None = None
@@ -74,7 +74,7 @@ class Connection:
         self._resets = FloodBudget("cancelled streams", limits.max_resets, limits.resets_per_second, 1)
         self._settled = self._newest = 0  # highest stream ID two ticks ago and one tick ago
         self._tail = b""
-        self._block = IncomingBlock(limits)
+        self._block = HeaderBlockAssembler(limits)
         self._received = 0  # flow-controlled bytes not yet returned to the peer's window
         self._our_resets: dict[int, None] = {}
         self._slow: dict[int, Callable[[int, int, bytes], None]] = {

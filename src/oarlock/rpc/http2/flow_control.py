@@ -24,7 +24,7 @@ TURN_BYTES = 64 << 10
 """Bytes that one stream may send per round-robin turn."""
 
 
-class Output:
+class FrameSender:
     """The sending half of an HTTP/2 connection: queues data until the peer's windows allow it.
 
     Attributes:

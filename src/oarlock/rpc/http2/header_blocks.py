@@ -12,7 +12,7 @@ from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode
 from oarlock.rpc.http2.limits import Limits
 
 
-class IncomingBlock:
+class HeaderBlockAssembler:
     """Collects the frames of an HTTP/2 header block until the block is complete.
 
     Attributes:

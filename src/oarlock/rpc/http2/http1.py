@@ -16,7 +16,7 @@ from http import HTTPStatus
 from typing import Final
 
 from oarlock.rpc.http2.exchange import Exchange, Handler, Headers, noop
-from oarlock.rpc.http2.http1_request import BadRequest, Chunks, Head, looks_like_a_request
+from oarlock.rpc.http2.http1_request import BadRequest, ChunkedBodyReader, RequestHead, looks_like_a_request
 from oarlock.rpc.http2.limits import Limits
 
 _MAX_PIPELINED: Final = 64
@@ -45,16 +45,16 @@ class Http1Connection:
     encrypted = False
 
     def __init__(self, limits: Limits, handler: Handler, date: Callable[[], str] = str) -> None:
-        self.output = Output(limits, self._on_drained)
+        self.output = OutputQueue(limits, self._on_drained)
         self.peer = ""
         self.kept = 0
         self._limits = limits
         self._handler = handler
         self.date = date
         self._buffer = bytearray()
-        self._head: Head | None = None
+        self._head: RequestHead | None = None
         """Head of the request being received or served."""
-        self._chunks: Chunks | None = None
+        self._chunks: ChunkedBodyReader | None = None
         self._exchange: Exchange | None = None
         """The request being served."""
         self._receive: Callable[[bytes], None] | None = None
@@ -129,7 +129,7 @@ class Http1Connection:
             self._receive(early)
         return True
 
-    def _read_head(self) -> Head | None:
+    def _read_head(self) -> RequestHead | None:
         buffer, limit = self._buffer, self._limits.max_http1_head
         if not looks_like_a_request(buffer):
             raise BadRequest(400, "this is neither HTTP/1.1 nor HTTP/2")
@@ -140,15 +140,15 @@ class Http1Connection:
             return None
         data = bytes(buffer[:end])
         del buffer[: end + 4]
-        self._head = head = Head(data)
+        self._head = head = RequestHead(data)
         if head.length is None:
-            self._chunks = Chunks(self._limits.max_http_body, limit)
+            self._chunks = ChunkedBodyReader(self._limits.max_http_body, limit)
         elif head.length > self._limits.max_http_body:
             raise BadRequest(413, "the request body is too large")
         self._since = None
         return head
 
-    def _read_body(self, head: Head) -> bytes | None:
+    def _read_body(self, head: RequestHead) -> bytes | None:
         if self._chunks is not None:
             return self._chunks.take(self._buffer)
         length = head.length or 0
@@ -246,7 +246,7 @@ class Http1Connection:
 class _Http1Exchange(Exchange):
     """An HTTP/1.1 request and its response, which is chunked if its length is unknown."""
 
-    def __init__(self, connection: Http1Connection, head: Head, body: bytes) -> None:
+    def __init__(self, connection: Http1Connection, head: RequestHead, body: bytes) -> None:
         super().__init__(head.method, head.target, head.headers, body, connection.peer)
         self.encrypted = connection.encrypted
         self._connection = connection
@@ -297,7 +297,7 @@ class _Http1Exchange(Exchange):
         self._connection.kept += change
 
 
-class Output:
+class OutputQueue:
     """The output queue of an HTTP/1.1 connection.
 
     Attributes:

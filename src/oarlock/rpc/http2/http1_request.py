@@ -31,7 +31,7 @@ class BadRequest(Exception):
         super().__init__(reason)
 
 
-class Head:
+class RequestHead:
     """The request line and headers of an HTTP/1.1 request.
 
     Attributes:
@@ -77,7 +77,7 @@ class Head:
         return int(length)
 
 
-class Chunks:
+class ChunkedBodyReader:
     """Assembles a chunked HTTP/1.1 body (RFC 9112, section 7.1). Trailers are read and dropped.
 
     Args:

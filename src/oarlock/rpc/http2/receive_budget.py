@@ -8,7 +8,7 @@ whole request. Sending the response releases the memory to the next request.
 from __future__ import annotations
 
 from oarlock.rpc.http2 import frames
-from oarlock.rpc.http2.flow_control import Output
+from oarlock.rpc.http2.flow_control import FrameSender
 from oarlock.rpc.http2.stream import Stream
 
 
@@ -23,7 +23,7 @@ class ReceiveBudget:
         waiting: streams awaiting admission, in order, with their request sizes.
     """
 
-    def __init__(self, capacity: int, output: Output) -> None:
+    def __init__(self, capacity: int, output: FrameSender) -> None:
         self._capacity = capacity
         self._output = output
         self._taken = 0

@@ -36,7 +36,7 @@ _FRAMES_MAX: Final = 10_000
 _KEY_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 
-class Violation(Exception):
+class WebSocketError(Exception):
     """The client violated the protocol or a limit. The connection is closed with `code`."""
 
     def __init__(self, code: int, reason: str) -> None:
@@ -67,12 +67,12 @@ def close_frame(code: int, reason: str = "") -> bytes:
 
 
 def close_code(payload: bytes) -> int:
-    """Return the code in a client's close frame (5.5.1). Raises `Violation` if the frame is invalid."""
+    """Return the code in a client's close frame (5.5.1). Raises `WebSocketError` if the frame is invalid."""
     if not payload:
         return NO_CODE
     code = int.from_bytes(payload[:2])
     if len(payload) < 2 or not any(code in codes for codes in _SENDABLE):
-        raise Violation(PROTOCOL_ERROR, "a close frame has an invalid code")
+        raise WebSocketError(PROTOCOL_ERROR, "a close frame has an invalid code")
     _checked(TEXT, payload[2:])
     return code
 
@@ -109,12 +109,12 @@ class FrameReader:
             final, kind, payload = found
             frames += 1
             if frames > _FRAMES_MAX:
-                raise Violation(TOO_OFTEN, "too many frames at once")
+                raise WebSocketError(TOO_OFTEN, "too many frames at once")
             if kind >= CLOSE:
                 yield kind, payload
                 continue
             if (kind == _CONTINUATION) != bool(self._kind):
-                raise Violation(PROTOCOL_ERROR, "invalid sequence of message fragments")
+                raise WebSocketError(PROTOCOL_ERROR, "invalid sequence of message fragments")
             self._kind = self._kind or kind
             self._message += payload
             self._cost += max(len(payload), _FRAME_COST)
@@ -131,18 +131,18 @@ class FrameReader:
             return None
         final, kind, length = bool(buffer[0] & 0x80), buffer[0] & 0x0F, buffer[1] & 0x7F
         if buffer[0] & 0x70 or kind not in (_CONTINUATION, TEXT, BINARY, CLOSE, PING, PONG):
-            raise Violation(PROTOCOL_ERROR, "unknown opcode or reserved bit")
+            raise WebSocketError(PROTOCOL_ERROR, "unknown opcode or reserved bit")
         if not buffer[1] & 0x80:
-            raise Violation(PROTOCOL_ERROR, "client frames must be masked")
+            raise WebSocketError(PROTOCOL_ERROR, "client frames must be masked")
         if kind >= CLOSE and (length > _CONTROL_MAX or not final):
-            raise Violation(PROTOCOL_ERROR, "a control frame is too long or fragmented")
+            raise WebSocketError(PROTOCOL_ERROR, "a control frame is too long or fragmented")
         start = {126: 4, 127: 10}.get(length, 2)
         if len(buffer) < start + 4:
             return None
         if start > 2:
             length = int.from_bytes(buffer[2:start])
         if kind < CLOSE and self._cost + length > self.max_message:
-            raise Violation(TOO_LARGE, f"the message exceeds {self.max_message} bytes")
+            raise WebSocketError(TOO_LARGE, f"the message exceeds {self.max_message} bytes")
         end = start + 4 + length
         if len(buffer) < end:
             return None
@@ -162,5 +162,5 @@ def _checked(kind: int, message: bytes) -> bytes:
         try:
             message.decode()
         except UnicodeDecodeError:
-            raise Violation(NOT_TEXT, "text is not valid UTF-8") from None
+            raise WebSocketError(NOT_TEXT, "text is not valid UTF-8") from None
     return message

@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Call, RpcError, Server
-from oarlock.server.api.access.passwords import Passwords
+from oarlock.server.api.access.passwords import PasswordHasher
 from oarlock.server.api.errors import NO_SPACE, REQUEST_TOO_LARGE
 from oarlock.server.api.handlers import awaited, parsed
 from oarlock.server.api.service_base import Service, ServiceContext
@@ -41,7 +41,7 @@ ADDING = (commands.USER_ADD, commands.ROLE_ADD, commands.ROLE_GRANT_PERMISSION)
 class AuthService(Service):
     """Serves `etcdserverpb.Auth` for one member: authentication, users and roles."""
 
-    def __init__(self, parts: ServiceContext, passwords: Passwords) -> None:
+    def __init__(self, parts: ServiceContext, passwords: PasswordHasher) -> None:
         super().__init__(parts)
         self._passwords = passwords
         self._timeout = self._limits.timeout

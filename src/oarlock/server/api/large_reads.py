@@ -28,9 +28,9 @@ from oarlock.server.api.scheduling.worker import Worker
 from oarlock.server.api.service_base import Service, ServiceContext
 from oarlock.server.kv import RangeResult, TooManyKeys, TxnResult
 from oarlock.server.kv.auth.rights import Access
-from oarlock.server.kv.budget import ReadBudget
+from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.protobuf import field
-from oarlock.server.kv.results import LazyPairs
+from oarlock.server.kv.results import LazyKeyValues
 
 READ_THREADS = 2
 """With only one reader thread, a slow read would block all other large reads. More threads would only contend
@@ -70,7 +70,7 @@ class LargeReads(Service):
     async def _answer(self, call: Call, read: Read, check: Callable[[Access], None]) -> None:
         is_grpc = isinstance(call, UnaryCall)
 
-        def work() -> list[bytes | LazyPairs]:
+        def work() -> list[bytes | LazyKeyValues]:
             try:
                 found = read(ReadBudget(LOADED_BYTES, RESPONSE_BYTES) if is_grpc else None)
             except TooManyKeys:
@@ -91,15 +91,15 @@ class LargeReads(Service):
                 if len(parts) == 1 and isinstance(parts[0], bytes):
                     call.reply(parts[0])
                 elif isinstance(call, UnaryCall | GatewayCall):
-                    held = sum(len(one.entries if isinstance(one, LazyPairs) else one) for one in parts[1:])
+                    held = sum(len(one.entries if isinstance(one, LazyKeyValues) else one) for one in parts[1:])
                     await call.reply_in_parts(sum(map(len, parts)), self._loaded(parts), held)
         except Exception as error:
             call.fail(*status_of(error))
 
-    def _loaded(self, parts: list[bytes | LazyPairs]) -> Iterator[bytes]:
+    def _loaded(self, parts: list[bytes | LazyKeyValues]) -> Iterator[bytes]:
         """Yield the bytes of a response, releasing each part once it is sent."""
         while parts:
-            if isinstance(parts[0], LazyPairs):
+            if isinstance(parts[0], LazyKeyValues):
                 yield from map(encode_pairs, self._store.load_lazily(parts[0]))
             else:
                 yield parts[0]
@@ -148,7 +148,7 @@ class LargeReads(Service):
         stream.write(field(b"\x0a", encode_range(self._headers.encode(found.revision), last)))
 
 
-def _joined(parts: list[bytes | LazyPairs]) -> Iterator[bytes | LazyPairs]:
+def _joined(parts: list[bytes | LazyKeyValues]) -> Iterator[bytes | LazyKeyValues]:
     """Concatenate adjacent byte strings."""
     for kind, run in groupby(parts, type):
         if kind is bytes:

@@ -77,7 +77,7 @@ class LeaseService(Service):
         self._unlogged: UnloggedRenewals | None = None
         if self._limits.unlogged_renewals:
             self._unlogged = UnloggedRenewals(self._store, self._replica, self._limits.timeout)
-        self._renewals = Renewals(self._store, self._replica, self._unlogged)
+        self._renewals = RenewalBatcher(self._store, self._replica, self._unlogged)
         self._worker = Worker()
 
     def register(self, server: Server) -> None:
@@ -114,7 +114,7 @@ class LeaseService(Service):
 
     async def keep_alive(self, stream: ServerStream) -> None:
         """Renew leases. Requests are pipelined, because one client may keep thousands of leases alive."""
-        client: _Client = stream.begun or _Client(stream, self._headers)
+        client: _KeepAliveStream = stream.begun or _KeepAliveStream(stream, self._headers)
         if client.problem is not None:
             raise RpcError(*status_of(client.problem))
         client.handler = asyncio.current_task()
@@ -135,7 +135,7 @@ class LeaseService(Service):
         """Fast path: start a renewal without a task if auth is disabled. Return whether it was started."""
         if self._store.auth is not None:
             return False  # the caller has to be authorized first
-        client: _Client = stream.begun or _Client(stream, self._headers)
+        client: _KeepAliveStream = stream.begun or _KeepAliveStream(stream, self._headers)
         if message != client.request:
             try:
                 client.requested_id = rpc_pb2.LeaseKeepAliveRequest.FromString(message).ID
@@ -208,7 +208,7 @@ class LeaseService(Service):
                 _log.debug("could not revoke the expired leases yet: %s", error)
 
 
-class Renewals:
+class RenewalBatcher:
     """Batches the lease renewals of all clients for a few milliseconds.
 
     Args:
@@ -273,7 +273,7 @@ class Renewals:
                 on_done(lease_id, 0, problem)
 
 
-class _Client:
+class _KeepAliveStream:
     """One client's keepalive stream, with its number of renewals in flight."""
 
     def __init__(self, stream: ServerStream, headers: Headers) -> None:

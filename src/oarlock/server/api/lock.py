@@ -138,7 +138,7 @@ class WaitQueues:
 
     def _leave(self, call: ServerStream, waiter: Waiter) -> None:
         """Leave the queue without waiting for the result. On failure, the key expires with its lease."""
-        inner = _InnerCall(call)
+        inner = _InProcessCall(call)
         inner.answer.add_done_callback(lambda answer: answer.exception())
         with suppress(RpcError):
             self._kv.txn(inner, leaving(waiter.key, waiter.token).SerializeToString())
@@ -236,7 +236,7 @@ async def while_served(call: ServerStream, work: Coroutine[Any, Any, Result]) ->
         await asyncio.gather(working, leaving, return_exceptions=True)
 
 
-class _InnerCall:
+class _InProcessCall:
     """A call to another service of this member on behalf of a client. Implements `oarlock.rpc.grpc.Call`.
 
     The called service treats the call like a direct call from the client, so the same limits and permissions
@@ -277,6 +277,6 @@ async def _call(
     outer: ServerCall, handler: UnaryHandler, request: Message, response: type[Response]
 ) -> Response:
     """Call another service's `handler`, and return its response. Raises `RpcError`."""
-    call = _InnerCall(outer)
+    call = _InProcessCall(outer)
     handler(call, request.SerializeToString())
     return response.FromString(await call.answer)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from oarlock.server.kv import DeleteResult, PutResult, RangeResult, TxnResult
 from oarlock.server.kv.protobuf import field, varint
-from oarlock.server.kv.results import LazyPairs
+from oarlock.server.kv.results import LazyKeyValues
 
 _EMPTY_HEAD = b"\x0a\x00"
 """The header of a nested transaction's response: etcd only fills in the outermost one."""
@@ -72,14 +72,14 @@ def _encode_operation(result: PutResult | RangeResult | DeleteResult | TxnResult
     return field(b"\x1a", encode_delete(head, result))
 
 
-def encode_in_parts(head: bytes, result: RangeResult | TxnResult) -> list[bytes | LazyPairs]:
+def encode_in_parts(head: bytes, result: RangeResult | TxnResult) -> list[bytes | LazyKeyValues]:
     """Encode a read's response, with placeholders for the key-value pairs that are loaded lazily."""
     if isinstance(result, RangeResult):
         if result.unread is None:
             return [encode_range(head, result)]
         tail = encode_range(b"", RangeResult(result.revision, (), result.more, result.count))
         return [encode_range(head, RangeResult(result.revision, result.kvs, False, 0)), result.unread, tail]
-    parts: list[bytes | LazyPairs] = [head + SUCCEEDED if result.succeeded else head]
+    parts: list[bytes | LazyKeyValues] = [head + SUCCEEDED if result.succeeded else head]
     for found in result.results:
         inner = encode_in_parts(inner_head(found.revision), found)
         size = sum(map(len, inner))

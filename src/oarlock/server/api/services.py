@@ -10,11 +10,11 @@ import msgspec
 
 from oarlock.errors import UsageError
 from oarlock.rpc.grpc import Server
-from oarlock.server.api.access.authenticator import Authenticator, SimpleTokens, TokenKind
+from oarlock.server.api.access.authenticator import Authenticator, SimpleTokens, TokenProvider
 from oarlock.server.api.access.authorizer import Authorizer
-from oarlock.server.api.access.passwords import Passwords
+from oarlock.server.api.access.passwords import PasswordHasher
 from oarlock.server.api.auth import AuthService
-from oarlock.server.api.background.backup import Backups
+from oarlock.server.api.background.backup import BackupService
 from oarlock.server.api.background.compaction import CompactionService
 from oarlock.server.api.background.corruption_check import CorruptionCheck
 from oarlock.server.api.background.quota import Quota
@@ -33,7 +33,7 @@ from oarlock.server.api.ports import Disk, ReplicaPort
 from oarlock.server.api.service_base import ServiceContext
 from oarlock.server.api.watch import WatchService
 from oarlock.server.api.watching.hub import WatchHub
-from oarlock.server.api.watching.leadership import LeaderWatch
+from oarlock.server.api.watching.require_leader import RequireLeaderInterceptor
 from oarlock.server.kv import Store
 
 BackgroundTasks = Callable[[], Coroutine[Any, Any, None]]
@@ -94,8 +94,8 @@ def register_services(
     kv.register(server)
     leases.register(server)
     compaction.register(server)
-    AuthService(parts, Passwords(auth.password_cost)).register(server)
-    Backups(store, replica).register(server)
+    AuthService(parts, PasswordHasher(auth.password_cost)).register(server)
+    BackupService(store, replica).register(server)
     ClusterService(parts).register(server)
     ElectionService(queues, parts.headers).register(server)
     LockService(queues, parts.headers).register(server)
@@ -103,7 +103,7 @@ def register_services(
     WatchService(hub, parts.headers, limits, authorizer).register(server)
     server.wrap_handlers(authorizer.unary, authorizer.stream)
     server.admit = authorizer.admit
-    LeaderWatch(replica, limits.leaderless).register(server)
+    RequireLeaderInterceptor(replica, limits.leaderless).register(server)
     HealthService().register(server)  # registered after the interceptors: probes are anonymous
 
     async def background() -> None:
@@ -124,7 +124,7 @@ def register_services(
     return background
 
 
-def _tokens(auth: AuthSettings, store: Store, replica: ReplicaPort, limits: Limits) -> TokenKind:
+def _tokens(auth: AuthSettings, store: Store, replica: ReplicaPort, limits: Limits) -> TokenProvider:
     kind, _, options = auth.tokens.partition(",")
     if kind == "jwt":
         from oarlock.server.api.access.jwt_tokens import JwtTokens  # slow to import, and rarely needed

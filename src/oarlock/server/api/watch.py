@@ -58,7 +58,7 @@ class WatchService:
         server.add_stream("/etcdserverpb.Watch/Watch", self.watch)
 
     async def watch(self, stream: ServerStream) -> None:
-        client = _Client(self, stream)
+        client = _WatchStream(self, stream)
         try:
             async for message in stream.messages():
                 client.handle(parsed(rpc_pb2.WatchRequest, message))
@@ -78,7 +78,7 @@ class _Watch(Watcher):
     __slots__ = ("_client", "_fragment", "_id", "id", "progress_notify", "quiet")
 
     def __init__(
-        self, client: _Client, watch_id: int, interest: WatchFilter, request: rpc_pb2.WatchCreateRequest
+        self, client: _WatchStream, watch_id: int, interest: WatchFilter, request: rpc_pb2.WatchCreateRequest
     ) -> None:
         super().__init__(interest, request.start_revision, client)
         self._client = client
@@ -108,7 +108,7 @@ class _Watch(Watcher):
         self._client.respond(0, _Response(watch_id=self.id, canceled=True, compact_revision=revision))
 
 
-class _Client:
+class _WatchStream:
     """One stream of the Watch service, and the watches that its client has created on it."""
 
     def __init__(self, service: WatchService, stream: ServerStream) -> None:

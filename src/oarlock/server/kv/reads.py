@@ -18,12 +18,13 @@ from msgspec.structs import replace
 from oarlock.errors import invariant
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv import ranges, state
-from oarlock.server.kv.apply import compaction, costly_writes
+from oarlock.server.kv.apply import compaction
+from oarlock.server.kv.apply import write_cost
 from oarlock.server.kv.apply import txn as txns
-from oarlock.server.kv.auth.rights import Access, Auth, Caller
+from oarlock.server.kv.auth.rights import Access, PermissionCache, Caller
 from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.auth.tokens import Tokens
-from oarlock.server.kv.budget import ReadBudget
+from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.corruption import DAMAGE
 from oarlock.server.kv.errors import Compacted, FutureRevision, StoreDamaged
 from oarlock.server.kv.file.mapped_file import MappedFile
@@ -32,7 +33,7 @@ from oarlock.server.kv.history import ChangeRecords
 from oarlock.server.kv.lease_table import Leases
 from oarlock.server.kv.records import ENTRY_SIZE
 from oarlock.server.kv.requests import Transaction
-from oarlock.server.kv.results import HistoryHash, LazyPairs, RangeResult, TxnResult
+from oarlock.server.kv.results import HistoryHash, LazyKeyValues, RangeResult, TxnResult
 from oarlock.server.kv.scan import Index
 from oarlock.server.kv.slices import LACKS_REVISIONS, Slice, hash_slice
 
@@ -49,11 +50,11 @@ Result = TypeVar("Result")
 P = ParamSpec("P")
 
 
-def _reports_damage(read: Callable[Concatenate[ReadableFile, P], Result]) -> Callable[..., Result]:
+def _reports_damage(read: Callable[Concatenate[StoreReader, P], Result]) -> Callable[..., Result]:
     """Decorate a read method to call `on_damage` when it detects corruption."""
 
     @wraps(read)
-    def reading(self: ReadableFile, *args: P.args, **kwargs: P.kwargs) -> Result:
+    def reading(self: StoreReader, *args: P.args, **kwargs: P.kwargs) -> Result:
         try:
             return read(self, *args, **kwargs)
         except DAMAGE as error:
@@ -63,7 +64,7 @@ def _reports_damage(read: Callable[Concatenate[ReadableFile, P], Result]) -> Cal
     return reading
 
 
-class ReadableFile(MappedFile):
+class StoreReader(MappedFile):
     """The read side of a store. The base class of `Store`, which adds writes."""
 
     revision: int
@@ -139,7 +140,7 @@ class ReadableFile(MappedFile):
             self._check_revision(request.revision)
             return ranges.read(index, request, revision, response_max=RESPONSE_BYTES_MAX, budget=budget)
 
-    def load_lazily(self, unread: LazyPairs) -> Iterator[list[bytes]]:
+    def load_lazily(self, unread: LazyKeyValues) -> Iterator[list[bytes]]:
         """Yield the rest of a large result, in chunks. The store may change in between.
 
         Raises:
@@ -152,7 +153,7 @@ class ReadableFile(MappedFile):
             yield pairs
 
     @_reports_damage
-    def _piece(self, unread: LazyPairs, start: int) -> list[bytes]:
+    def _piece(self, unread: LazyKeyValues, start: int) -> list[bytes]:
         pairs, left = [], PIECE_BYTES
         end = min(start + PIECE_PAIRS * ENTRY_SIZE, len(unread.entries))
         with self._env.begin() as txn:  # the event loop's view may be older than the thread's was
@@ -189,19 +190,19 @@ class ReadableFile(MappedFile):
         view = self._current_view()
         return txns.read(view, request, self.revision, self.compact_revision, at_most, bytes_max)
 
-    def work_of(self, write: costly_writes.Write, at_most: float) -> float:
+    def work_of(self, write: write_cost.Write, at_most: float) -> float:
         """Estimate the cost of applying `write`, where 1 is the largest acceptable write.
 
         Raises:
             TooManyKeys: the cost exceeds `at_most`. Use `work_in_thread`.
         """
         view = self._current_view
-        return costly_writes.work_of(view, write, self.revision, self.compact_revision, at_most)
+        return write_cost.work_of(view, write, self.revision, self.compact_revision, at_most)
 
-    def work_in_thread(self, write: costly_writes.Write) -> float:
+    def work_in_thread(self, write: write_cost.Write) -> float:
         """Estimate the cost of `write` in a worker thread, up to the maximum cost of 1."""
         with self._view_in_thread() as (index, revision, compacted):
-            return costly_writes.work_of(lambda: index, write, revision, compacted)
+            return write_cost.work_of(lambda: index, write, revision, compacted)
 
     def read_txn_in_thread(self, request: Transaction, budget: ReadBudget | None = None) -> TxnResult:
         """Serve a read-only transaction in a worker thread.
@@ -234,7 +235,7 @@ class ReadableFile(MappedFile):
         with self._view_in_thread() as (index, _, _):
             return read(Leases(index.txn, self._tables))
 
-    def access(self, auth: Auth, caller: Caller) -> Access:
+    def access(self, auth: PermissionCache, caller: Caller) -> Access:
         """The current permissions of `caller`, given this store's `auth`. Do not keep the object."""
         return Access(self._current_view(), self._tables, auth, caller)
 

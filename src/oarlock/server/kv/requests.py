@@ -78,7 +78,7 @@ class Transaction(msgspec.Struct, frozen=True):
     """A transaction: if all compares hold, `success` is executed, otherwise `failure`.
 
     Each operation is a `Put`, `RangeRequest`, `DeleteRangeRequest` or `Transaction`. An operation is None if
-    the client sent it without a request, which `oarlock.server.kv.apply.txn_rules` rejects.
+    the client sent it without a request, which `oarlock.server.kv.apply.txn_validation` rejects.
     """
 
     compares: Sequence[rpc_pb2.Compare]
@@ -94,7 +94,7 @@ class Transaction(msgspec.Struct, frozen=True):
                 those of nested transactions. Without this limit, a large request could take a second to
                 convert.
         """
-        return _Conversion(operations_max).of(request)
+        return _TxnConverter(operations_max).of(request)
 
     @classmethod
     def decode(cls, message: bytes, operations_max: float = inf) -> Transaction:
@@ -117,7 +117,7 @@ class Transaction(msgspec.Struct, frozen=True):
         return kinds
 
 
-class _Conversion:
+class _TxnConverter:
     """Converts a request and those nested in it, up to a total number of compares and operations."""
 
     __slots__ = ("_left",)

@@ -93,7 +93,7 @@ class HashReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         return cls(0, (1 << 63) - 1, -1, member, held, asks)  # compat: 0.1
 
 
-class LazyPairs(msgspec.Struct, frozen=True, gc=False):
+class LazyKeyValues(msgspec.Struct, frozen=True, gc=False):
     """The key-value pairs of a large result, which are loaded only as they are sent."""
 
     revision: int
@@ -117,7 +117,7 @@ class RangeResult(msgspec.Struct, frozen=True, gc=False):
     """Whether the limit truncated the result."""
     count: int
     """Keys in the range, regardless of limit and filters."""
-    unread: LazyPairs | None = None
+    unread: LazyKeyValues | None = None
     """The key-value pairs that follow `kvs`. Only set for reads with a `ReadBudget`."""
 
 

@@ -29,7 +29,7 @@ from oarlock.server.kv import alarm_table, state
 from oarlock.server.kv.apply import compaction
 from oarlock.server.kv.apply.dispatch import execute
 from oarlock.server.kv.apply.writer import Writer
-from oarlock.server.kv.auth.rights import Auth
+from oarlock.server.kv.auth.rights import PermissionCache
 from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.auth.tokens import Tokens
 from oarlock.server.kv.corruption import DAMAGE
@@ -37,11 +37,11 @@ from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.kv.file import environment
 from oarlock.server.kv.file.defragmentation import ResumePoint, defragment
 from oarlock.server.kv.file.environment import DATA_FILE, INITIAL_MAP_BYTES, LOCK_FILE
-from oarlock.server.kv.file.shrinking import SIZE_FACTOR, Rewrite, shrink
+from oarlock.server.kv.file.shrinking import SIZE_FACTOR, StoreRewriter, shrink
 from oarlock.server.kv.file.snapshot import StagedStore, prepare, staging_directory
 from oarlock.server.kv.history import Observer
 from oarlock.server.kv.lease_table import Leases
-from oarlock.server.kv.reads import RESPONSE_BYTES_MAX, ReadableFile
+from oarlock.server.kv.reads import RESPONSE_BYTES_MAX, StoreReader
 from oarlock.server.kv.results import HashReport, PutResult, response_bytes
 from oarlock.server.kv.scan import TooManyKeys
 from oarlock.server.kv.slices import Slice, hash_slice
@@ -56,7 +56,7 @@ _REWRITTEN = "defragmented"
 _WAIT_SECONDS = 0.01
 
 
-class Store(ReadableFile):
+class Store(StoreReader):
     """A member's key-value store with history (MVCC); implements `oarlock.machine.ports.Machine`.
 
     Call the methods on the event loop's thread. Only `hash`, `hash_history`, `prepare` and the methods named
@@ -66,7 +66,7 @@ class Store(ReadableFile):
 
     applied_index: int
     """The last log index whose effects are in the store."""
-    auth: Auth | None
+    auth: PermissionCache | None
     """The users' permissions; None while auth is disabled."""
     alarms: alarm_table.Alarms
     """The active alarms of all members."""
@@ -90,7 +90,7 @@ class Store(ReadableFile):
         self.inline_keys_max = INLINE_KEYS_MAX
         """Tests lower this limit."""
         self._prepared: StagedStore | None = None
-        self._rewrite: Rewrite | None = None
+        self._rewrite: StoreRewriter | None = None
         self._attach(env)
         self._prefetch(0)  # the page cache is cold after a reboot
 
@@ -257,7 +257,7 @@ class Store(ReadableFile):
             size = max(self._map_bytes, int(self.in_use * SIZE_FACTOR))
             if environment.free_bytes(self.path) < size + 3 * self._headroom():
                 raise DiskFull(f"{self.path}: no space for a copy of {size >> 20} MiB")
-            self._rewrite = rewrite = Rewrite(self._env, self.path / _REWRITTEN, size)
+            self._rewrite = rewrite = StoreRewriter(self._env, self.path / _REWRITTEN, size)
             self._busy = True
             while self._rewrite is rewrite and rewrite.step():  # noqa: ASYNC110
                 await asyncio.sleep(0)
@@ -431,6 +431,6 @@ class Store(ReadableFile):
         with env.begin() as txn:
             reached = state.load_checked(self.path, txn, self._tables.meta)
             self.applied_index, self.revision, self.compact_revision = reached
-            self.auth = Auth.of(Accounts(txn, self._tables.auth))
+            self.auth = PermissionCache.of(Accounts(txn, self._tables.auth))
             self.alarms = alarm_table.load(txn, self._tables.meta)
             self.removal_due = compaction.is_due(txn, self._tables, self.compact_revision)

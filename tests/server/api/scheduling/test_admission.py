@@ -15,7 +15,7 @@ from oarlock.rpc.grpc import Channel, RpcError, StatusCode
 from oarlock.server.api.errors import TIMED_OUT
 from oarlock.server.api.scheduling import admission
 from oarlock.server.kv import TXN
-from oarlock.server.kv.apply import costly_writes
+from oarlock.server.kv.apply import write_cost
 from oarlock.server.kv.requests import Transaction
 from tests.polling import eventually
 from tests.server.api.single import SingleMember
@@ -69,7 +69,7 @@ class Held:
 @pytest.fixture
 async def held(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Held]:
     """A write may visit 1,000 keys, 10 of them without being counted, and 100 on the event loop."""
-    monkeypatch.setattr(costly_writes, "KEYS_MAX", 1000)
+    monkeypatch.setattr(write_cost, "KEYS_MAX", 1000)
     monkeypatch.setattr(admission, "IN_FLIGHT_MAX", 1.0)
     monkeypatch.setattr(admission, "SMALL", 0.01)
     monkeypatch.setattr(admission, "ON_LOOP", 0.1)
@@ -130,7 +130,7 @@ async def test_costly_writes_wait_for_each_other_and_small_ones_never_wait(held:
 
 async def test_writes_that_are_too_much_work_are_refused_except_deletions(held: Held) -> None:
     channel = await connected(held.member)
-    costly_writes.KEYS_MAX = 90
+    write_cost.KEYS_MAX = 90
     for method, request in (("Txn", counting(1)), ("DeleteRange", DELETE_ALL_AND_TELL)):
         with pytest.raises(RpcError) as caught:
             await ask(channel, method, request)

@@ -155,7 +155,7 @@ async def test_each_watcher_hears_its_part_of_history_once_and_in_order(
 ) -> None:
     """Watchers come and go, start in the past and in the future, and their clients read irregularly."""
     monkeypatch.setattr("oarlock.server.api.watching.hub.PIECE_COUNT", 5)
-    monkeypatch.setattr("oarlock.server.api.watching.unsynced.PIECE_COUNT", 5)
+    monkeypatch.setattr("oarlock.server.api.watching.unsynced_watchers.PIECE_COUNT", 5)
     monkeypatch.setattr("oarlock.server.api.watching.watcher_group.BATCH_BYTES", 100)
     chance = random.Random(seed)
     hub = WatchHub(store)

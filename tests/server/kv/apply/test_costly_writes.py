@@ -8,7 +8,7 @@ import pytest
 
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv import TooManyKeys
-from oarlock.server.kv.apply import costly_writes
+from oarlock.server.kv.apply import write_cost
 from oarlock.server.kv.requests import Put, Transaction
 from tests.server.kv.conftest import Feeder
 
@@ -27,8 +27,8 @@ PUT_AND_TELL = Put(key=b"big", prev_kv=True)
 @pytest.fixture
 def filled(kv: Feeder, monkeypatch: pytest.MonkeyPatch) -> Feeder:
     """Ten keys of 100 bytes, in revisions 2 to 11; then they become short, and a large one is added."""
-    monkeypatch.setattr(costly_writes, "KEYS_MAX", 100)
-    monkeypatch.setattr(costly_writes, "BYTES_MAX", 1000)
+    monkeypatch.setattr(write_cost, "KEYS_MAX", 100)
+    monkeypatch.setattr(write_cost, "BYTES_MAX", 1000)
     for size in (100, 1):
         for number in range(10):
             kv.put(b"k%d" % number, bytes(size))
@@ -64,7 +64,7 @@ def txn(*requests: Any) -> Transaction:
     ],
 )
 def test_the_work_of_a_write_counts_what_it_reads_and_puts(
-    filled: Feeder, write: costly_writes.Write, work: float
+    filled: Feeder, write: write_cost.Write, work: float
 ) -> None:
     """Ten short keys, their large previous pairs, and one that is still large."""
     if work > 1:

@@ -16,7 +16,7 @@ from oarlock.server.kv import (
     TooManyOperations,
     ValueProvided,
 )
-from oarlock.server.kv.apply.txn_rules import _Keys, decode_txn
+from oarlock.server.kv.apply.txn_validation import _KeyIntervals, decode_txn
 from tests.server.kv.apply.test_txn import delete, get, nested, put, txn
 
 Compare = rpc_pb2.Compare
@@ -95,7 +95,7 @@ def test_sets_of_keys_contain_what_was_added() -> None:
     chance = random.Random(5)
     names = [b"%c" % letter for letter in range(97, 117)]
     for _ in range(300):
-        keys, other, expected = _Keys(), _Keys(), set()
+        keys, other, expected = _KeyIntervals(), _KeyIntervals(), set()
         for _ in range(chance.randrange(8)):
             start, end = chance.choice(names), chance.choice(names)
             chance.choice((keys, other)).add(start, end)

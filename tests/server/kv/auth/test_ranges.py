@@ -7,7 +7,7 @@ from itertools import product
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.server.kv.auth.ranges import Ranges, is_valid_range
+from oarlock.server.kv.auth.ranges import KeyRangeSet, is_valid_range
 
 LETTERS = b"\0ab"
 KEYS = [bytes(key) for length in (1, 2, 3) for key in product(LETTERS, repeat=length)]
@@ -33,18 +33,18 @@ def test_a_range_is_covered_if_each_of_its_keys_is(
     # The model's largest keys stand for all keys after them, which only a range without an end covers.
     endless = any(end == b"\0" for _, end in granted)
     expected = keys_of(*asked) <= allowed and (asked[1] != b"\0" or endless)
-    assert Ranges(granted).covers(*asked) is expected
+    assert KeyRangeSet(granted).covers(*asked) is expected
 
 
 @given(st.lists(permissions, max_size=6), st.randoms())
 def test_the_order_of_roles_does_not_matter(granted: list[tuple[bytes, bytes]], chance: object) -> None:
     shuffled = list(granted)
     chance.shuffle(shuffled)  # type: ignore[attr-defined]
-    assert [Ranges(granted).covers(key) for key in KEYS] == [Ranges(shuffled).covers(key) for key in KEYS]
+    assert [KeyRangeSet(granted).covers(key) for key in KEYS] == [KeyRangeSet(shuffled).covers(key) for key in KEYS]
 
 
 def test_a_range_that_ends_before_it_begins_is_checked_by_its_key() -> None:
-    ranges = Ranges([(b"c", b"e")])
+    ranges = KeyRangeSet([(b"c", b"e")])
     assert ranges.covers(b"d", b"a")
     assert not ranges.covers(b"a", b"\0\0")
 

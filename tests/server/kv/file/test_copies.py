@@ -16,7 +16,7 @@ import pytest
 from oarlock.errors import StorageError
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv import Store
-from oarlock.server.kv.budget import ReadBudget
+from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.reads import PIECE_BYTES
 from oarlock.server.kv.records import revision_key
 from tests.server.kv.conftest import Feeder, pairs, put_command

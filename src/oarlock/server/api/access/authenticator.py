@@ -16,7 +16,7 @@ from oarlock.rpc.grpc import ServerCall
 from oarlock.server.api.ports import ReplicaPort
 from oarlock.server.kv import Store
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
-from oarlock.server.kv.auth.rights import Auth, Caller
+from oarlock.server.kv.auth.rights import PermissionCache, Caller
 from oarlock.server.kv.commands import GRANT_TOKEN, RENEW_TOKEN, GrantToken, RenewToken
 
 NOBODY = Caller()
@@ -24,13 +24,13 @@ TOKEN_BYTES = 18
 """Number of random bytes in a token, enough to make it unguessable."""
 
 
-class TokenKind(Protocol):
+class TokenProvider(Protocol):
     """A token provider: issues auth tokens, and resolves a token to its user."""
 
     async def issue(self, user: str, revision: int) -> str:
         """Create a token for `user`, who was authenticated at this auth revision. Raises `RequestError`."""
 
-    def caller(self, token: str, auth: Auth) -> Caller:
+    def caller(self, token: str, auth: PermissionCache) -> Caller:
         """The owner of `token`. Raises `AuthRefused` (INVALID_TOKEN)."""
 
 
@@ -56,7 +56,7 @@ class SimpleTokens:
         await self._replica.submit(GRANT_TOKEN + msgspec.msgpack.encode(request), timeout=self._timeout)
         return token
 
-    def caller(self, token: str, auth: Auth) -> Caller:
+    def caller(self, token: str, auth: PermissionCache) -> Caller:
         found = self._store.tokens.find(token)
         now = self._replica.cluster_time
         if found is None or found[1] <= now:
@@ -80,10 +80,10 @@ class SimpleTokens:
 class Authenticator:
     """Identifies the user of a call, by auth token or client certificate."""
 
-    def __init__(self, kind: TokenKind) -> None:
+    def __init__(self, kind: TokenProvider) -> None:
         self.kind = kind
 
-    def of(self, call: ServerCall, auth: Auth) -> Caller:
+    def of(self, call: ServerCall, auth: PermissionCache) -> Caller:
         """The user who makes `call`, or `NOBODY`. Raises `AuthRefused` if the token is invalid."""
         token = _token(call)
         if token is not None:

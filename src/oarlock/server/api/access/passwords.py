@@ -17,7 +17,7 @@ _LENGTH = 72
 """bcrypt only uses the first 72 bytes of a password. As in etcd, longer passwords are allowed."""
 
 
-class Passwords:
+class PasswordHasher:
     """Hashes and verifies passwords in a worker thread.
 
     `hashed` and `match` raise `Busy` if too many passwords are queued, and `RpcError` if the client has

@@ -46,7 +46,7 @@ PAUSE_SECONDS = 2.0
 """Delay between attempts. No copy can start while a large command is being applied, which takes seconds."""
 
 
-class Backups:
+class BackupService:
     """Streams backups of one member's store to clients."""
 
     def __init__(self, store: Store, replica: ReplicaPort) -> None:

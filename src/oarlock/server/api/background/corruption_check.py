@@ -48,7 +48,7 @@ LACKS_REVISIONS = -1
 """The placeholder hash of a member that lacks revisions although it has applied the entries."""
 
 
-class _Round(msgspec.Struct):
+class _CheckRound(msgspec.Struct):
     """One round of the check: the members' hashes up to the same revision."""
 
     revision: int
@@ -88,8 +88,8 @@ class CorruptionCheck:
         self._replica = replica
         self._interval = interval
         self._timeout = timeout
-        self._rounds: dict[tuple[int, int], _Round] = {}
-        self._waiting: asyncio.Queue[_Round] = asyncio.Queue()
+        self._rounds: dict[tuple[int, int], _CheckRound] = {}
+        self._waiting: asyncio.Queue[_CheckRound] = asyncio.Queue()
         self._report_arrived = asyncio.Event()
         self._serves = True
         store.on_compare = self._report_applied
@@ -110,15 +110,15 @@ class CorruptionCheck:
         self._report_arrived.set()
         self._enqueue(found)
 
-    def _round(self, held: HistoryHash) -> _Round:
+    def _round(self, held: HistoryHash) -> _CheckRound:
         key = held.revision, held.compact_revision
         if key not in self._rounds:
-            self._rounds[key] = _Round(*key)
+            self._rounds[key] = _CheckRound(*key)
             if len(self._rounds) > ROUNDS_MAX:
                 del self._rounds[next(iter(self._rounds))]
         return self._rounds[key]
 
-    def _enqueue(self, found: _Round) -> None:
+    def _enqueue(self, found: _CheckRound) -> None:
         if not found.queued:
             found.queued = True
             self._waiting.put_nowait(found)
@@ -150,7 +150,7 @@ class CorruptionCheck:
             if differ and self._serves and not self.corrupt:
                 await self._find_corrupt_member(found)
 
-    async def _own_hash(self, found: _Round) -> int | None:
+    async def _own_hash(self, found: _CheckRound) -> int | None:
         """This member's hash for a round; None if history has been compacted since."""
         try:
             own = await asyncio.to_thread(self._store.hash_history, found.revision)
@@ -160,7 +160,7 @@ class CorruptionCheck:
             return None
         return own.hash if own.compact_revision == found.compact_revision else None
 
-    async def _find_corrupt_member(self, found: _Round) -> None:
+    async def _find_corrupt_member(self, found: _CheckRound) -> None:
         """Identify the corrupt member after a hash mismatch."""
         own = self._replica.node_id
         right = agreed_value(self._replica.configuration, found.hashes)
@@ -187,7 +187,7 @@ class CorruptionCheck:
             found.awaits_reports = True
             asyncio.get_running_loop().call_later(self._timeout, self._time_out, found)
 
-    def _time_out(self, found: _Round) -> None:
+    def _time_out(self, found: _CheckRound) -> None:
         found.awaits_reports, found.waited = False, True
         self._enqueue(found)
 

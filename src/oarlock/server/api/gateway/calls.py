@@ -24,7 +24,7 @@ from oarlock.rpc.grpc.stream_io import StreamBase
 from oarlock.rpc.http2.exchange import Exchange
 from oarlock.server.api.errors import TIMED_OUT, TOO_MANY_REQUESTS, Status, not_encoded
 from oarlock.server.api.gateway.json_messages import encode, encode_plain, transcode
-from oarlock.server.api.gateway.websocket import SocketExchange
+from oarlock.server.api.gateway.websocket import WebSocketExchange
 from oarlock.server.api.scheduling.worker import Worker
 
 INLINE_BYTES: Final = 64 << 10
@@ -80,7 +80,7 @@ def _encode_end(decode: Callable[[bytes], Message], shared: bytes) -> bytes:
     return encode(decode(shared))[1:] + b"}\n"
 
 
-class Sender:
+class JsonCaller:
     """The sender of a JSON request, identified by the HTTP headers before the body is decoded.
 
     Args:
@@ -162,7 +162,7 @@ class Sender:
         worker.run(self, work).add_done_callback(finish)
 
 
-class _GatewayCall(Sender):
+class _GatewayCall(JsonCaller):
     """The common part of unary and streaming calls that arrive as JSON.
 
     Raises:
@@ -223,7 +223,7 @@ class GatewayCall(_GatewayCall):
     @property
     def takes_parts(self) -> bool:
         """Whether `reply_in_parts` works: only for Range, and not on a WebSocket, which needs the length."""
-        return self.method.endswith("/Range") and not isinstance(self.exchange, SocketExchange)
+        return self.method.endswith("/Range") and not isinstance(self.exchange, WebSocketExchange)
 
     async def reply_in_parts(self, size: int, parts: Iterator[bytes], held: int) -> None:
         """Send a large `RangeResponse` as JSON in chunks, as fast as the client reads them."""
@@ -356,7 +356,7 @@ class GatewayStream(StreamBase, _GatewayCall):
         self.on_writable()
 
 
-class SocketStream(GatewayStream):
+class WebSocketStream(GatewayStream):
     """A streaming call over a WebSocket, whose client can send further messages at any time.
 
     Args:
@@ -367,7 +367,7 @@ class SocketStream(GatewayStream):
     def __init__(
         self,
         server: Server,
-        exchange: SocketExchange,
+        exchange: WebSocketExchange,
         method: str,
         response: type[Message],
         handler: StreamHandler,
@@ -395,7 +395,7 @@ class SocketStream(GatewayStream):
         return self._inbox.popleft() if self._inbox else None
 
 
-class GatewayWait(GatewayStream):
+class LongRunningCall(GatewayStream):
     """A JSON call with a single response that may take hours, such as a lock request."""
 
     def write(self, message: bytes, shared: bytes = b"") -> None:

@@ -29,7 +29,7 @@ from oarlock.server.api.errors import Status
 from oarlock.server.api.gateway import calls
 from oarlock.server.api.gateway.json_messages import fill, values
 from oarlock.server.api.gateway.paths import PATHS
-from oarlock.server.api.gateway.websocket import SocketExchange, open_websocket, wants_websocket
+from oarlock.server.api.gateway.websocket import WebSocketExchange, open_websocket, wants_websocket
 from oarlock.server.api.scheduling.worker import Worker
 
 _PREFIXES: Final = ("/v3/", "/v3beta/")
@@ -73,11 +73,11 @@ class Gateway:
             if isinstance(messages, tuple):
                 return calls.refuse(exchange, *messages)
             try:
-                if isinstance(exchange, SocketExchange) and descriptor.client_streaming:
+                if isinstance(exchange, WebSocketExchange) and descriptor.client_streaming:
                     more = partial(_read, method=descriptor, limit=self._server.max_message_bytes)
-                    calls.SocketStream(self._server, exchange, method, response, handler, messages, more)
+                    calls.WebSocketStream(self._server, exchange, method, response, handler, messages, more)
                 elif kind is StreamingCall:
-                    wait = calls.GatewayStream if descriptor.server_streaming else calls.GatewayWait
+                    wait = calls.GatewayStream if descriptor.server_streaming else calls.LongRunningCall
                     wait(self._server, exchange, method, response, handler, messages)
                 else:
                     unary = calls.GatewayCall(self._worker, self._server, exchange, method, response)
@@ -88,7 +88,7 @@ class Gateway:
             except RpcError as error:
                 calls.refuse(exchange, error.code, error.message)
 
-        sender = calls.Sender(
+        sender = calls.JsonCaller(
             exchange, method, calls.refuse_stream if descriptor.server_streaming else calls.refuse
         )
         go_on = partial(sender.convert, self._worker, len(exchange.body), read, call)

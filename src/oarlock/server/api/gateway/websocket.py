@@ -39,10 +39,10 @@ def open_websocket(exchange: Exchange, handler: Handler, max_message: int) -> No
     headers = [("Upgrade", "websocket"), ("Sec-WebSocket-Accept", ws.accept_key(key))]
     if "Bearer" in map(str.strip, exchange.header("sec-websocket-protocol").split(",")):
         headers.append(("Sec-WebSocket-Protocol", "Bearer"))
-    SocketExchange(exchange, handler, max_message, headers)
+    WebSocketExchange(exchange, handler, max_message, headers)
 
 
-class SocketExchange(Exchange):
+class WebSocketExchange(Exchange):
     """Presents a WebSocket to the gateway as a POST request.
 
     Attributes:
@@ -84,7 +84,7 @@ class SocketExchange(Exchange):
                     self._write(ws.frame_head(ws.PONG, len(payload)) + payload)
                 elif kind in (ws.TEXT, ws.BINARY) and payload.strip():
                     self._take(payload)
-        except ws.Violation as violation:
+        except ws.WebSocketError as violation:
             self._close(violation.code, violation.reason)
         self._account()
 
@@ -98,7 +98,7 @@ class SocketExchange(Exchange):
         self._waiting.append(message)
         self._waiting_bytes += len(message) + _MESSAGE_OVERHEAD
         if self._waiting_bytes > self._max_waiting:
-            raise ws.Violation(ws.TOO_LARGE, "too many queued requests")
+            raise ws.WebSocketError(ws.TOO_LARGE, "too many queued requests")
         self.on_message()
 
     def _account(self) -> None:

@@ -1,7 +1,7 @@
 """Admission control: limits the expensive writes that are in flight, logged but not yet applied.
 
 Every member applies every write, and cannot serve clients while it does. An expensive write
-(`oarlock.server.kv.apply.costly_writes`) is therefore only proposed once enough earlier ones have been
+(`oarlock.server.kv.apply.write_cost`) is therefore only proposed once enough earlier ones have been
 applied. Waiting clients are served round-robin. Small writes bypass the queue.
 
 Estimating a large write can take nearly as long as applying it, so estimates have a dedicated thread.
@@ -24,7 +24,7 @@ from oarlock.server.api.errors import REQUEST_TOO_LARGE, TIMED_OUT, status_of
 from oarlock.server.api.ports import ReplicaPort
 from oarlock.server.api.scheduling.fair_queue import FairQueue
 from oarlock.server.kv import Store, TooManyKeys
-from oarlock.server.kv.apply.costly_writes import Write, is_trivial
+from oarlock.server.kv.apply.write_cost import Write, is_trivial
 from oarlock.server.kv.commands import decode
 
 IN_FLIGHT_MAX = 0.25
@@ -42,7 +42,7 @@ WAITING_BYTES_MIN = 8 << 10
 OnDone = Callable[[Any, BaseException | None], None]
 
 
-class _Waiting(msgspec.Struct):
+class _QueuedWrite(msgspec.Struct):
     call: Call
     command: bytes
     on_done: OnDone
@@ -71,7 +71,7 @@ class AdmissionControl:
         self._timeout = timeout
         # All expensive writes wait for this thread, so it must not be busy with large reads.
         self._thread = ThreadPoolExecutor(1, "oarlock-admission")
-        self._waiting = FairQueue[_Waiting](WAITING_BYTES_MAX)
+        self._waiting = FairQueue[_QueuedWrite](WAITING_BYTES_MAX)
         self._estimating = False
         """Whether a write is being estimated in the thread."""
         self._work_in_log = 0.0
@@ -94,7 +94,7 @@ class AdmissionControl:
         # A client must be able to delete whatever is stored.
         always = isinstance(write, rpc_pb2.DeleteRangeRequest) and not write.prev_kv
         until = asyncio.get_running_loop().time() + self._timeout
-        waiting = _Waiting(call, command, on_done, decoded, work, always, until)
+        waiting = _QueuedWrite(call, command, on_done, decoded, work, always, until)
         for refused in self._waiting.add(call.peer, waiting, max(len(command), WAITING_BYTES_MIN)):
             refused.call.fail(*status_of(Busy("too many expensive writes are queued: retry later")))
         self._next()
@@ -124,7 +124,7 @@ class AdmissionControl:
                 work = asyncio.get_running_loop().run_in_executor(self._thread, self._estimate, waiting)
                 work.add_done_callback(partial(self._estimated, waiting))
 
-    def _estimate(self, waiting: _Waiting) -> float | None:
+    def _estimate(self, waiting: _QueuedWrite) -> float | None:
         """Estimate the cost in the worker thread. None if the write is too expensive."""
         try:
             write = decode(waiting.command) if waiting.decoded is None else waiting.decoded
@@ -132,7 +132,7 @@ class AdmissionControl:
         except TooManyKeys:
             return 1.0 if waiting.always else None
 
-    def _estimated(self, waiting: _Waiting, work: asyncio.Future[float | None]) -> None:
+    def _estimated(self, waiting: _QueuedWrite, work: asyncio.Future[float | None]) -> None:
         if work.cancelled():
             return  # the event loop is shutting down
         self._estimating = False
@@ -145,7 +145,7 @@ class AdmissionControl:
             self._begin(waiting, found)
         self._next()
 
-    def _begin(self, waiting: _Waiting, work: float) -> None:
+    def _begin(self, waiting: _QueuedWrite, work: float) -> None:
         self._work_in_log += work
         on_done = partial(self._done, waiting.on_done, work)
         self._replica.propose(waiting.command, on_done, waiting.decoded, self._timeout)

@@ -3,7 +3,7 @@
 As in etcd, most watchers are *synced*: they receive new changes together, once per iteration of the event
 loop (`oarlock.server.api.watching.watcher_group`). A watcher is *unsynced* if it started at a past revision,
 or if its client is too slow. Unsynced watchers are served from the store's history until they have caught up
-(`oarlock.server.api.watching.unsynced`).
+(`oarlock.server.api.watching.unsynced_watchers`).
 
 The Lock and Election services wait for keys with `oarlock.server.api.watching.internal_watch`.
 """
@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 
-from oarlock.server.api.watching.unsynced import PIECE_BYTES, PIECE_COUNT, UnsyncedWatchers
+from oarlock.server.api.watching.unsynced_watchers import PIECE_BYTES, PIECE_COUNT, UnsyncedWatchers
 from oarlock.server.api.watching.watcher_group import Watcher, WatcherGroup, WatchSink
 from oarlock.server.kv import Store
 from oarlock.server.kv.history import ChangeRecords, revision_of

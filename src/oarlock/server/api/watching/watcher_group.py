@@ -75,7 +75,7 @@ class Watcher:
         raise NotImplementedError
 
 
-class _Group:
+class _FilterGroup:
     """All watchers with the same filter, which share the encoding of their events."""
 
     __slots__ = ("interest", "watchers")
@@ -90,9 +90,9 @@ class WatcherGroup:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._groups: dict[WatchFilter, _Group] = {}
-        self._keys: dict[bytes, list[_Group]] = {}
-        self._stems: dict[bytes, list[_Group]] = {}
+        self._groups: dict[WatchFilter, _FilterGroup] = {}
+        self._keys: dict[bytes, list[_FilterGroup]] = {}
+        self._stems: dict[bytes, list[_FilterGroup]] = {}
         self._lengths: dict[int, int] = {}
         """The number of stems (common prefixes of watched ranges) of each length."""
 
@@ -114,7 +114,7 @@ class WatcherGroup:
         interest = watcher.interest
         group = self._groups.get(interest)
         if group is None:
-            group = self._groups[interest] = _Group(interest)
+            group = self._groups[interest] = _FilterGroup(interest)
             if not interest.range_end:
                 self._keys.setdefault(interest.key, []).append(group)
             else:
@@ -141,7 +141,7 @@ class WatcherGroup:
                 if not self._lengths[len(place)]:
                     del self._lengths[len(place)]
 
-    def _groups_for(self, key: bytes) -> list[_Group]:
+    def _groups_for(self, key: bytes) -> list[_FilterGroup]:
         """The groups whose range contains `key`."""
         groups = list(self._keys.get(key, ()))
         for length in self._lengths:
@@ -160,7 +160,7 @@ class WatcherGroup:
         """
         if not records:
             return []
-        matched: dict[_Group, list[Change]] = {}
+        matched: dict[_FilterGroup, list[Change]] = {}
         for revision, record in records:
             key, deleted = parse(record)
             if groups := self._groups_for(key):
@@ -187,7 +187,7 @@ class WatcherGroup:
                     break  # every watcher in the group is blocked
         return list(blocked)
 
-    def _batches(self, group: _Group, changes: list[Change], revision: int) -> Iterator[Batch]:
+    def _batches(self, group: _FilterGroup, changes: list[Change], revision: int) -> Iterator[Batch]:
         """Yield a group's batches: several if `prev_kv` makes the events too large for one response."""
         if not group.interest.previous:
             yield Batch(revision, changes)

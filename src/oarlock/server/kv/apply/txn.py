@@ -5,7 +5,7 @@ those of nested transactions that will run. Then everything that could fail is c
 run, each seeing the effects of the previous ones. A rejected transaction therefore changes nothing.
 
 Errors that do not depend on the store's state are found earlier, when the request arrives: see
-`oarlock.server.kv.apply.txn_rules`.
+`oarlock.server.kv.apply.txn_validation`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from oarlock.errors import InvariantViolated
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.kv import ranges
 from oarlock.server.kv.apply.writer import Writer
-from oarlock.server.kv.budget import ReadBudget
+from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.errors import Compacted, FutureRevision, KeyNotFound, KvError
 from oarlock.server.kv.records import history_of
 from oarlock.server.kv.requests import Put, Transaction

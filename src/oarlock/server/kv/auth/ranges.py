@@ -1,4 +1,4 @@
-"""`Ranges`: the keys that the permissions of all of a user's roles cover.
+"""`KeyRangeSet`: the keys that the permissions of all of a user's roles cover.
 
 As in etcd, adjacent and overlapping ranges are merged: a user who may read [a, c) through one role and [c, e)
 through another may request [b, d).
@@ -20,7 +20,7 @@ def is_valid_range(key: bytes, range_end: bytes) -> bool:
     return bool(key) and (not range_end or range_end == NO_END or key < range_end)
 
 
-class Ranges:
+class KeyRangeSet:
     """A set of keys, stored as sorted, disjoint, non-adjacent ranges.
 
     Args:

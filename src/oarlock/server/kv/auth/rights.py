@@ -1,6 +1,6 @@
 """Checks a user's permissions, before a read is served and when a write is applied.
 
-While auth is enabled, `Auth` caches the permissions of each user until users or roles change. The checks are
+While auth is enabled, `PermissionCache` caches the permissions of each user until users or roles change. The checks are
 those of etcd's latest 3.5 releases. A user needs read permission for what a request returns, and write
 permission for what it changes. To use a lease, a user needs write permission for all keys attached to it. In
 a transaction, the comparisons and the operations of both branches are checked.
@@ -15,7 +15,7 @@ import msgspec
 
 from oarlock.rpc.etcd_pb import auth_pb2, rpc_pb2
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
-from oarlock.server.kv.auth.ranges import UNBOUNDED, Ranges
+from oarlock.server.kv.auth.ranges import UNBOUNDED, KeyRangeSet
 from oarlock.server.kv.auth.tables import ROOT, Accounts, has_role
 from oarlock.server.kv.lease_table import pack_id
 from oarlock.server.kv.records import SHORT_KEY, Tables
@@ -50,11 +50,11 @@ class Permissions:
         self.roles = frozenset(user.roles)
         held = [role.keyPermission for name in user.roles if (role := accounts.role(name)) is not None]
         granted = [(grant.permType, (grant.key, grant.range_end)) for grants in held for grant in grants]
-        self.read = Ranges(keys for kind, keys in granted if kind in _READ)
-        self.write = Ranges(keys for kind, keys in granted if kind in _WRITE)
+        self.read = KeyRangeSet(keys for kind, keys in granted if kind in _READ)
+        self.write = KeyRangeSet(keys for kind, keys in granted if kind in _WRITE)
 
 
-class Auth:
+class PermissionCache:
     """Caches all users' permissions while auth is enabled, until users or roles change."""
 
     __slots__ = ("_permissions", "revision")
@@ -64,7 +64,7 @@ class Auth:
         self._permissions: dict[str, Permissions] = {}
 
     @classmethod
-    def of(cls, accounts: Accounts) -> Auth | None:
+    def of(cls, accounts: Accounts) -> PermissionCache | None:
         """Load the auth state; None if auth is disabled."""
         enabled, revision = accounts.state()
         return cls(revision) if enabled else None
@@ -88,7 +88,7 @@ class Access:
 
     __slots__ = ("_auth", "_caller", "_tables", "_view")
 
-    def __init__(self, view: Index, tables: Tables, auth: Auth, caller: Caller) -> None:
+    def __init__(self, view: Index, tables: Tables, auth: PermissionCache, caller: Caller) -> None:
         self._view = view
         self._tables = tables
         self._auth = auth
@@ -177,7 +177,7 @@ class Access:
         """Require permission to list the keys attached to a lease."""
         self._attached(lease_id, lambda permissions: permissions.read)
 
-    def _attached(self, lease_id: int, ranges: Callable[[Permissions], Ranges]) -> None:
+    def _attached(self, lease_id: int, ranges: Callable[[Permissions], KeyRangeSet]) -> None:
         """Require that the caller's `ranges` cover all keys attached to a lease.
 
         A lease may have many keys, so the cursor skips to the end of each permitted range.

@@ -26,7 +26,7 @@ from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.bbolt import Database
 from oarlock.server.kv.file import environment
 from oarlock.server.kv.file.snapshot import HEADROOM_BYTES
-from oarlock.server.kv.file.sorting import Sorter
+from oarlock.server.kv.file.sorting import ExternalSorter
 from oarlock.server.kv.lease_table import Leases
 from oarlock.server.kv.records import (
     LEASED,
@@ -85,7 +85,7 @@ def import_database(
     map_bytes = _GROWTH * size + _HEADROOM_BYTES
     while True:
         try:
-            with closing(_Import(database, directory)) as work:
+            with closing(_Importer(database, directory)) as work:
                 return _import(work, directory, map_bytes, release)
         except lmdb.MapFullError:
             map_bytes *= 2
@@ -94,7 +94,7 @@ def import_database(
             raise StorageError(f"{directory}: cannot create the key-value store: {error}") from error
 
 
-def _import(work: _Import, directory: Path, map_bytes: int, release: Callable[[], None]) -> None:
+def _import(work: _Importer, directory: Path, map_bytes: int, release: Callable[[], None]) -> None:
     """Write the store in chunks, closing it after each one to release the mapped memory."""
     complete, used = False, 0
     while not complete:
@@ -108,7 +108,7 @@ def _import(work: _Import, directory: Path, map_bytes: int, release: Callable[[]
     os.truncate(directory / environment.DATA_FILE, used + min(used // 2, HEADROOM_BYTES))
 
 
-class _Import:
+class _Importer:
     """Imports one etcd database, over several LMDB transactions."""
 
     _txn: lmdb.Transaction[bytes]
@@ -117,7 +117,7 @@ class _Import:
     def __init__(self, source: Database, directory: Path) -> None:
         self._source = source
         self._changes = source.items(b"key")
-        self._index = Sorter(directory)
+        self._index = ExternalSorter(directory)
         self._entries = self._index.entries()
         self._leases = lease_ids(source)
         self._leased: dict[bytes, int] = {}

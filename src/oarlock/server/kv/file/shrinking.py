@@ -53,7 +53,7 @@ def shrink(path: Path, staging: Path, map_bytes: int, check: Callable[[lmdb.Envi
             if free * 2 < pages or free * page_size < SHRINK_BYTES:
                 return
             size = max(map_bytes, int((pages - free) * page_size * SIZE_FACTOR))
-            with closing(Rewrite(env, staging, size)) as copy:
+            with closing(StoreRewriter(env, staging, size)) as copy:
                 while copy.step():
                     pass
                 os.replace(staging / DATA_FILE, file)
@@ -62,7 +62,7 @@ def shrink(path: Path, staging: Path, map_bytes: int, check: Callable[[lmdb.Envi
         _log.warning("%s: could not shrink the key-value store: %s", path, error)
 
 
-class Rewrite:
+class StoreRewriter:
     """Copies a store's records into a new file, in steps. The store must not change during the copy.
 
     Raises:

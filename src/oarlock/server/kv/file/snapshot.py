@@ -124,7 +124,7 @@ class StoreCapture:
             with self._file.open("rb", buffering=0) as opened:
                 opened.seek(len(self._head))
                 self._check(self._head)
-                pages = _Pages(opened.fileno(), self._head, self.size, self._page_size)
+                pages = _PageOverlay(opened.fileno(), self._head, self.size, self._page_size)
                 piece, rescue_from = self._head, 0
                 while True:
                     self._check(piece)
@@ -139,7 +139,7 @@ class StoreCapture:
         except OSError as error:
             raise DiskFailure(f"{self._file}: cannot read the key-value store: {error}") from error
 
-    def _rescue(self, pages: _Pages) -> bool:
+    def _rescue(self, pages: _PageOverlay) -> bool:
         """Copy the pages freed between the two pins into memory. Return False if there are too many."""
         if self._to_rescue is None:
             return True
@@ -172,7 +172,7 @@ class StoreCapture:
         self.close()
 
 
-class _Pages:
+class _PageOverlay:
     """Tracks the pages in which a snapshot differs from the file: free pages and rescued pages.
 
     Recently used pages are read through a separate mmap. With one system call per page, the thread would wait

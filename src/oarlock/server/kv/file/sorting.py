@@ -20,7 +20,7 @@ _BUFFER_BYTES = 64 << 10
 Entry = tuple[bytes, bytes]
 
 
-class Sorter:
+class ExternalSorter:
     """Collects entries in any order, and yields them sorted by key and value.
 
     Args:

@@ -40,7 +40,7 @@ _NAMES: Final[dict[type, str]] = {
 type."""
 
 
-class Operations:
+class OperationCounters:
     """Counts the operations of a member's store since the member started.
 
     Entries that are replayed after a restart are counted too.
@@ -109,7 +109,7 @@ class Operations:
         return 1
 
 
-class CountedStore(Store):
+class InstrumentedStore(Store):
     """The key-value store of a member, which also counts its operations.
 
     Attributes:
@@ -118,7 +118,7 @@ class CountedStore(Store):
 
     def __init__(self, path: Path, env: lmdb.Environment, *map_bytes: int) -> None:
         super().__init__(path, env, *map_bytes)
-        self.operations = Operations()
+        self.operations = OperationCounters()
         self._keys: int | None = None
         self._counted_at = -1
         self._counting = False

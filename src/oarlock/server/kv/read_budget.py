@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from oarlock.server.kv.protobuf import varint
-from oarlock.server.kv.results import LazyPairs
+from oarlock.server.kv.results import LazyKeyValues
 from oarlock.server.kv.scan import Index
 
 
@@ -18,7 +18,7 @@ class ReadBudget:
 
     def take(
         self, index: Index, entries: Sequence[bytes], at: int
-    ) -> tuple[list[bytes], LazyPairs | None, int]:
+    ) -> tuple[list[bytes], LazyKeyValues | None, int]:
         """Return the loaded key-value pairs, the lazy remainder, and how many fit into the response."""
         loaded: list[bytes] = []
         taken = unread_size = 0
@@ -34,5 +34,5 @@ class ReadBudget:
                 loaded.append(pair)
             else:
                 unread_size += size
-        unread = LazyPairs(at, b"".join(entries[len(loaded) : taken]), unread_size) if unread_size else None
+        unread = LazyKeyValues(at, b"".join(entries[len(loaded) : taken]), unread_size) if unread_size else None
         return loaded, unread, taken

@@ -76,7 +76,7 @@ def _check_branch(operations: Sequence[Any], nested_max: int) -> int:
     return writes
 
 
-class _Keys:
+class _KeyIntervals:
     """The set of keys that a transaction writes, made of half-open intervals.
 
     `_bounds` has the start and the end of each interval, in strictly ascending order. So a key is in the set
@@ -100,7 +100,7 @@ class _Keys:
             first, last = bisect_left(bounds, start), bisect_right(bounds, end)
             bounds[first:last] = [start] * (first % 2 == 0) + [end] * (last % 2 == 0)
 
-    def union(self, other: _Keys) -> _Keys:
+    def union(self, other: _KeyIntervals) -> _KeyIntervals:
         """Return the union of both sets. May modify either operand."""
         larger, smaller = (self, other) if len(self) >= len(other) else (other, self)
         bounds = smaller._bounds
@@ -109,7 +109,7 @@ class _Keys:
         return larger
 
 
-_Written = tuple[set[bytes], _Keys]
+_Written = tuple[set[bytes], _KeyIntervals]
 """The keys that are put, and those that are deleted."""
 
 
@@ -122,7 +122,7 @@ def _written_by(transaction: Transaction) -> _Written:
 
 def _written(operations: Iterable[Any]) -> _Written:
     puts: set[bytes] = set()
-    deleted = _Keys()
+    deleted = _KeyIntervals()
     own, nested = [], []
     for operation in operations:
         if type(operation) is Put:
@@ -142,7 +142,7 @@ def _written(operations: Iterable[Any]) -> _Written:
     return puts, deleted
 
 
-def _check_disjoint(keys: Iterable[bytes], puts: set[bytes], deleted: _Keys) -> None:
+def _check_disjoint(keys: Iterable[bytes], puts: set[bytes], deleted: _KeyIntervals) -> None:
     if not puts.isdisjoint(keys) or (deleted and any(key in deleted for key in keys)):
         raise DuplicateKey
 

@@ -19,7 +19,7 @@ MISSED_POLLS_MAX = 3
 """Consecutive polls without a leader before streams are closed, so that they survive a short election."""
 
 
-class LeaderWatch:
+class RequireLeaderInterceptor:
     """Rejects or closes calls that require a leader, while this member has none.
 
     The leader is only polled while such streams are open.
