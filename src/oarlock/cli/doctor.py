@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from oarlock.runtime.status import Status
 
 TIMEOUT_MIN = 0.001
-"""Seconds. A timeout of 0 would make sockets non-blocking."""
+"""The shortest timeout in seconds: 0 would make sockets non-blocking."""
 
 
 @command("doctor")

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 FAILED, UNDECIDED, INTERRUPTED = 1, 3, 130
 FAILURES_MAX = 100
-"""With --keep-going, a campaign stops after this many failures."""
+"""With --keep-going, `oarlock sim run` stops after this many failures."""
 _WHY_UNDECIDED = "its history could not be checked within the limits"
 
 
@@ -143,7 +143,7 @@ def run(
 def _plans(
     seeds: Iterable[int], number: int | None, workload: str | None, members: tuple[int, ...], short: bool
 ) -> tuple[Iterator[Plan], int | None]:
-    """Return a campaign's plans, and their number if it is known."""
+    """Return the fault plans to simulate, and their number if it is known."""
     from oarlock.sim.campaigns.pool import plans_of
     from oarlock.sim.plan import describe
     from oarlock.sim.simulation import WORKLOADS

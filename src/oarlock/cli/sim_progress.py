@@ -70,7 +70,7 @@ class Progress:
             print(text, flush=True)
 
     def account(self) -> str:
-        """Return a one-line summary of the campaign so far."""
+        """Return a one-line summary of the simulations so far."""
         tally, elapsed = self.tally, max(self.elapsed, 1e-9)
         of = "" if self._total is None else f" of {self._total:,}"
         left = self._left()

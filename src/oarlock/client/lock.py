@@ -12,9 +12,9 @@ holds the lock, and every other client waits for its predecessor's key to be del
 
 A holder watches its own key. If the key is deleted, the lock is lost, as if the lease had expired.
 
-A holder may be paused until its lease expires, and then carry on without the lock. To guard against this,
-pass the fencing token to the resource that the lock protects. Each new holder has a higher token, so the
-resource can reject any token lower than the highest it has seen.
+A holder may be paused until its lease expires, and then carry on without the lock. To guard against a paused
+holder, pass the fencing token to the resource that the lock protects. Each new holder has a higher token, so
+the resource can reject any token lower than the highest it has seen.
 """
 
 from __future__ import annotations

@@ -48,8 +48,8 @@ _AMBIGUOUS = frozenset(
         StatusCode.UNKNOWN,
     }
 )
-"""Codes that leave the outcome unknown. UNKNOWN comes from a handler that failed partway, or from a proxy's
-HTTP error."""
+"""Status codes that leave the outcome of a write unknown. The code UNKNOWN comes from a handler that failed
+partway, or from a proxy's HTTP error."""
 _TRANSIENT = frozenset({StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED})
 """Codes for transient conditions, where another endpoint or a later attempt may succeed."""
 

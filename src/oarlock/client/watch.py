@@ -7,8 +7,8 @@
         async for event in watch:
             print(event.type, event.kv.key, event.kv.value)
 
-A watch tracks the next revision to deliver. If its connection fails, it resumes from that revision at the
-next endpoint that responds. A watch has no background task and receives events only while the caller
+A watch tracks the next revision to deliver. If the connection fails, the watch resumes from that revision at
+the next endpoint that responds. A watch has no background task and receives events only while the caller
 iterates, so a slow caller applies backpressure to the server.
 
 A cluster restored from a backup reuses revisions for different changes. A watch therefore resumes only if the

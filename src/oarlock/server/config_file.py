@@ -50,7 +50,7 @@ _DIRECTORIES = {"data-dir": "{}", "name": "{}.oarlock"}
 
 
 def read_config_file(name: str) -> dict[str, str]:
-    """Read the settings in a file, as flag → value string.
+    """Read the settings in a file, and return each flag's value as a string.
 
     Raises:
         UsageError: The file cannot be read, or contains an unknown setting.

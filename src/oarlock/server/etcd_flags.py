@@ -4,7 +4,7 @@ A unit file or a Helm chart written for etcd must be able to start a member, so 
 accepted, with a warning that says why they have no effect: they tune a component that Oarlock does not have,
 or request what Oarlock always does.
 
-A few flags have effects that operators rely on, such as access control. Setting one of them to anything but
+A few flags have effects that operators rely on, such as access control. Setting such a flag to anything but
 its default is an error.
 """
 

@@ -1,7 +1,7 @@
 """`/metrics` for Prometheus, with etcd's metric names, so that its dashboards and alerts work.
 
-`oarlock.monitoring.metrics` has the metrics common to all members. This module adds those about the store and
-its clients. To keep requests fast, only whole batches or a sample of the calls are timed.
+`oarlock.monitoring.metrics` has the metrics common to all members. This module adds the metrics of the store
+and its clients. To keep requests fast, only whole batches or a sample of the calls are timed.
 """
 
 from __future__ import annotations

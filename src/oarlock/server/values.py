@@ -1,7 +1,7 @@
 """Parsers for flag values.
 
-A parser takes the flag name (for error messages) and the given text. It returns the value, or raises a
-`UsageError` that names the flag.
+A parser takes the flag name (for error messages) and the given text. Each parser returns the value, or raises
+a `UsageError` that names the flag.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ def test_frames_of_every_length_are_read_and_written(size: int) -> None:
     ids=itertools.count(),  # the frames have random masks, and tests need the same names in all processes
 )
 def test_violations_are_reported_with_their_code(data: bytes, code: int) -> None:
-    with pytest.raises(ws.Violation) as violation:
+    with pytest.raises(ws.WebSocketError) as violation:
         list(ws.FrameReader(1000).read(data))
     assert violation.value.code == code
 
@@ -69,6 +69,6 @@ def test_violations_are_reported_with_their_code(data: bytes, code: int) -> None
 @given(st.lists(st.binary(max_size=20), max_size=5))
 def test_anything_else_is_a_violation_or_incomplete(packets: list[bytes]) -> None:
     reader = ws.FrameReader(1000)
-    with contextlib.suppress(ws.Violation):
+    with contextlib.suppress(ws.WebSocketError):
         for packet in packets:
             assert all(len(payload) < len(packet) + 100 for _, payload in reader.read(packet))

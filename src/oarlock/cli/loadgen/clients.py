@@ -24,7 +24,7 @@ from oarlock.rpc.grpc import Channel, ClientStream, RpcError
 ERROR_PAUSE = 0.05
 """Seconds that a client waits after a failed call, so that a dead endpoint does not cause a busy loop."""
 LEASE_SECONDS = 600
-"""TTL of the leases: longer than any load lasts."""
+"""TTL of the benchmark's leases, in seconds: longer than any run."""
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 WATCH = "/etcdserverpb.Watch/Watch"

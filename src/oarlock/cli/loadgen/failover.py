@@ -3,9 +3,9 @@
 The benchmark sends each member a new write every few milliseconds, without waiting for earlier responses, so
 a write that is lost with the leader does not delay the next one.
 
-If the leader is killed, the result is the time from the kill to the next acknowledged write. Only writes that
-were sent after the kill count. If the leader shuts down cleanly, the result is the longest time
-without an acknowledgement.
+If the leader is killed, the result is the time from the kill to the next acknowledged write. Writes that were
+sent before the kill are ignored. If the leader shuts down cleanly, the result is the longest time without an
+acknowledgement.
 """
 
 from __future__ import annotations

@@ -120,4 +120,4 @@ EarlyHandler = Callable[[ServerStream, bytes], bool]
 """Fast path for a streaming call, which handles a message without starting the handler's task.
 
 If the fast path accepts the message, it sets `ServerStream.begun` and sends exactly one response, now or
-later. To decline the message, it returns False without side effects."""
+later. To decline the message, the fast path returns False without side effects."""

@@ -21,7 +21,7 @@ from oarlock.rpc.http2.stream import Stream
 _log = logging.getLogger("oarlock.grpc")
 
 OnDone = Callable[[bytes | None, RpcError | None], None]
-"""Called once, with either the response or the error."""
+"""A call's completion callback, called once with either the response or the error."""
 _NOT_CONNECTED: Any = None
 """Placeholder for a call's connection until `ClientConnection.open` assigns one."""
 

@@ -1,8 +1,8 @@
 """The gRPC server: method registry, listeners and graceful shutdown.
 
 Requests with equal headers share one `HeaderBlock` (`oarlock.rpc.http2.hpack`). `Server._resolve` routes the
-first such request and caches the route in the block for later ones. Plain HTTP requests get the same response
-over HTTP/2 and HTTP/1.1."""
+first request and caches the result in the header block. Plain HTTP requests get the same response over HTTP/2
+and HTTP/1.1."""
 
 from __future__ import annotations
 

@@ -5,8 +5,8 @@ The driver (`oarlock.rpc.http2.aio`, or a test) passes received bytes to `receiv
 closes.
 
 **Performance.** Nearly all traffic consists of two kinds of frames: HEADERS frames with a complete block, and
-DATA frames without padding. `receive_data` handles both inline, without an object per frame. All other cases
-go through one method per frame type.
+DATA frames without padding. `receive_data` handles these two kinds inline, without an object per frame. All
+other cases go through one method per frame type.
 
 **Errors.** Protocol violations raise `ConnectionFault` or `StreamFault` internally. `receive_data` catches
 both."""
@@ -272,7 +272,7 @@ class Connection:
             self.headers_received(stream_id, block, self._block.ends_stream)
 
     def _on_priority(self, flags: int, stream_id: int, payload: bytes) -> None:
-        """Validate the frame and ignore it, because priorities are deprecated (5.3)."""
+        """Validate the frame and ignore it, because priorities are deprecated (RFC 9113, 5.3)."""
         if not stream_id:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
         self.strike()
@@ -483,7 +483,7 @@ class Connection:
     # ---- Closing the connection
 
     def fail(self, fault: ConnectionFault) -> None:
-        """Send GOAWAY and stop (5.4.1). The driver writes the remaining output and closes the transport."""
+        """Send GOAWAY and stop (RFC 9113, 5.4.1). The driver then flushes and closes the transport."""
         if self.closed:
             return
         self.fault = fault

@@ -2,9 +2,9 @@
 
 HTTP/2 floods consist of legal frames sent too often: PING, SETTINGS, PRIORITY, empty DATA, tiny window
 updates (CVE-2019-9511 to 9518), or streams opened only to be reset (CVE-2023-44487). Well-behaved clients
-send these too, but in proportion to their requests. Each such frame therefore counts as a *strike*. Strikes
-decay with time, completed requests and full DATA frames sent. Too many strikes close the connection with
-ENHANCE_YOUR_CALM."""
+also send such frames, but in proportion to their requests. Each frame that does no useful work is therefore
+charged to a budget, as one *strike*. The budget is replenished over time, by completed requests, and by full
+DATA frames sent. Exhausting the budget closes the connection with ENHANCE_YOUR_CALM."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode
 
 
 class FloodBudget:
-    """A leaky bucket of strikes, drained by time and by useful work.
+    """A leaky bucket that useless frames fill, and that time and useful work drain.
 
     Invariant: `debt` is between 0 and the limit after every call that does not raise.
     """

@@ -5,7 +5,7 @@ the peer's stream window, its connection window, and the space left in the batch
 queued per stream. Streams are served round-robin, so a large response cannot block others. Other frames are
 not subject to flow control, and join the batch immediately.
 
-If a peer stops reading, its data stays in these queues, which are bounded."""
+If a peer stops reading, data accumulates in the per-stream queues, which are bounded."""
 
 from __future__ import annotations
 
@@ -306,8 +306,8 @@ class FrameSender:
     def set_initial_window(self, size: int, streams: dict[int, Stream]) -> None:
         """Handle SETTINGS_INITIAL_WINDOW_SIZE, which adjusts the window of every open stream.
 
-        A window may become negative (6.9.2). The caller acknowledges the SETTINGS first and then calls
-        `drain`, because DATA that only fits the new window must not arrive before the acknowledgement.
+        A window may become negative (RFC 9113, 6.9.2). The caller acknowledges the SETTINGS first and then
+        calls `drain`, because DATA that only fits the new window must not arrive before the acknowledgement.
 
         Raises:
             ConnectionFault: a window would exceed 2^31-1.

@@ -73,7 +73,7 @@ class HeaderBlockAssembler:
 
 
 def unpad(payload: bytes) -> bytes:
-    """Return the payload of a HEADERS or DATA frame without its padding (6.1). Raises `ConnectionFault`."""
+    """Return the payload of a HEADERS or DATA frame without its padding. Raises `ConnectionFault`."""
     if not payload:
         raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "padded frame without a pad length")
     pad = payload[0]
@@ -83,7 +83,7 @@ def unpad(payload: bytes) -> bytes:
 
 
 def check_dependency(stream_id: int, priority: bytes) -> None:
-    """Reject a stream that depends on itself. Priorities are otherwise ignored as deprecated (5.3)."""
+    """Reject a stream that depends on itself. Priorities are otherwise ignored (RFC 9113, 5.3)."""
     if int.from_bytes(priority[:4], "big") & frames.MAX_STREAM_ID == stream_id:
         # A stream error according to the RFC, but the following block would still have to be decoded.
         raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} depends on itself")

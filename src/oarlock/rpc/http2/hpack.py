@@ -225,7 +225,7 @@ _FIELD_INDEX: Final = {field: index for index, field in reversed(list(enumerate(
 
 
 def encode_stateless(fields: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """Encode a block without a dynamic table: static indices and literals without indexing (6.2.2).
+    """Encode a block without a dynamic table: static indices and literals without indexing.
 
     Such a block has the same meaning on every connection at any time, so it can be pre-encoded and queued in
     any order."""

@@ -1,8 +1,9 @@
 """A strict HTTP/1.1 request parser (RFC 9112).
 
 Request smuggling exploits two parsers that disagree about where a request ends, so anything ambiguous is
-rejected and the connection is closed. Examples are folded headers, and Content-Length combined with
-Transfer-Encoding. ``docs/internals/http2.md`` explains why this module does not use h11.
+rejected and the connection is closed. Ambiguous requests include those with folded headers, and
+Content-Length combined with Transfer-Encoding. ``docs/internals/http2.md`` explains why this module does not
+use h11.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _SWEEPS_PER_PERIOD: Final = 4
 _KEEPALIVE: Final = b"oarlock?"
 _LATE: Final = 3
-"""Ticks of delay after which a check assumes that the process was suspended or its event loop was blocked."""
+"""A timeout check that is this many ticks late is skipped, because the process was suspended or blocked."""
 
 
 class Keepalive:

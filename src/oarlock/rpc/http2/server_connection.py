@@ -20,7 +20,8 @@ _REFUSAL_STRIKES: Final = 3
 """Extra charge to the flood budget for opening a stream beyond the advertised limit."""
 
 Accept = Callable[["ServerConnection", int, HeaderBlock], Stream]
-"""Creates the stream object for a request with valid headers. May raise `StreamFault` to reject it."""
+"""Creates the stream object for a request with valid headers. The callback may raise `StreamFault` to reject
+the request."""
 
 
 class ServerConnection(Connection):
@@ -108,7 +109,7 @@ class ServerConnection(Connection):
     # ---- Shutdown
 
     def shutdown(self) -> None:
-        """Start a graceful shutdown (6.8): send GOAWAY now, and the final GOAWAY one round trip later.
+        """Start a graceful shutdown: send GOAWAY now, and the final GOAWAY one round trip later.
 
         Requests sent before the client received the first GOAWAY are still served. `closed` becomes True when
         the last stream has ended."""

@@ -87,7 +87,7 @@ class Stream:
         self.recv_used = self.recv_unreported = self.window_delta = self.queued = 0
 
     def count_length(self, size: int, end: bool) -> None:
-        """Check the body against its declared content-length (8.1.1). Raises `StreamFault`."""
+        """Check the body against its declared content-length. Raises `StreamFault`."""
         if self.length_left is None:
             return
         self.length_left -= size

@@ -32,7 +32,7 @@ _CONTROL_MAX: Final = 125
 _FRAME_COST: Final = 64
 """Minimum size charged per fragment, in bytes, because tiny fragments are disproportionately costly."""
 _FRAMES_MAX: Final = 10_000
-"""Maximum number of frames per read from the transport. Parsing that many takes 20 to 30 ms."""
+"""Maximum number of frames per read from the transport. Parsing 10,000 frames takes 20 to 30 ms."""
 _KEY_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 
@@ -67,7 +67,7 @@ def close_frame(code: int, reason: str = "") -> bytes:
 
 
 def close_code(payload: bytes) -> int:
-    """Return the code in a client's close frame (5.5.1). Raises `WebSocketError` if the frame is invalid."""
+    """Return the code in a client's close frame. Raises `WebSocketError` if the frame is invalid."""
     if not payload:
         return NO_CODE
     code = int.from_bytes(payload[:2])

@@ -47,7 +47,7 @@ class ChangeRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Voters that become learners."""
     remove: tuple[str, ...] = ()
     priorities: dict[str, int] = {}
-    """Member → its new priority, from 0 to a million."""
+    """Maps member IDs to their new priorities, from 0 to a million."""
 
 
 _decode_change = msgspec.json.Decoder(ChangeRequest).decode

@@ -1,8 +1,8 @@
 """The Election service: leader election among clients.
 
 An election is a lock (see `oarlock.server.api.lock`) whose holder publishes a value. `Campaign` returns the
-key of the new leader, and the revision that created the key. `Proclaim` and `Resign` require both, as proof
-that the caller has won the election.
+key of the new leader, and the revision that created the key. `Proclaim` and `Resign` require the key and its
+revision, as proof that the caller has won the election.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ LOST_WITH_LEADER = (
     "etcdserver: request timed out, possibly due to previous leader failure",
 )
 RESPONSE_TOO_LARGE = (_EXHAUSTED, "etcdserver: the answer is too large: ask for less at a time")
-"""Not an etcd error: etcd sends up to 2 GiB, or runs out of memory."""
+"""This error is specific to Oarlock: etcd sends responses of up to 2 GiB, or runs out of memory."""
 CORRUPT = (StatusCode.DATA_LOSS, "etcdserver: corrupt cluster")
 LEASE_TTL_TOO_LARGE = (StatusCode.OUT_OF_RANGE, "etcdserver: too large lease TTL")
 MEMBER_NOT_FOUND = (StatusCode.NOT_FOUND, "etcdserver: member not found")
@@ -56,7 +56,7 @@ NOT_LEADER = (_PRECONDITION, "etcdserver: not leader")
 BAD_TRANSFEREE = (_PRECONDITION, "etcdserver: bad leader transferee")
 TRANSFER_TIMED_OUT = (StatusCode.UNKNOWN, "etcdserver: request timed out, leader transfer took too long")
 CHANGE_IN_PROGRESS = (StatusCode.UNAVAILABLE, "etcdserver: another change of the membership is in progress")
-"""Not an etcd error: in etcd, the second change waits and times out."""
+"""This error is specific to Oarlock: in etcd, a concurrent membership change waits and times out."""
 
 _CHANGE_REFUSED: dict[ChangeReason, Status] = {
     ChangeReason.IN_PROGRESS: CHANGE_IN_PROGRESS,

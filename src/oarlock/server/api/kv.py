@@ -1,8 +1,8 @@
 """The KV service: reads and writes keys with Range, Put, DeleteRange and Txn.
 
-Writes go into the log as the bytes that arrived. All code here uses callbacks, because a task or a future per
-request would cost more than the request itself. The service's other method, Compact, is in
-`oarlock.server.api.background.compaction`.
+Write requests are appended to the log verbatim, without being encoded again. All code here uses callbacks,
+because a task or a future per request would cost more than the request itself. The service's other method,
+Compact, is in `oarlock.server.api.background.compaction`.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ from oarlock.server.kv.results import HistoryHash
 ETCD_VERSION = "3.5.33"
 """The etcd version whose API is served, as reported to clients.
 
-kubeadm rejects old releases, and Kubernetes avoids some calls if a server reports one."""
+kubeadm rejects old releases, and Kubernetes disables some features if the reported version is old."""
 CLUSTER_VERSION = f"{ETCD_VERSION.rpartition('.')[0]}.0"
 """The cluster version, which is also the storage version. etcd 3.6 clients display both."""
 

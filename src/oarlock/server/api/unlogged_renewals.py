@@ -4,8 +4,8 @@ The leader handles a renewal like a linearizable read: a quorum confirms its lea
 after the renewal arrived. The log therefore has only the deadline from a lease's last *logged* renewal; later
 deadlines exist only in the leader's memory. These rules keep a lease from expiring early:
 
-- **Full TTL.** A leader starts its term by logging the time. All renewals by earlier leaders precede this
-  timestamp, and each lease gets its full TTL counted from it.
+- **Full TTL.** A leader starts its term by appending a timestamp to the log. All renewals by earlier leaders
+  precede this timestamp, and each lease gets its full TTL counted from it.
 - **One term.** A lease only expires through a command in the log, which the leader may only log in the term
   in which it found the lease expired.
 - **No overtaking.** While an expiry command is in flight, renewals of the affected leases go through the log,
@@ -38,7 +38,7 @@ _log = logging.getLogger("oarlock.etcd")
 POLL_SECONDS = 0.25
 """Poll interval for expired leases, which bounds how long a lease outlives its TTL."""
 EXPIRE_MAX = 200
-"""Expired leases in one command: about 5 ms of work for each member."""
+"""Maximum number of expired leases in one command: about 5 ms of work for each member."""
 BATCH_MAX = 10_000
 """Leases that are renewed or scanned per batch: about 10 ms of work."""
 STAMP_SECONDS = 10.0

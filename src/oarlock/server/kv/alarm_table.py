@@ -16,7 +16,7 @@ Alarms = tuple[tuple[int, int], ...]
 
 DISK_FULL = 100
 """A pseudo-alarm that reports whether a member's disk is full. Applying the report changes no stored data.
-Members of 0.1 ignore it as an unknown alarm type."""
+Members that run release 0.1 ignore this alarm type as unknown."""
 _ALARMS = b"alarms"
 
 

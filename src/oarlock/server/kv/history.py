@@ -12,7 +12,7 @@ from typing import Protocol
 from oarlock.server.kv.records import DELETION_TAG, key_span
 
 ChangeRecords = list[tuple[bytes, bytes]]
-"""(Key in `revisions`, encoded `KeyValue`) of each change. A revision is never split."""
+"""A list of changes, each as its key in `revisions` and its encoded `KeyValue`. A revision is never split."""
 
 revision_of = struct.Struct(">Q").unpack_from
 """Unpacks the main revision from a record's key, as a 1-tuple."""

@@ -5,8 +5,8 @@
 Three LMDB tables hold the leases:
 
 - `leases`: ID (8 bytes, big-endian) → TTL in seconds, deadline, and the lease's time in `due`.
-- `attached`: ID → the keys that are attached to the lease, as LMDB's sorted duplicates. `Writer` updates them
-  when it puts or deletes a key.
+- `attached`: ID → the keys that are attached to the lease, as LMDB's sorted duplicates. `Writer` updates this
+  table when it puts or deletes a key.
 - `due`: when each lease has to be checked next, as (time, ID) in time order.
 
 Times are on the cluster clock (`Command.time`), in milliseconds. A renewal updates the deadline but not the
@@ -28,7 +28,7 @@ from oarlock.server.kv.records import MAX_STORED_KEY, Tables
 from oarlock.server.kv.scan import Index
 
 pack_id = struct.Struct(">q").pack
-"""Lease ID → its key in the tables. IDs are int64 in the API, and never 0."""
+"""Encodes a lease ID as a table key. IDs are int64 in the API, and never 0."""
 _unpack_id = struct.Struct(">q").unpack
 _record = struct.Struct(">QQQ")
 _due = struct.Struct(">Qq")

@@ -42,7 +42,7 @@ RESPONSE_BYTES_MAX = 256 << 20
 The same limit applies to the results of one batch of commands, which may contain thousands of commands during
 log replay."""
 PIECE_BYTES = 256 << 10
-"""Bytes that `load_lazily` yields at a time, plus the key-value pair that crosses this limit."""
+"""Approximate size of each chunk that `load_lazily` yields, in bytes."""
 PIECE_PAIRS = 1_000
 """Maximum key-value pairs that `load_lazily` yields at a time, which takes about a millisecond."""
 

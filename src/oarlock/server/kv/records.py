@@ -31,7 +31,7 @@ import msgspec
 from oarlock.errors import invariant
 
 MAX_STORED_KEY = 511
-"""LMDB's limit, for keys and for duplicates."""
+"""LMDB's size limit for keys and for sorted duplicate values, in bytes."""
 LONG_PREFIX = MAX_STORED_KEY - hashlib.sha256().digest_size
 SHORT_KEY = LONG_PREFIX - 1
 """The longest key that is stored as it is, in bytes."""
@@ -51,16 +51,16 @@ DELETION_TAG = 0x18
 create_revision comes next."""
 
 revision_key = _REVISION.pack
-"""(main, sub) → key in `revisions`."""
+"""Encodes a (main, sub) revision as a key of the `revisions` table."""
 unpack_revision = _REVISION.unpack
 """The inverse of `revision_key`."""
 pack_entry = _ENTRY.pack
-"""(MAIN_TOP - main, SUB_TOP - sub, create_revision, version) → entry; version 0 means a tombstone.
+"""Encodes an index entry from the inverted main and sub revisions, create_revision and version.
 
-The create_revision of a key with a lease has `LEASED` added, so that an overwrite knows to read the old lease
-ID."""
+Version 0 means a tombstone. The create_revision of a key with a lease has `LEASED` added, so that an
+overwrite knows to read the old lease ID."""
 unpack_history = struct.Struct(">12xQQ").unpack
-"""Entry → (create_revision, possibly with `LEASED`; version)."""
+"""Decodes the create_revision (including the `LEASED` bit) and the version of an index entry."""
 LEASED = 1 << 63
 
 

@@ -4,7 +4,7 @@ Every batch of commands is one LMDB transaction. The transaction also stores the
 command, so the store always matches exactly one index of the log. The LMDB transactions are not fsynced. If
 only the process is killed, nothing is lost, because the writes are in the page cache. After any other
 failure, such as a power loss, the store is deleted and rebuilt from the snapshot and the log. `Store.mark`
-records what the next start needs to tell the two cases apart (`oarlock.storage.dirty_marker`).
+lets the next start distinguish a killed process from a system crash (`oarlock.storage.dirty_marker`).
 
 The `meta` table holds the store's applied index (`oarlock.server.kv.state`), the alarms
 (`oarlock.server.kv.alarm_table`), and the progress of compaction (`oarlock.server.kv.apply.compaction`).

@@ -8,8 +8,8 @@ While auth is enabled, there are two checks. `Authorizer` checks what does not d
 that the caller is authenticated, and that only root changes the membership. Key permissions are checked
 later, where the keys are used:
 
-- A write is checked when it is applied. `Authorizer.signed` prefixes the command with the user name for that
-  check.
+- A write is checked when it is applied. `Authorizer.signed` prefixes the command with the user name, so that
+  it can be checked then.
 - A read is checked by its service, with `Authorizer.access`, once the local state is up to date.
 
 A lagging member may not know a new token or role yet, so before rejecting a call it catches up and checks
@@ -38,7 +38,7 @@ from oarlock.server.kv.auth.rights import Access
 from oarlock.server.kv.commands import sign
 
 Rule = Callable[[Access, bytes], None]
-"""Raises `AuthRefused` if a call with this message is not allowed."""
+"""An authorization rule, which raises `AuthRefused` if the caller may not send the message."""
 
 
 def _named(access: Access, message: bytes) -> None:
@@ -87,7 +87,8 @@ service authorizes the caller. Unlisted methods require root."""
 
 
 KEYS = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/v3electionpb.Election/", "/v3lockpb.Lock/")
-"""Services that read or write keys. Lease is not listed: a corrupt member can still renew leases."""
+"""Services that read or write keys. The Lease service is not included, because a corrupt member can still
+renew leases."""
 _CHECKED_BY_SERVICE: dict[str, Rule] = {"/etcdserverpb.Watch/Watch": _named}
 """Methods whose service rejects anonymous callers itself, although `RULES` has no rule for them."""
 

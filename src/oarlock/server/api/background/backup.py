@@ -37,8 +37,8 @@ CONCURRENT_MAX = 4
 STALL_SECONDS = 600.0
 """How long a client may stall. A stalled backup holds its disk space and its slot."""
 ATTEMPTS = 5
-"""Maximum attempts to copy the store. Growing the store's file aborts a copy, so each attempt reserves
-more."""
+"""Maximum attempts to copy the store. A copy is aborted if the store's file has to grow, so each attempt
+reserves more space first."""
 COPY_PREFIX = ".oarlock-backup-"
 """Prefix of the temporary directories. A member deletes leftovers at startup, so nothing else may use this
 prefix."""

@@ -3,8 +3,8 @@
 `oarlock.server.api.background.store_check` compares the same data in small slices, and is always on.
 
 The leader periodically hashes its history up to its current revision (`oarlock.server.kv.hashing`), and
-writes the hash into the log. Every member compares it with the hash of its own history up to the same
-revision. If a member's hash differs, all members report theirs. There are two cases:
+writes the hash into the log. Every member compares the leader's hash with the hash of its own history up to
+the same revision. If a member's hash differs, all members report theirs. There are two cases:
 
 - A majority of the voters has the same hash. A member with a different hash is corrupt: it stops serving
   keys, and rebuilds its store (`oarlock.server.api.background.corruption_handler`).
@@ -43,7 +43,7 @@ _log = logging.getLogger("oarlock.etcd")
 ROUNDS_MAX = 8
 """Number of recent checks to keep. Checks are minutes apart."""
 FIRST_TRIES = 3
-"""Attempts at the initial check: peers may still be starting, or may compact in between."""
+"""Attempts at the initial check, which fails while peers are still starting or if a compaction intervenes."""
 LACKS_REVISIONS = -1
 """The placeholder hash of a member that lacks revisions although it has applied the entries."""
 

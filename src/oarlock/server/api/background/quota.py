@@ -1,7 +1,7 @@
 """Enforces the quota, monitors disk space, and raises the cluster-wide NOSPACE alarm.
 
 - **The quota** limits the size of the store. A member that has reached it rejects requests that add data, and
-  raises NOSPACE. All members then reject such requests.
+  raises NOSPACE. While NOSPACE is raised, all members reject requests that add data.
 - **A full disk** affects only its own member, as long as a majority of the voters has space. The member
   reports the full disk to its peers, and transfers leadership if it is the leader. The member keeps running
   on its reserved space (`oarlock.storage.space`). Once the reserve is exhausted, the member pauses until
@@ -32,7 +32,7 @@ _log = logging.getLogger("oarlock.etcd")
 POLL_SECONDS = 1.0
 """Poll interval for disk and store usage, which bounds the delay in clearing an alarm."""
 CLEAR_FRACTION = 0.98
-"""Fraction of the quota below which the alarm is cleared. While usage is that low, a write that would exceed
+"""Fraction of the quota below which the alarm is cleared. Below this threshold, a write that would exceed
 the quota is rejected without raising the alarm."""
 PUT_BYTES = 256
 """Overhead charged per put, as in etcd. Near the quota, the put's own size counts twice, since pages may be

@@ -48,7 +48,7 @@ _HTTP_STATUS: Final = {
     StatusCode.UNAVAILABLE: 503,
     StatusCode.UNAUTHENTICATED: 401,
 }
-"""grpc-gateway's mapping; other codes become 500."""
+"""The HTTP status for each gRPC code, as in grpc-gateway. Unlisted codes become 500."""
 
 Result = TypeVar("Result")
 

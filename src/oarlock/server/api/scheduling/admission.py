@@ -1,8 +1,8 @@
 """Admission control: limits the expensive writes that are in flight, logged but not yet applied.
 
-Every member applies every write, and cannot serve clients while it does. An expensive write
-(`oarlock.server.kv.apply.write_cost`) is therefore only proposed once enough earlier ones have been
-applied. Waiting clients are served round-robin. Small writes bypass the queue.
+Every member applies every write, and cannot serve clients in the meantime. An expensive write
+(`oarlock.server.kv.apply.write_cost`) is therefore only proposed once enough earlier ones have been applied.
+Waiting clients are served round-robin. Small writes bypass the queue.
 
 Estimating a large write can take nearly as long as applying it, so estimates have a dedicated thread.
 """

@@ -10,7 +10,7 @@ from oarlock.server.kv.protobuf import field
 _DELETE = b"\x08\x01"
 _KV, _PREV_KV = b"\x12", b"\x1a"
 _EVENTS = b"\x5a"
-"""Protobuf tags: fields of `mvccpb.Event`, and `WatchResponse.events`, which is the last field there."""
+"""The protobuf tag of `events`, the last field of a `WatchResponse`."""
 
 
 class Change:

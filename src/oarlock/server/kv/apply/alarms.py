@@ -22,7 +22,7 @@ _CHANGING = (
     rpc_pb2.LeaseRevokeRequest,
     Expire,
 )
-"""Requests that CORRUPT forbids. Users, roles and alarms can still be changed."""
+"""Requests that CORRUPT forbids. Users, roles and alarms can be changed despite CORRUPT."""
 
 
 def change(writer: Writer, request: rpc_pb2.AlarmRequest) -> AlarmResult:

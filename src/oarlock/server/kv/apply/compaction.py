@@ -4,8 +4,8 @@ The `compact` command only advances `compact_revision`; reads below it then fail
 compacted records independently, in small steps (`remove`). Progress is stored in the `meta` table under
 "removal", so removal resumes after a restart.
 
-Removal scans the changes between the previous and the new `compact_revision`. For each change, it removes the
-previous version of the same key. Removal also drops tombstones, except those at exactly `compact_revision`,
+Removal scans the changes between the previous and the new `compact_revision`. For each change, the previous
+version of the same key is removed. Removal also drops tombstones, except those at exactly `compact_revision`,
 where a watch may start. The next compaction removes the remaining tombstones.
 """
 
@@ -34,8 +34,8 @@ from oarlock.server.kv.results import CompactResult
 
 _REMOVAL = b"removal"
 _progress = struct.Struct(">QIQ")
-"""Progress: the next revision (main, sub), and the `compact_revision` of this scan. Sub `SUB_TOP` means that
-the scan is complete."""
+"""The removal's progress: the next revision (main, sub), and the `compact_revision` of the scan. A sub
+revision of `SUB_TOP` means that the scan is complete."""
 _NOT_STARTED = _progress.pack(0, SUB_TOP, 0)
 
 

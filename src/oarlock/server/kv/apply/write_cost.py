@@ -17,7 +17,7 @@ from oarlock.server.kv.requests import Put, Transaction
 from oarlock.server.kv.scan import Index, TooManyKeys
 
 KEYS_MAX = 250_000
-"""Maximum number of keys that one write may visit. At 1 to 4 µs each, the total stays below the election
+"""Maximum number of keys that one write may visit. At 1 to 4 µs per key, the total stays below the election
 timeout of one second."""
 BYTES_MAX = 128 << 20
 """Maximum bytes of key-value pairs that one write may read."""

@@ -45,7 +45,7 @@ _DELETE_BATCH = 1000
 """Tombstones per LMDB call: enough to amortize the call, and few enough to bound memory."""
 _DELETION_BYTES = 250
 """File growth per deleted key, in addition to `_DELETION_KEYS` times the key's length: the tombstone and the
-rewritten index page. Measured with keys of 10 to 400 bytes."""
+rewritten index page. The estimate was measured with keys of 10 to 400 bytes."""
 _DELETION_KEYS = 4
 
 # Protobuf field tags of `KeyValue`. Empty and zero fields are omitted.

@@ -31,16 +31,17 @@ PAGE_SIZES = tuple(1 << shift for shift in range(9, 17))
 """Valid page sizes: bbolt uses the page size of the OS."""
 
 page_header = struct.Struct("<QHHI")
-"""Number, kind, elements, overflow."""
+"""A page header: page number, type, element count and overflow page count."""
 leaf_element = struct.Struct("<IIII")
-"""Flags, key offset relative to the element, key size and value size."""
+"""A leaf element: flags, key offset relative to the element, key size and value size."""
 branch_element = struct.Struct("<IIQ")
-"""Key offset relative to the element, key size, and child page number."""
+"""A branch element: key offset relative to the element, key size, and child page number."""
 bucket_header = struct.Struct("<QQ")
-"""Root page number (0 for an inline bucket), and a sequence that etcd does not use."""
+"""A bucket header: root page number (0 for an inline bucket), and a sequence number that etcd does not
+use."""
 meta = struct.Struct("<IIIIQQQQQ")
-"""Magic, version, page size, flags, root page, sequence, freelist, number of pages, transaction. A checksum
-of these fields follows."""
+"""A meta page: magic, version, page size, flags, root page, sequence, freelist, number of pages, transaction.
+A checksum of these fields follows."""
 checksum = struct.Struct("<Q")
 
 

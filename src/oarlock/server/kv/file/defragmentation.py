@@ -1,6 +1,6 @@
 """Defragments the store's file in place, by repacking records into fewer pages.
 
-LMDB merges neighbouring pages only if one of them is less than a quarter full. So after a compaction, the
+LMDB merges neighbouring pages only if one of them is less than a quarter full. After a compaction, the
 remaining records may take several times the space that they need. Defragmentation deletes a few records at a
 time and reinserts them in order, which fills the pages. The content of the store stays the same.
 """

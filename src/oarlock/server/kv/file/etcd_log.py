@@ -19,7 +19,8 @@ from google_crc32c import extend
 from oarlock.errors import StorageError
 
 _HEAD_BYTES = 8
-"""A record's length field. If the field's top bit is set, its top byte holds the padding length."""
+"""A record's length field. If the top bit of the length field is set, its top byte holds the padding
+length."""
 _SIZE = (1 << 56) - 1
 _LEAD_BYTES = 16
 """Maximum size of the record fields that precede the data."""
@@ -45,8 +46,8 @@ _ACCESS = 0
 """A pseudo lease ID that tracks whether auth is enabled. No real lease has this ID."""
 
 _OLD_REQUEST = 2
-"""The field for an etcd v2 request, which etcd 3.4 uses to store members. If the whole entry is a v2 request,
-the same field number holds its method, such as PUT."""
+"""The field for an etcd v2 request, which etcd 3.4 uses to store members. In an entry that is itself a v2
+request, the same field number holds the method, such as PUT."""
 _LEASES = {8: 2, 9: 1}
 """Maps the field numbers of lease grants and revocations to the field number of their lease ID."""
 _GRANT = 8

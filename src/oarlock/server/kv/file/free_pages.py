@@ -24,12 +24,13 @@ from oarlock.errors import invariant
 _HEADER = 16
 _MAGIC = 0xBEEFC0DE, 1
 _meta = struct.Struct(f"={_HEADER}x II 56x Q 56x Q")
-"""Magic and version, root of the free list, transaction ID. The newer meta page wins."""
+"""The relevant fields of a meta page: magic, version, root of the free list, and transaction ID. The newer
+meta page wins."""
 _flags_and_end = struct.Struct("=10x HH").unpack_from
 """Fields of a page header: the page's flags, and where the offsets of its nodes end."""
 _node = struct.Struct("=HHHH").unpack_from
-"""Fields of a node. In a leaf: size of the value (low, high), flags, size of the key. In a branch, the first
-three are the number of the child page."""
+"""Fields of a node. A leaf node has the value size (low and high half), flags and key size. In a branch node,
+the first three fields hold the child's page number."""
 _number = struct.Struct("=Q").unpack_from
 _NO_PAGE = (1 << 64) - 1
 _BRANCH = 0x01

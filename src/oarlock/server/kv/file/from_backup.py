@@ -32,7 +32,8 @@ DIGEST_BYTES = hashlib.sha256().digest_size
 _SECTOR_BYTES = 512
 """The size of an etcd database is a multiple of this, so the remainder shows whether a digest follows."""
 _HASHED_BYTES = 256 << 10
-"""Bytes of a database that `fingerprint` reads. Must never change, because cluster IDs depend on it."""
+"""Bytes of a database that `fingerprint` reads. This size must never change, because cluster IDs depend on
+it."""
 
 
 def create_store(backup: Path, directory: Path, *, verify: bool = True) -> Store:

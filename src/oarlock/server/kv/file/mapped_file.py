@@ -9,7 +9,7 @@ transaction that exceeds the headroom raises `DiskFull`, and the member cannot c
 **Snapshots.** `capture` pins the current state: LMDB does not overwrite the pages of a pinned state. A worker
 thread then copies the file (`oarlock.server.kv.file.snapshot`). Page reuse is delayed during a copy, so the
 file may grow. If the map has to grow during a copy, the copy is aborted, so that writes never wait. To make
-that rare, the file gets extra space before a copy.
+aborts rare, the file gets extra space before a copy.
 """
 
 from __future__ import annotations

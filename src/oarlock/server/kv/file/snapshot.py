@@ -14,11 +14,11 @@ At any time, each page of the snapshot is either copied, rescued, or protected b
 
 **A write never waits for a copy.** When the memory map has to grow, the event loop aborts the read
 transaction, and the state is no longer pinned. The worker thread checks this after each chunk that it reads,
-and raises `CaptureFailed`. To keep that rare, `Store.capture` grows the file before the copy begins.
+and raises `CaptureFailed`. To keep aborts rare, `Store.capture` grows the file before the copy begins.
 
-**Restoring a snapshot** builds a complete store in a separate directory, opens it and checks it. One rename
-of the data file then puts it in place. Even after a crash, the store's directory contains either the old or
-the new store.
+**Restoring a snapshot** builds a complete store in a separate directory, opens it and checks it. A single
+rename of the data file then installs the new store. Even after a crash, the store's directory contains either
+the old or the new store.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from oarlock.server.kv.file import environment, free_pages
 from oarlock.server.kv.file.environment import DATA_FILE, INITIAL_MAP_BYTES, LOCK_FILE
 
 PIECE_BYTES = 1 << 20
-"""Size of one chunk. Reading it from the page cache takes well under a millisecond.
+"""Size of one chunk. Reading a chunk from the page cache takes well under a millisecond.
 
 With smaller chunks, the copying thread would wait for the GIL more often.
 """
@@ -53,8 +53,8 @@ SYNC_BYTES = 8 << 20
 """Bytes between fsyncs of a staged store. The staged store need not be durable, but one large writeback would
 stall the Raft log's fsync for seconds."""
 _PIECES_UNTIL_RETRY = 4
-"""Chunks to copy before retrying a rescue that hit the limit. Every copied chunk leaves fewer pages to keep
-in memory."""
+"""Chunks to copy before trying again to keep freed pages in memory, if there were too many. Every copied
+chunk leaves fewer pages to keep in memory."""
 META_PAGES = 2
 
 
