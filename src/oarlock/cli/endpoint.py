@@ -117,7 +117,10 @@ def health_command(cluster: bool, **options: Any) -> None:
         return EndpointHealth(took, f"Active Alarm(s): {kinds}" if kinds else "")
 
     answers = query_all(ask, cluster, options)
-    found = [(name, got if isinstance(got, EndpointHealth) else EndpointHealth("0s", str(got))) for name, got in answers]
+    found = [
+        (name, got if isinstance(got, EndpointHealth) else EndpointHealth("0s", str(got)))
+        for name, got in answers
+    ]
     _print_health(found, options)
     if any(health.error for _, health in found):
         raise click.ClickException("unhealthy cluster")

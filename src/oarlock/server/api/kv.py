@@ -34,8 +34,8 @@ from oarlock.server.kv import DELETE_RANGE, PUT, TXN, KvError, TooManyKeys
 from oarlock.server.kv.apply.txn_validation import decode_txn
 from oarlock.server.kv.apply.writer import check_put
 from oarlock.server.kv.auth.rights import Access
-from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.protobuf import field
+from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.requests import Put, Transaction, decode_put, plain_get, plain_get_in_txn
 from oarlock.server.kv.results import DeleteResult, PutResult, RangeResult, TxnResult
 

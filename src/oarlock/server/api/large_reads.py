@@ -28,8 +28,8 @@ from oarlock.server.api.scheduling.worker import Worker
 from oarlock.server.api.service_base import Service, ServiceContext
 from oarlock.server.kv import RangeResult, TooManyKeys, TxnResult
 from oarlock.server.kv.auth.rights import Access
-from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.protobuf import field
+from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.results import LazyKeyValues
 
 READ_THREADS = 2
@@ -91,7 +91,9 @@ class LargeReads(Service):
                 if len(parts) == 1 and isinstance(parts[0], bytes):
                     call.reply(parts[0])
                 elif isinstance(call, UnaryCall | GatewayCall):
-                    held = sum(len(one.entries if isinstance(one, LazyKeyValues) else one) for one in parts[1:])
+                    held = sum(
+                        len(one.entries if isinstance(one, LazyKeyValues) else one) for one in parts[1:]
+                    )
                     await call.reply_in_parts(sum(map(len, parts)), self._loaded(parts), held)
         except Exception as error:
             call.fail(*status_of(error))

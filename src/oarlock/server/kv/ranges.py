@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
-from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.errors import InvalidSortOption, KeyNotProvided
+from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.results import RangeResult
 from oarlock.server.kv.scan import Index, TooManyKeys
 

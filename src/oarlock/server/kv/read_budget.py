@@ -34,5 +34,7 @@ class ReadBudget:
                 loaded.append(pair)
             else:
                 unread_size += size
-        unread = LazyKeyValues(at, b"".join(entries[len(loaded) : taken]), unread_size) if unread_size else None
+        unread = (
+            LazyKeyValues(at, b"".join(entries[len(loaded) : taken]), unread_size) if unread_size else None
+        )
         return loaded, unread, taken

@@ -18,19 +18,18 @@ from msgspec.structs import replace
 from oarlock.errors import invariant
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv import ranges, state
-from oarlock.server.kv.apply import compaction
-from oarlock.server.kv.apply import write_cost
+from oarlock.server.kv.apply import compaction, write_cost
 from oarlock.server.kv.apply import txn as txns
-from oarlock.server.kv.auth.rights import Access, PermissionCache, Caller
+from oarlock.server.kv.auth.rights import Access, Caller, PermissionCache
 from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.auth.tokens import Tokens
-from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.corruption import DAMAGE
 from oarlock.server.kv.errors import Compacted, FutureRevision, StoreDamaged
 from oarlock.server.kv.file.mapped_file import MappedFile
 from oarlock.server.kv.hashing import Hasher
 from oarlock.server.kv.history import ChangeRecords
 from oarlock.server.kv.lease_table import Leases
+from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.records import ENTRY_SIZE
 from oarlock.server.kv.requests import Transaction
 from oarlock.server.kv.results import HistoryHash, LazyKeyValues, RangeResult, TxnResult

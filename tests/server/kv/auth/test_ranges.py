@@ -40,7 +40,9 @@ def test_a_range_is_covered_if_each_of_its_keys_is(
 def test_the_order_of_roles_does_not_matter(granted: list[tuple[bytes, bytes]], chance: object) -> None:
     shuffled = list(granted)
     chance.shuffle(shuffled)  # type: ignore[attr-defined]
-    assert [KeyRangeSet(granted).covers(key) for key in KEYS] == [KeyRangeSet(shuffled).covers(key) for key in KEYS]
+    assert [KeyRangeSet(granted).covers(key) for key in KEYS] == [
+        KeyRangeSet(shuffled).covers(key) for key in KEYS
+    ]
 
 
 def test_a_range_that_ends_before_it_begins_is_checked_by_its_key() -> None:

@@ -19,8 +19,8 @@ from oarlock.errors import InvariantViolated
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.kv import ranges
 from oarlock.server.kv.apply.writer import Writer
-from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.errors import Compacted, FutureRevision, KeyNotFound, KvError
+from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.records import history_of
 from oarlock.server.kv.requests import Put, Transaction
 from oarlock.server.kv.results import TxnResult, response_bytes

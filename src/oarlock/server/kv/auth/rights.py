@@ -1,9 +1,9 @@
 """Checks a user's permissions, before a read is served and when a write is applied.
 
-While auth is enabled, `PermissionCache` caches the permissions of each user until users or roles change. The checks are
-those of etcd's latest 3.5 releases. A user needs read permission for what a request returns, and write
-permission for what it changes. To use a lease, a user needs write permission for all keys attached to it. In
-a transaction, the comparisons and the operations of both branches are checked.
+While auth is enabled, `PermissionCache` caches the permissions of each user until users or roles change. The
+checks are those of etcd's latest 3.5 releases. A user needs read permission for what a request returns, and
+write permission for what it changes. To use a lease, a user needs write permission for all keys attached to
+it. In a transaction, the comparisons and the operations of both branches are checked.
 """
 
 from __future__ import annotations
