@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oarlock.cli import run
-from oarlock.client.calls import ClientBase
+from oarlock.client.calls import Calls
 from oarlock.rpc.grpc import RpcError, StatusCode
 
 ODD = (
@@ -58,7 +58,7 @@ def check(*arguments: str) -> None:
     """Run a command whose requests all fail, and check that it reports the error in one line."""
     with pytest.MonkeyPatch.context() as patch:
         err = io.StringIO()
-        patch.setattr(ClientBase, "_with_retries", refuse)
+        patch.setattr(Calls, "_with_retries", refuse)
         patch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"typed\n")))
         patch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), errors="replace"))
         patch.setattr(sys, "stderr", err)

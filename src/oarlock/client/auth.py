@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from typing import Literal, Unpack
 
-from oarlock.client.calls import ClientBase
+from oarlock.client.calls import Calls
 from oarlock.client.keys import Key, RangeOptions, key_range
 from oarlock.client.results import AuthStatusResponse, Permission, header
 from oarlock.rpc.etcd_pb import auth_pb2
@@ -27,7 +27,7 @@ from oarlock.rpc.etcd_pb import auth_pb2
 Access = Literal["READ", "WRITE", "READWRITE"]
 
 
-class Auth(ClientBase):
+class Auth(Calls):
     """The part of `Client` that manages users and roles."""
 
     async def auth_enable(self) -> None:

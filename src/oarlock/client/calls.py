@@ -35,7 +35,7 @@ LOGINS_MAX = 3
 """Maximum number of logins per call, in case concurrent changes to users invalidate the token."""
 
 
-class ClientBase:
+class Calls:
     """The part of `Client` that sends calls, with its endpoints, login, timeouts and retries."""
 
     def __init__(

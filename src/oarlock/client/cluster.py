@@ -10,7 +10,7 @@ import msgspec
 from google.protobuf.message import Message
 
 from oarlock.client import results
-from oarlock.client.calls import ClientBase, decoded
+from oarlock.client.calls import Calls, decoded
 from oarlock.client.endpoints import Endpoint
 from oarlock.client.results import MemberAddResponse, MemberListResponse, MoveLeaderResponse
 from oarlock.client.retry import RetryDecision, classify
@@ -20,7 +20,7 @@ from oarlock.rpc.grpc import RpcError, StatusCode
 NOT_LEADER = "etcdserver: not leader"
 
 
-class Cluster(ClientBase):
+class Cluster(Calls):
     """The part of `Client` that lists and changes the members."""
 
     async def members(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Literal, TypedDict, Unpack
 
-from oarlock.client.calls import ClientBase
+from oarlock.client.calls import Calls
 from oarlock.client.results import (
     CompactResponse,
     DeleteResponse,
@@ -73,7 +73,7 @@ class DeleteOptions(RangeOptions, total=False):
     """Return the deleted keys and values."""
 
 
-class Keys(ClientBase):
+class Keys(Calls):
     """The part of `Client` that reads and writes keys."""
 
     async def put(

@@ -18,7 +18,7 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any
 
-from oarlock.client.calls import ClientBase
+from oarlock.client.calls import Calls
 from oarlock.client.errors import LeaseLost
 from oarlock.client.results import LeaseGrantResponse, LeaseTimeToLiveResponse, header
 from oarlock.errors import OarlockError
@@ -120,7 +120,7 @@ class Lease:
             self._lose(lost)
 
 
-class Leases(ClientBase):
+class Leases(Calls):
     """The part of `Client` for leases.
 
     `lease` and `lease_keep_alive` renew a lease in the background. The `lease_grant` and `lease_renew`

@@ -12,13 +12,13 @@ import os
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from oarlock.client.calls import ClientBase, decoded
+from oarlock.client.calls import Calls, decoded
 from oarlock.client.results import AlarmResponse, HashResponse, StatusResponse, header
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import RpcError, StatusCode
 
 
-class Maintenance(ClientBase):
+class Maintenance(Calls):
     """The part of `Client` for status, alarms, hashes, defragmentation and snapshots."""
 
     async def status(self, *, timeout: float | None = None) -> StatusResponse:

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Unpack
 
-from oarlock.client.calls import ClientBase
+from oarlock.client.calls import Calls
 from oarlock.client.keys import (
     DeleteOptions,
     GetOptions,
@@ -125,7 +125,7 @@ def writes(request: rpc_pb2.TxnRequest) -> bool:
     )
 
 
-class Transactions(ClientBase):
+class Transactions(Calls):
     """The part of `Client` that runs transactions."""
 
     async def txn(

@@ -24,7 +24,7 @@ from typing import Any, Literal, Unpack
 
 import msgspec
 
-from oarlock.client.calls import BACKOFF_MIN, ClientBase, decoded
+from oarlock.client.calls import BACKOFF_MIN, Calls, decoded
 from oarlock.client.errors import ClusterRestored, Compacted
 from oarlock.client.keys import Key, RangeOptions, key_range
 from oarlock.client.results import Header, KeyValue, header, pair
@@ -62,7 +62,7 @@ class Batch(msgspec.Struct, frozen=True):
 class Watch:
     """A watch, created by `Client.watch`. Use it as an async context manager, then iterate over it."""
 
-    def __init__(self, calls: ClientBase, request: rpc_pb2.WatchCreateRequest) -> None:
+    def __init__(self, calls: Calls, request: rpc_pb2.WatchCreateRequest) -> None:
         self._calls = calls
         self._request = request
         self._stream: ClientStream | None = None
@@ -230,7 +230,7 @@ class Watch:
         return Batch(header(response.header), events)
 
 
-class Watches(ClientBase):
+class Watches(Calls):
     """The part of `Client` that creates watches."""
 
     def watch(

@@ -24,7 +24,7 @@ from oarlock.rpc.grpc import Channel, RpcError, StatusCode
 from oarlock.server.api import Gateway
 from oarlock.server.api.access.authenticator import Authenticator
 from oarlock.server.api.access.jwt_tokens import JwtTokens
-from oarlock.server.kv.auth.rights import Caller, PermissionCache
+from oarlock.server.kv.auth.rights import Auth, Caller
 from oarlock.server.kv.commands import AUTH_ENABLE, GRANT_TOKEN, GrantToken, sign
 from oarlock.server.kv.commands import PUT as PUT_COMMAND
 from tests.server.api.gateway.test_gateway import Recorded
@@ -283,13 +283,13 @@ def test_a_token_takes_precedence_over_a_certificate(tmp_path: Path) -> None:
         async def issue(self, user: str, revision: int) -> str:
             return user
 
-        def caller(self, token: str, auth: PermissionCache) -> Caller:
+        def caller(self, token: str, auth: Auth) -> Caller:
             return Caller(token, auth.revision)
 
     def call(name: str = "", **headers: str) -> Any:
         return SimpleNamespace(header=headers.get, certificate_name=name)
 
-    identity, auth = Authenticator(Kind()), PermissionCache(5)
+    identity, auth = Authenticator(Kind()), Auth(5)
     assert identity.of(call("carl", token="ann"), auth) == Caller("ann", 5)
     assert identity.of(call("carl", authorization="Bearer ann"), auth) == Caller("ann", 5)
     assert identity.of(call("carl"), auth) == Caller("carl", 5)

@@ -29,7 +29,7 @@ from oarlock.server.kv import alarm_table, state
 from oarlock.server.kv.apply import compaction
 from oarlock.server.kv.apply.dispatch import execute
 from oarlock.server.kv.apply.writer import Writer
-from oarlock.server.kv.auth.rights import PermissionCache
+from oarlock.server.kv.auth.rights import Auth
 from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.auth.tokens import Tokens
 from oarlock.server.kv.corruption import DAMAGE
@@ -66,7 +66,7 @@ class Store(StoreReader):
 
     applied_index: int
     """The last log index whose effects are in the store."""
-    auth: PermissionCache | None
+    auth: Auth | None
     """The users' permissions; None while auth is disabled."""
     alarms: alarm_table.Alarms
     """The active alarms of all members."""
@@ -431,6 +431,6 @@ class Store(StoreReader):
         with env.begin() as txn:
             reached = state.load_checked(self.path, txn, self._tables.meta)
             self.applied_index, self.revision, self.compact_revision = reached
-            self.auth = PermissionCache.of(Accounts(txn, self._tables.auth))
+            self.auth = Auth.of(Accounts(txn, self._tables.auth))
             self.alarms = alarm_table.load(txn, self._tables.meta)
             self.removal_due = compaction.is_due(txn, self._tables, self.compact_revision)

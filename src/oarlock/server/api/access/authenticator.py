@@ -16,7 +16,7 @@ from oarlock.rpc.grpc import ServerCall
 from oarlock.server.api.ports import ReplicaPort
 from oarlock.server.kv import Store
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
-from oarlock.server.kv.auth.rights import Caller, PermissionCache
+from oarlock.server.kv.auth.rights import Auth, Caller
 from oarlock.server.kv.commands import GRANT_TOKEN, RENEW_TOKEN, GrantToken, RenewToken
 
 NOBODY = Caller()
@@ -30,7 +30,7 @@ class TokenProvider(Protocol):
     async def issue(self, user: str, revision: int) -> str:
         """Create a token for `user`, who was authenticated at this auth revision. Raises `RequestError`."""
 
-    def caller(self, token: str, auth: PermissionCache) -> Caller:
+    def caller(self, token: str, auth: Auth) -> Caller:
         """The owner of `token`. Raises `AuthRefused` (INVALID_TOKEN)."""
 
 
@@ -56,7 +56,7 @@ class SimpleTokens:
         await self._replica.submit(GRANT_TOKEN + msgspec.msgpack.encode(request), timeout=self._timeout)
         return token
 
-    def caller(self, token: str, auth: PermissionCache) -> Caller:
+    def caller(self, token: str, auth: Auth) -> Caller:
         found = self._store.tokens.find(token)
         now = self._replica.cluster_time
         if found is None or found[1] <= now:
@@ -83,7 +83,7 @@ class Authenticator:
     def __init__(self, kind: TokenProvider) -> None:
         self.kind = kind
 
-    def of(self, call: ServerCall, auth: PermissionCache) -> Caller:
+    def of(self, call: ServerCall, auth: Auth) -> Caller:
         """The user who makes `call`, or `NOBODY`. Raises `AuthRefused` if the token is invalid."""
         token = _token(call)
         if token is not None:

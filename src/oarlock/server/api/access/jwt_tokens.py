@@ -25,7 +25,7 @@ from oarlock.errors import UsageError
 from oarlock.rpc.grpc import RpcError, StatusCode
 from oarlock.server.kv import Store
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
-from oarlock.server.kv.auth.rights import Caller, PermissionCache
+from oarlock.server.kv.auth.rights import Auth, Caller
 from oarlock.tls import pem
 
 TTL = "5m"
@@ -72,7 +72,7 @@ class JwtTokens:
         claims = {"username": user, "revision": revision, "exp": int(time.time() + self._lifetime)}
         return jwt.encode(claims, self._private, self._method)
 
-    def caller(self, token: str, auth: PermissionCache) -> Caller:
+    def caller(self, token: str, auth: Auth) -> Caller:
         try:
             claims = self._claims(token)
         except (jwt.PyJWTError, KeyError, TypeError, ValueError, OverflowError):

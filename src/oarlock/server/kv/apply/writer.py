@@ -16,7 +16,7 @@ import lmdb
 
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.kv.alarm_table import Alarms
-from oarlock.server.kv.auth.rights import PermissionCache
+from oarlock.server.kv.auth.rights import Auth
 from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.auth.tokens import Tokens
 from oarlock.server.kv.errors import KeyNotFound, KeyNotProvided, LeaseProvided, ValueProvided
@@ -110,7 +110,7 @@ class Writer:
         revision: int,
         compacted: int,
         alarms: Alarms,
-        auth: PermissionCache | None,
+        auth: Auth | None,
         reserve: Callable[[int], None],
     ) -> None:
         self._revisions, self._index = txn.cursor(tables.revisions), txn.cursor(tables.index)
@@ -146,7 +146,7 @@ class Writer:
 
     def auth_changed(self) -> None:
         """Reload the permissions after a change, for the next command."""
-        self.auth = PermissionCache.of(self.accounts)
+        self.auth = Auth.of(self.accounts)
 
     @property
     def current(self) -> int:

@@ -1,6 +1,6 @@
 """Checks a user's permissions, before a read is served and when a write is applied.
 
-While auth is enabled, `PermissionCache` caches the permissions of each user until users or roles change. The
+While auth is enabled, `Auth` caches the permissions of each user until users or roles change. The
 checks are those of etcd's latest 3.5 releases. A user needs read permission for what a request returns, and
 write permission for what it changes. To use a lease, a user needs write permission for all keys attached to
 it. In a transaction, the comparisons and the operations of both branches are checked.
@@ -54,7 +54,7 @@ class Permissions:
         self.write = KeyRangeSet(keys for kind, keys in granted if kind in _WRITE)
 
 
-class PermissionCache:
+class Auth:
     """Caches all users' permissions while auth is enabled, until users or roles change."""
 
     __slots__ = ("_permissions", "revision")
@@ -64,7 +64,7 @@ class PermissionCache:
         self._permissions: dict[str, Permissions] = {}
 
     @classmethod
-    def of(cls, accounts: Accounts) -> PermissionCache | None:
+    def of(cls, accounts: Accounts) -> Auth | None:
         """Load the auth state; None if auth is disabled."""
         enabled, revision = accounts.state()
         return cls(revision) if enabled else None
@@ -88,7 +88,7 @@ class Access:
 
     __slots__ = ("_auth", "_caller", "_tables", "_view")
 
-    def __init__(self, view: Index, tables: Tables, auth: PermissionCache, caller: Caller) -> None:
+    def __init__(self, view: Index, tables: Tables, auth: Auth, caller: Caller) -> None:
         self._view = view
         self._tables = tables
         self._auth = auth
