@@ -230,6 +230,17 @@ class Checks:
         expect(page.get_by_role("alert")).to_contain_text("'<b>' is not a name")
         page.context.close()
 
+    def check_without_python(self) -> None:
+        """If Python cannot be loaded, the page says so, and lessons still work."""
+        context = self._browser.new_context()
+        context.route("**/*.wasm", lambda route: route.fulfill(status=404))
+        page = context.new_page()
+        page.goto(link(self._url, [(0, "cluster 3")], 1))
+        expect(page.get_by_role("alert")).to_contain_text("could not load pyodide.asm.wasm")
+        page.select_option("#lesson", "partition")
+        expect(page.locator("#ring .member")).to_have_count(5)
+        context.close()
+
     def _check_sharing(self, page: Page) -> None:
         page.get_by_role("button", name="share").click()
         shared = page.get_by_role("textbox", name="link").input_value()

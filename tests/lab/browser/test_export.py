@@ -36,6 +36,17 @@ def test_a_saved_run_plays_to_its_end_offline(lab: str, open_page: Pages, tmp_pa
     assert leader(saved) == leader(page)
 
 
+def test_a_saved_lesson_has_its_steps_and_its_code(lab: str, open_page: Pages, tmp_path: Path) -> None:
+    page = open_page(f"{lab}#lesson=transfer")
+    with page.expect_download() as download:
+        page.get_by_role("button", name="save").click()
+    download.value.save_as(tmp_path / "run.html")
+    page.goto((tmp_path / "run.html").as_uri())
+    page.get_by_role("button", name="Transfer leadership to n2").click()
+    page.get_by_role("button", name="Show the code").click()
+    expect(page.locator("#code h2")).to_have_text("n1 starts to transfer leadership to n2.")
+
+
 def test_markup_in_a_run_stays_text(open_page: Pages, tmp_path: Path) -> None:
     run: dict[str, Any] = play([(0, "cluster 3")], 3)
     run["title"] = HOSTILE

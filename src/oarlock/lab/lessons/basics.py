@@ -240,15 +240,15 @@ _REPLICATION = Scene(
     steps=(
         Step(
             1.3,
-            "Each member keeps a *log*: a list of *entries*, numbered by *index*. An entry shows the term "
-            "in which it was created. *Replication* keeps the logs identical.",
-            reveals="logs",
+            "Every write goes through the leader. Each member records the writes in its *log*, a list of "
+            "*entries* numbered by *index*. *Replication* keeps all logs identical.",
         ),
         Step(
             1.3,
-            "Two entries are already there. Entry 1 lists the *voters*, the members that may vote. Entry 2 "
-            "is a *no-op*, an empty entry that every new leader adds.",
+            "Here are the logs. Each entry shows the term that created it. Entry 1 lists the *voters*, the "
+            "members that may vote. Entry 2 is a *no-op*, an empty entry that every new leader adds.",
             "1 2",
+            reveals="logs",
             action="Write x = 1",
         ),
         Step(

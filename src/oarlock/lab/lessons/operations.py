@@ -95,7 +95,7 @@ _TRANSFER = Scene(
             "n2",
             code="n2 campaigns",
         ),
-        Step(2.33, "n2 is the leader, after an ordinary election.", "n2"),
+        Step(2.7, "n2 has won an ordinary election, and n1 follows it.", "n2"),
     ),
 )
 TRANSFER = Lesson(

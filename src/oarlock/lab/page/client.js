@@ -7,6 +7,7 @@ import { requestLabel, requestSentence, responseLabel } from "./words.js";
 const TRAVEL = 0.08; // seconds for each way
 const LINGER = 0.3; // seconds for which a response stays next to the client
 const LISTED = 2; // requests that are listed as text
+const HALF_WIDTH = 44; // of the client's box
 const CLIENT_GAP = 36; // between the centres of the client and of a label next to it
 
 export class Client {
@@ -17,7 +18,7 @@ export class Client {
     this.labels = svg("g", { "aria-hidden": "true" });
     this.box = svg(
       "g", { class: "client", transform: `translate(${x} ${y})` },
-      svg("rect", { x: -44, y: -17, width: 88, height: 34, rx: 6 }), svg("text", { y: 6 }, "client"),
+      svg("rect", { x: -HALF_WIDTH, y: -17, width: 2 * HALF_WIDTH, height: 34, rx: 6 }), svg("text", { y: 6 }, "client"),
     );
   }
 
@@ -39,9 +40,12 @@ export class Client {
       const text = answered ? responseLabel(request) : requestLabel(request);
       const way = answered ? 1 - (time - request.end) / TRAVEL : 1 - (request.start - time) / TRAVEL;
       const width = 16 + 8.4 * text.length;
-      const [x, y] = this.along(places.get(request.member), Math.max(0, Math.min(1, way)), clearance, width);
+      const arrived = answered && way <= 0; // a response then rests beside the client, clear of further requests
+      const [x, y] = arrived
+        ? [this.place[0] + HALF_WIDTH + 8 + width / 2, this.place[1]]
+        : this.along(places.get(request.member), Math.max(0, Math.min(1, way)), clearance, width);
       set(label, "class", `request${answered ? " answered" : ""}`);
-      set(label, "visibility", answered && way <= 0 && request.end < lastResponse ? "hidden" : null);
+      set(label, "visibility", arrived && request.end < lastResponse ? "hidden" : null);
       set(label, "transform", `translate(${x.toFixed(1)} ${y.toFixed(1)})`);
       set(label.firstChild, "x", -width / 2);
       set(label.firstChild, "width", width);

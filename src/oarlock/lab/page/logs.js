@@ -95,7 +95,8 @@ function newCell(place) {
 
 function drawMachine(cell, button, member) {
   set(cell, "class", "machine");
-  say(button, dataText(member) || "–");
+  const several = Object.keys(member.data).length > 1;
+  say(button, (several ? dataText(member).replaceAll(" = ", "=").replaceAll(",", "") : dataText(member)) || "–");
   set(button, "title", dataText(member) || null);
   set(button, "data-applied", member.applied);
 }

@@ -165,7 +165,7 @@ class Lab {
       this.notify(`There is no lesson “${lesson}”. Choose one from the list.`);
       return;
     }
-    const data = await this.load(() => fetchLesson(name));
+    const data = await this.load(() => fetchLesson(name), "Loading the lesson…");
     if (!data) return;
     this.lesson = new Lesson(data);
     this.everything ||= numbered && time !== undefined;
@@ -178,7 +178,7 @@ class Lab {
   goToStep(position, time) {
     const step = this.lesson.steps[position];
     this.loads++;
-    if (step.run !== this.run) this.replace(step.run);
+    this.replace(step.run);
     this.position = position;
     this.time = Math.min(time ?? step.time, step.run.end);
     this.notify("");
@@ -190,6 +190,7 @@ class Lab {
   turn(direction) {
     if (!this.step) return;
     const target = this.lesson.steps[this.position + direction];
+    if (this.view.event !== null) scrollTo(0, 0); // back from the code to the picture
     if (!target) {
       if (direction > 0 && this.view.canChange) this.open(this.following() ?? freePlay("cluster 5"));
     } else if (direction > 0 && !this.moving && !this.still.matches && target.run === this.run && target.time > this.time) {
@@ -367,16 +368,16 @@ class Lab {
   }
 
   /** Like `request`, but return nothing if the reader has moved on in the meantime. */
-  async load(call) {
+  async load(call, notice) {
     const load = ++this.loads;
-    const data = await this.request(call);
+    const data = await this.request(call, notice);
     return load === this.loads ? data : null;
   }
 
   /** Like `attempt`, with a notice if the response is slow. */
-  async request(call) {
+  async request(call, notice) {
     const why = () => ($("loading").hidden ? "Simulating this run from its start…" : "Waiting for Python to load in your browser…");
-    const slow = setTimeout(() => this.notify(why(), "quiet"), SLOW);
+    const slow = setTimeout(() => this.notify(notice ?? why(), "quiet"), SLOW);
     try {
       return await this.attempt(call);
     } finally {

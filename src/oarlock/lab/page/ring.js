@@ -13,7 +13,7 @@ const RADII = [198, 150];
 const CLIENT = [WIDTH / 2, 466];
 const CROWD = 6; // members above which they are drawn smaller, and cut links fainter
 const LOSS_SHOWN = 0.25; // minimum fraction of its path that a lost message travels
-const GAP = 20; // between a member and a message that leaves or arrives
+const GAP = 24; // between a member and a message that leaves or arrives
 const LANE = 8; // sideways offset of messages, which separates the two directions
 
 export class Ring {
@@ -25,7 +25,7 @@ export class Ring {
     this.picture = svg(
       "svg",
       { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "group", "aria-label": "Members and messages in flight" },
-      this.links, this.client.paths, this.client.box, this.members, this.client.labels, this.messages,
+      this.links, this.client.paths, this.client.box, this.messages, this.client.labels, this.members,
     );
     parent.prepend(this.picture);
     this.choose = choose;
@@ -174,7 +174,7 @@ function memberParts(r, labelAbove) {
     body: svg("circle", { r, class: "body" }),
     title: svg("text", { y: -3, class: "title" }),
     term: svg("text", { y: 16, class: "term" }),
-    role: svg("text", { y: labelAbove ? -r - 16 : r + 27, class: "role" }),
+    role: svg("text", { y: labelAbove ? -r - 18 : r + 28, class: "role" }),
   };
 }
 
