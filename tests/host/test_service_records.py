@@ -7,8 +7,8 @@ import dns.rcode
 import pytest
 
 from oarlock.errors import UsageError
-from oarlock.host import service_records
-from oarlock.host.service_records import RECORDS_MAX, find_servers
+from oarlock.host import dns_srv
+from oarlock.host.dns_srv import RECORDS_MAX, find_servers
 from tests.name_server import Answer, name_server, with_records
 from tests.polling import PATIENCE
 
@@ -44,7 +44,7 @@ def refused(query: dns.message.Message) -> bytes:
     ],
 )
 def test_unusable_answers_are_reported(answer: Answer, why: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service_records, "SECONDS", PATIENCE)
+    monkeypatch.setattr(dns_srv, "SECONDS", PATIENCE)
     with name_server(answer), pytest.raises(UsageError, match=why):
         find_servers("etcd", "a.test")
 
@@ -53,7 +53,7 @@ def test_unusable_answers_are_reported(answer: Answer, why: str, monkeypatch: py
 def test_a_name_server_without_a_valid_answer_is_reported(
     reply: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(service_records, "SECONDS", 0.2)
+    monkeypatch.setattr(dns_srv, "SECONDS", 0.2)
     with (
         name_server(lambda query: reply),
         pytest.raises(UsageError, match=f"no name server has answered for {NAME} within 0.2 s"),

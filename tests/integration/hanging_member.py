@@ -8,7 +8,7 @@ import sys
 from oarlock.server.serve import run
 from oarlock.server.settings import load_settings
 from oarlock.storage.files import UnsyncedFiles
-from oarlock.testing.slow_files import HangingFiles
+from oarlock.testing.hanging_files import HangingFiles
 
 if __name__ == "__main__":
     settings = load_settings(sys.argv[1:], os.environ)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from oarlock.node.quarantine import Record, quarantines
+from oarlock.node.quarantine import QuarantineRecord, quarantines
 from oarlock.server.processes import MemberProcess
 from oarlock.storage import RealFiles
 from tests.polling import PATIENCE
@@ -71,7 +71,7 @@ class QuarantineWatch:
         if len(self._due) != len(before):
             self._say(f"quarantines: {len(self._due)}, with {self._bytes:,} bytes")
 
-    def _keep(self, member: MemberProcess, path: Path, record: Record) -> None:
+    def _keep(self, member: MemberProcess, path: Path, record: QuarantineRecord) -> None:
         self._kept.add(path)
         self._say(f"{member.name} keeps {path.name}: {record.reason}")
         extent = record.extent

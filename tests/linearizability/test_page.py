@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 import msgspec
 
 from oarlock.linearizability import KV, LOCK, REGISTER, Model, Operation, check, render_page
-from oarlock.linearizability.picture import AFTER, BEFORE
+from oarlock.linearizability.timeline import AFTER, BEFORE
 from tests.linearizability.histories import did, long_history
 
 

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.machine import unordered as module
+from oarlock.machine import unordered_checksum as module
 from oarlock.machine.fingerprints import REMEMBERED, Fingerprints, first_conflict
-from oarlock.machine.models import encode_value as encode
-from oarlock.machine.unordered import unordered
+from oarlock.machine.pydantic_models import encode_value as encode
+from oarlock.machine.unordered_checksum import unordered
 
 
 @given(st.lists(st.integers(1, 5), min_size=1), st.data())

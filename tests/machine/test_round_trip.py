@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from oarlock import StateMachine, UsageError, command, query
 from oarlock.machine import MachineAdapter, encode_call, run_query
-from oarlock.machine.calls import Spec
+from oarlock.machine.calls import MethodSignature
 from oarlock.machine.ports import Command
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -303,7 +303,7 @@ def test_recursive_types_are_compared() -> None:
     keep.__annotations__ = {"tree": Tree}
     globals()["Tree"] = Tree
     try:
-        _, [tree] = Spec(keep).pack((Tree(PARTY, [Tree(PARTY)]),), {})
+        _, [tree] = MethodSignature(keep).pack((Tree(PARTY, [Tree(PARTY)]),), {})
     finally:
         del globals()["Tree"]
     assert tree.below[0].at.day == 1

@@ -16,7 +16,15 @@ from oarlock.errors import LogForked
 from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX, BootstrapQuorum
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
-from oarlock.node.rules import Cause, Extent, Position, Relation, Remedy, Side, State
+from oarlock.node.rules import (
+    DataLossCause,
+    HandshakeParty,
+    HistoryRelation,
+    LogExtent,
+    LogPosition,
+    RecoveryAction,
+    State,
+)
 from oarlock.raft import Role
 from oarlock.raft.log import RaftLog
 from oarlock.raft.messages import AppendEntries, AppendEntriesReply, Message, RequestVote, RequestVoteReply
@@ -32,8 +40,10 @@ def _real(log: Log) -> list[raft.Entry]:
     return [raft.Entry(each.index, each.term, EntryKind.COMMAND, b"%d" % each.content) for each in log]
 
 
-def _position(wal: Wal) -> Position:
-    return Position(wal.term, bool(wal.vote), len(wal.log), {each.index: each.term for each in wal.log}.get)
+def _position(wal: Wal) -> LogPosition:
+    return LogPosition(
+        wal.term, bool(wal.vote), len(wal.log), {each.index: each.term for each in wal.log}.get
+    )
 
 
 def has_data(disk: Disk) -> bool:
@@ -88,31 +98,31 @@ class Members:
                 return Member(place, disk, State.SUSPECT, cause)
             disk = disk.but(lost=None)
         if not is_readable(disk) or disk.damage is Damage.FILE:
-            return self.suspect(Member(place, disk), Cause.UNREADABLE)
+            return self.suspect(Member(place, disk), DataLossCause.UNREADABLE)
         entry = len(disk.applied) if buggy else 0
         for attempt in range(_REOPENINGS_MAX):
             if disk.damage is Damage.NONE and not entry:
                 return Member(place, disk, State.BOOTSTRAPPING if disk.unconfirmed else State.SERVING)
             remedy = self.remedy(attempt > 0, disk.damage is not Damage.NONE, entry)
-            if remedy is Remedy.HALT:
+            if remedy is RecoveryAction.HALT:
                 return Member(place, disk, State.HALTED)
-            if remedy is Remedy.REPLACE:
-                return self.suspect(Member(place, disk), Cause.DIVERGED)
+            if remedy is RecoveryAction.REPLACE:
+                return self.suspect(Member(place, disk), DataLossCause.DIVERGED)
             if disk.damage is Damage.STORE:
                 disk = disk.but(damage=Damage.NONE)
         return None
 
-    def remedy(self, rebuilt: bool, damaged: bool, entry: int) -> Remedy:
+    def remedy(self, rebuilt: bool, damaged: bool, entry: int) -> RecoveryAction:
         return rules.remedy(rebuilt=rebuilt, damaged=damaged, entry=entry, failed_before=entry * rebuilt)
 
-    def suspect(self, member: Member, cause: Cause, mark: HighWaterMark = _NO_MARK) -> Member:
+    def suspect(self, member: Member, cause: DataLossCause, mark: HighWaterMark = _NO_MARK) -> Member:
         disk = member.disk.but(lost=(cause, mark)) if self.is_proven(cause) else member.disk
         return Member(member.place, disk, State.SUSPECT, cause)
 
-    def is_proven(self, cause: Cause) -> bool:
+    def is_proven(self, cause: DataLossCause) -> bool:
         return rules.is_proven(cause)
 
-    def still_applies(self, cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
+    def still_applies(self, cause: DataLossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
         return rules.still_applies(cause, mark, own)
 
     def obeys_force_flag(self, disk: Disk | None, others_answer: bool) -> bool:
@@ -128,14 +138,16 @@ class Members:
         """Return a history with its landmarks."""
         return replace(history, landmarks=rules.thinned(map(self._landmark, applied[BOOTSTRAP_INDEX:])))
 
-    def side(self, disk: Disk, has_leader: bool = False) -> Side:
-        return Side(disk.member, self.history(disk.history, disk.applied), has_leader)
+    def side(self, disk: Disk, has_leader: bool = False) -> HandshakeParty:
+        return HandshakeParty(disk.member, self.history(disk.history, disk.applied), has_leader)
 
-    def relation(self, own: Disk, peer: Disk) -> Relation:
+    def relation(self, own: Disk, peer: Disk) -> HistoryRelation:
         known = own.config.has(peer.member) or peer.member in own.config.removed
         return self._relation(self.side(own), own.applied, self.side(peer), known)
 
-    def _relation(self, own: Side, applied: Log, peer: Side, known: bool) -> Relation:
+    def _relation(
+        self, own: HandshakeParty, applied: Log, peer: HandshakeParty, known: bool
+    ) -> HistoryRelation:
         if not self.compacts:
             exact = [
                 self._landmark(applied[e.index - 1])
@@ -148,7 +160,7 @@ class Members:
     def meet(self, member: Member, peer: Member) -> Member:
         """Adopt what an accepted peer knows."""
         disk, ahead = member.disk, dict(member.ahead)
-        history = rules.merged(Side(disk.member, disk.history), peer.disk.history)
+        history = rules.merged(HandshakeParty(disk.member, disk.history), peer.disk.history)
         ahead[peer.place] = peer.disk.applied
         kept = tuple(sorted(item for item in ahead.items() if len(item[1]) > len(disk.applied)))
         return member.but(disk=disk.but(history=history), ahead=kept)
@@ -161,12 +173,12 @@ class Members:
         applied, history = disk.log[:index], disk.history
         if applied[-1].config.history:
             history = replace(history, id=applied[-1].config.history)
-        own = Side(disk.member, self.history(history, applied))
+        own = HandshakeParty(disk.member, self.history(history, applied))
         forks = tuple(
             place
             for place, theirs in member.ahead
             if self._relation(own, applied, own._replace(history=self.history(history, theirs)), True)
-            is Relation.FORKED
+            is HistoryRelation.FORKED
         )
         ahead = tuple(each for each in member.ahead if each[0] not in forks and len(each[1]) > index)
         return member.but(disk=disk.but(applied=applied, history=history), ahead=ahead), forks
@@ -184,16 +196,16 @@ class Members:
         """
         hello, config = caller.disk, listener.disk.config
         relation, directed = self.relation(listener.disk, hello), to == listener.disk.member
-        if relation is Relation.SAME and directed:
+        if relation is HistoryRelation.SAME and directed:
             listener = self.meet(listener, caller)
-        refused = relation is not Relation.SAME or listener.forked
+        refused = relation is not HistoryRelation.SAME or listener.forked
         answer, mark = listener.disk, dict(listener.marks).get(hello.member, _NO_MARK)
         same_name = hello.history.cluster_id == answer.history.cluster_id
         if not hello.unconfirmed:
             if refused:
                 listener = self.give_way(listener, listener_led, hello, caller_led, called=True)
             elif same_name and self.knows_no_caller(answer, directed):
-                listener = self.suspect(listener, Cause.SPLIT)
+                listener = self.suspect(listener, DataLossCause.SPLIT)
         removed = same_name and hello.member in config.removed
         welcome = same_name and not refused and not removed and directed
         forgotten = removed or (same_name and not directed and to in config.removed)
@@ -201,21 +213,21 @@ class Members:
             listener, bound = self._bind(listener, hello)
             forgotten = bool(hello.unconfirmed) and not bound
             welcome = not forgotten
-        if refused or caller.forked or self.relation(hello, answer) is not Relation.SAME:
+        if refused or caller.forked or self.relation(hello, answer) is not HistoryRelation.SAME:
             return self.give_way(caller, caller_led, answer, False, called=False), listener, False
         if welcome:
             caller = self.meet(caller, listener)
         if removed and member_at(config, caller.place):
-            caller = self.suspect(caller, Cause.REPLACED)
+            caller = self.suspect(caller, DataLossCause.REPLACED)
         elif self.is_stale(_position(hello.wal), mark):
-            caller = self.suspect(caller, Cause.STALE, mark)
+            caller = self.suspect(caller, DataLossCause.STALE, mark)
         elif hello.unconfirmed and forgotten:
-            caller = self.suspect(caller, Cause.EMPTY)
+            caller = self.suspect(caller, DataLossCause.EMPTY)
         elif hello.unconfirmed and welcome:
             caller = self._confirm(caller, to)
         return caller, listener, welcome and caller.listens and listener.listens
 
-    def is_stale(self, own: Position, mark: HighWaterMark) -> bool:
+    def is_stale(self, own: LogPosition, mark: HighWaterMark) -> bool:
         return rules.is_stale(own, mark)
 
     def knows_no_caller(self, disk: Disk, directed: bool) -> bool:
@@ -225,8 +237,8 @@ class Members:
         assert called or not is_alone(member.disk), "a lone member dials nobody"
         disk = member.disk
         own, theirs = self.side(disk, led), self.side(peer, peer_led)
-        if rules.relation(own, theirs, known=True) is not Relation.OTHER:
-            return self.suspect(member, Cause.SPLIT) if is_alone(disk) else member
+        if rules.relation(own, theirs, known=True) is not HistoryRelation.OTHER:
+            return self.suspect(member, DataLossCause.SPLIT) if is_alone(disk) else member
         cause = rules.yields_to(own, theirs, has_data=has_data(disk), alone=is_alone(disk))
         return member if cause is None else self.suspect(member, cause)
 
@@ -315,10 +327,10 @@ class Members:
 
     # ── replacement: `Successions`, `quarantine` and `Node._sweep` ─────────────────────────────────
 
-    def may_replace(self, cluster: History, cause: Cause, own: History | None) -> bool:
+    def may_replace(self, cluster: History, cause: DataLossCause, own: History | None) -> bool:
         return rules.may_replace(cluster, rules.history_to_rejoin(cause, own))
 
-    def move_to_quarantine(self, member: Member) -> tuple[tuple[Cause, Disk], ...]:
+    def move_to_quarantine(self, member: Member) -> tuple[tuple[DataLossCause, Disk], ...]:
         """Return a directory's quarantines after its data was moved there."""
         disk = member.disk
         if disk is None:
@@ -329,12 +341,12 @@ class Members:
         kept = Disk(disk.member, disk.history, wal, disk.applied, damage=disk.damage, given_up=disk.given_up)
         return (*disk.quarantines, (member.cause, kept))
 
-    def redundant(self, cause: Cause, old: Disk, history: History, applied: Log) -> bool:
+    def redundant(self, cause: DataLossCause, old: Disk, history: History, applied: Log) -> bool:
         extent = None
         if old.log:
             last = Landmark(old.log[-1].index, old.log[-1].term)
             # The file LANDMARKS is only written for the first entry of a term, and for a configuration.
             pairs = pairwise(old.applied)
             stored = max((b.index for a, b in pairs if (a.term, a.config) != (b.term, b.config)), default=0)
-            extent = Extent(self.history(old.history, old.applied[:stored]), last, len(old.applied))
+            extent = LogExtent(self.history(old.history, old.applied[:stored]), last, len(old.applied))
         return rules.is_redundant(cause, extent, self.history(history, applied))

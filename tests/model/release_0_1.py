@@ -7,7 +7,7 @@ docstring names the original.
 from __future__ import annotations
 
 from oarlock.node.high_water_marks import HighWaterMark
-from oarlock.node.rules import Cause, Position, Relation, Remedy
+from oarlock.node.rules import DataLossCause, HistoryRelation, LogPosition, RecoveryAction
 from oarlock.wire.handshake import History
 from tests.model.members import Members, is_alone
 from tests.model.world import Disk, Member
@@ -19,9 +19,13 @@ class OldMembers(Members):
     names_histories = False
     restore_disarms_flag = False
 
-    def relation(self, own: Disk, peer: Disk) -> Relation:
+    def relation(self, own: Disk, peer: Disk) -> HistoryRelation:
         """`Introductions.refusal` compares only the cluster IDs."""
-        return Relation.SAME if own.history.cluster_id == peer.history.cluster_id else Relation.OTHER
+        return (
+            HistoryRelation.SAME
+            if own.history.cluster_id == peer.history.cluster_id
+            else HistoryRelation.OTHER
+        )
 
     def meet(self, member: Member, peer: Member) -> Member:
         """A `Hello` has no history."""
@@ -29,35 +33,35 @@ class OldMembers(Members):
 
     def give_way(self, member: Member, led: bool, peer: Disk, peer_led: bool, *, called: bool) -> Member:
         """`Introductions.refusal` says that a removed ID of another cluster is superseded."""
-        other = self.relation(member.disk, peer) is Relation.OTHER
+        other = self.relation(member.disk, peer) is HistoryRelation.OTHER
         if other and not called and not led and member.disk.member in peer.config.removed:
-            return self.suspect(member, Cause.SUPERSEDED)
+            return self.suspect(member, DataLossCause.SUPERSEDED)
         return member
 
     def knows_no_caller(self, disk: Disk, directed: bool) -> bool:
         """`Founding._check_caller` only hears of callers that expect this member's ID."""
         return directed and is_alone(disk)
 
-    def is_stale(self, own: Position, mark: HighWaterMark) -> bool:
+    def is_stale(self, own: LogPosition, mark: HighWaterMark) -> bool:
         """`memories.is_old_copy`."""
         return (own.term, own.last_index) < (mark.term, mark.index)
 
-    def is_proven(self, cause: Cause) -> bool:
+    def is_proven(self, cause: DataLossCause) -> bool:
         """`lost_data.give_up` writes LOST for every cause."""
         return True
 
-    def still_applies(self, cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
+    def still_applies(self, cause: DataLossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
         """`server.identity.identify` never opens a directory that has LOST."""
         return True
 
-    def remedy(self, rebuilt: bool, damaged: bool, entry: int) -> Remedy:
+    def remedy(self, rebuilt: bool, damaged: bool, entry: int) -> RecoveryAction:
         """`Healing` gives the data up after any second failure."""
-        return Remedy.REPLACE if rebuilt else Remedy.REBUILD
+        return RecoveryAction.REPLACE if rebuilt else RecoveryAction.REBUILD
 
-    def may_replace(self, cluster: History, cause: Cause, own: History | None) -> bool:
+    def may_replace(self, cluster: History, cause: DataLossCause, own: History | None) -> bool:
         """`Successions.answer` only looks at the address."""
         return True
 
-    def move_to_quarantine(self, member: Member) -> tuple[tuple[Cause, Disk], ...]:
+    def move_to_quarantine(self, member: Member) -> tuple[tuple[DataLossCause, Disk], ...]:
         """`lost_data.remove_lost_data` deletes the data."""
         return ()

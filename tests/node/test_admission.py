@@ -98,7 +98,7 @@ async def test_a_founder_counts_as_lost_if_its_cluster_looks_for_a_later_member_
         events = await begin_without_data(admission, (1, 2, 3))
         for sender in senders:
             urls = (f"http://127.0.0.1:{sender}", "no URL")
-            one.introductions.answer(Hello(1, 1, cluster_id, sender, looked_for, urls))
+            one.handshaker.answer(Hello(1, 1, cluster_id, sender, looked_for, urls))
         expected = [("http://127.0.0.1:8", "http://127.0.0.1:9")] * gives_up
         assert [error.peer_urls for error in events] == expected
         await admission.close()

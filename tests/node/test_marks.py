@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
-from oarlock.node.rules import Position, is_stale
+from oarlock.node.rules import LogPosition, is_stale
 from oarlock.raft.messages import AppendEntriesReply, RequestVoteReply
 from tests.raft.alone import acknowledge, established, sent
 
 
 def position(term, terms, voted=True):
     """Return the position of a member whose log has entries of these terms."""
-    return Position(term, voted, len(terms), lambda index: terms[index - 1] if index else 0)
+    return LogPosition(term, voted, len(terms), lambda index: terms[index - 1] if index else 0)
 
 
 def position_of(raft):

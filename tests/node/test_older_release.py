@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from oarlock.node.quarantine import move_to_quarantine
-from oarlock.node.suspicion import Suspicion, clear_suspicion, store_suspicion, stored_suspicion
+from oarlock.node.suspect_data import SuspectData, clear_suspicion, store_suspicion, stored_suspicion
 from oarlock.storage import DataDir, RealFiles
 from tests.older_release import extract
 
@@ -31,12 +31,12 @@ def test_an_older_release_refuses_data_that_must_not_be_used(tmp_path: Path) -> 
 
     DataDir.open(directory, cluster_id=0xC, member_id=0xA).close(clean=True)
     assert "member_id='a'" in identify()
-    store_suspicion(RealFiles(), directory, Suspicion("stale"))
+    store_suspicion(RealFiles(), directory, SuspectData("stale"))
     assert "use the newer version of Oarlock" in identify()
-    assert stored_suspicion(directory) == Suspicion("stale")
+    assert stored_suspicion(directory) == SuspectData("stale")
     clear_suspicion(RealFiles(), directory)
     assert "member_id='a'" in identify()
 
-    move_to_quarantine(RealFiles(), directory, Suspicion("stale"), 0)
+    move_to_quarantine(RealFiles(), directory, SuspectData("stale"), 0)
     DataDir.open(directory, cluster_id=0xC, member_id=0xB).close(clean=True)
     assert "member_id='b'" in identify()

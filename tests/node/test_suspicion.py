@@ -12,12 +12,12 @@ from oarlock.errors import DataDirError, DataLost, Stopped
 from oarlock.node.force_new_cluster import recover
 from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.history import write_history
-from oarlock.node.rules import Cause, State
-from oarlock.node.suspicion import (
+from oarlock.node.rules import DataLossCause, State
+from oarlock.node.suspect_data import (
     PEERS,
     PeersFileContent,
-    Suspected,
-    Suspicion,
+    SuspectData,
+    SuspectDataError,
     store_suspicion,
     stored_suspicion,
 )
@@ -56,14 +56,19 @@ async def test_nobody_can_use_the_data_while_its_member_asks_for_a_new_id(tmp_pa
 
 async def test_a_suspicion_stands_while_the_data_lacks_what_a_peer_has_seen(tmp_path):
     await make(tmp_path)
-    store_suspicion(RealFiles(), tmp_path, Suspicion("stale", cause=Cause.STALE, mark=HighWaterMark(2, 6, 2)))
+    store_suspicion(
+        RealFiles(), tmp_path, SuspectData("stale", cause=DataLossCause.STALE, mark=HighWaterMark(2, 6, 2))
+    )
     async with suspecting(tmp_path):
         assert stored_suspicion(tmp_path) is not None
 
 
 @pytest.mark.parametrize(
     "suspicion",
-    [Suspicion("stale", cause=Cause.STALE, mark=HighWaterMark(2, 5, 2)), Suspicion("the log is missing")],
+    [
+        SuspectData("stale", cause=DataLossCause.STALE, mark=HighWaterMark(2, 5, 2)),
+        SuspectData("the log is missing"),
+    ],
 )
 async def test_a_suspicion_ends_when_the_right_volume_is_mounted(tmp_path, suspicion):
     await make(tmp_path)
@@ -112,7 +117,9 @@ async def test_a_member_with_a_wrong_state_stays_out_of_service(tmp_path, monkey
     node, states = node_in(tmp_path), []
     await node.start()
     node.on_state = states.append
-    recovering = asyncio.create_task(node.recover(Suspected(Suspicion("it differs", cause=Cause.DIVERGED))))
+    recovering = asyncio.create_task(
+        node.recover(SuspectDataError(SuspectData("it differs", cause=DataLossCause.DIVERGED)))
+    )
 
     async def has_asked() -> None:
         assert "keeps retrying" in node.status().waiting or recovering.done()

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 from oarlock.raft import Configuration, Member
 from oarlock.runtime.consistency_checks import ConsistencyChecks
-from oarlock.runtime.out_of_band import OutOfBand, out_of_band_group
+from oarlock.runtime.out_of_band import OutOfBandChannel, out_of_band_group
 from oarlock.transport import ChannelNetwork
 from tests.polling import eventually
 
@@ -24,7 +24,7 @@ class One:
         self.configuration = Configuration((1, 2, 3), members=tuple(Member(each, "") for each in (1, 2, 3)))
         self.value = value
         self.found: list[Mapping[int, bytes]] = []
-        self.out_of_band: OutOfBand
+        self.out_of_band: OutOfBandChannel
         self.timeout = timeout
         self.checks: ConsistencyChecks
 
@@ -36,7 +36,7 @@ class One:
         transport = network.transport(1, self.node_id)
         transport.set_members(out_of_band_group(GROUP), self.configuration.members)
         await transport.start()
-        self.out_of_band = OutOfBand(transport, GROUP, self.node_id)
+        self.out_of_band = OutOfBandChannel(transport, GROUP, self.node_id)
         self.out_of_band.open()
         self.checks = ConsistencyChecks(
             self, self.read, lambda part, values: self.found.append(dict(values)), self.timeout

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from oarlock.raft.quorum import majority
 from oarlock.raft.types import Configuration
-from oarlock.runtime.hash_vote import Verdict, agreed_value, judge
+from oarlock.runtime.divergence import Verdict, agreed_value, judge
 from tests.raft.mutation import Mutation, broken
 
 IDS = range(1, 8)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.errors import UsageError
-from oarlock.node.suspicion import remembered_peers
+from oarlock.node.suspect_data import remembered_peers
 from oarlock.server.discovery import with_members
 from oarlock.server.settings import load_settings
 from tests.name_server import name_server, with_records

@@ -208,7 +208,7 @@ async def test_a_page_that_the_disk_did_not_store_causes_a_rebuild_of_the_store(
     settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(file: Path, offset: int, size: int) -> None:
-        raise write_back.PagesLost(errno.EIO, "Input/output error")
+        raise write_back.WritebackError(errno.EIO, "Input/output error")
 
     monkeypatch.setattr(write_back, "write_range", fail)
     monkeypatch.setattr(write_back, "changed_bytes", lambda thread: 2 * write_back.FEW_BYTES)

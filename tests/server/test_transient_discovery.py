@@ -7,7 +7,7 @@ import dns.rcode
 import pytest
 
 from oarlock.errors import UsageError
-from oarlock.host import service_records
+from oarlock.host import dns_srv
 from oarlock.server.discovery import with_members
 from oarlock.server.transient_errors import is_transient
 from tests.name_server import Answer, name_server, with_records
@@ -28,7 +28,7 @@ def failure(query: dns.message.Message) -> bytes:
     ids=["no answer", "failure", "no records", "only other members"],
 )
 async def test_dns_may_know_more_later(place: Place, monkeypatch: pytest.MonkeyPatch, answer: Answer) -> None:
-    monkeypatch.setattr(service_records, "SECONDS", 0.2)
+    monkeypatch.setattr(dns_srv, "SECONDS", 0.2)
     with name_server(answer), pytest.raises(UsageError) as raised:
         await with_members(place.settings("a", "--discovery-srv=cluster.test"))
     assert is_transient(raised.value)

@@ -11,7 +11,7 @@ from oarlock.sim.engine.member import SimMember
 from oarlock.sim.plan import Parameters, Plan
 from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.kv import Get, KvWorkload
-from oarlock.sim.workloads.workload import Answer, Client
+from oarlock.sim.workloads.workload import Client, MemberResponse
 
 PLAN = Plan(seed=1, parameters=Parameters(safety_seconds=2.0, request_timeout=0.5))
 
@@ -20,7 +20,7 @@ class Deaf(KvWorkload):
     """After a while, members only answer requests that need no other member."""
 
     def serve(
-        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
+        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]
     ) -> None:
         alone = isinstance(request, Get) and request.how != "get"
         if alone or member.world.now < PLAN.parameters.safety_seconds - 0.5:
@@ -37,7 +37,7 @@ class SilentAtTheEnd(KvWorkload):
         await super().final(client)
 
     def serve(
-        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
+        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]
     ) -> None:
         if not self.ending:
             super().serve(member, runtime, request, answer)
@@ -55,7 +55,7 @@ class Careless(KvWorkload):
     """A member keeps a task, but never retrieves its result."""
 
     def serve(
-        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
+        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]
     ) -> None:
         super().serve(member, runtime, request, answer)
         if not hasattr(self, "kept"):

@@ -16,7 +16,7 @@ from oarlock.machine import Command
 from oarlock.server.kv import PUT, Store
 from oarlock.server.kv.protobuf import field
 from oarlock.storage import write_back
-from oarlock.storage.write_back import PagesLost, WriteBack, changed_bytes, write_range
+from oarlock.storage.write_back import WriteBack, WritebackError, changed_bytes, write_range
 from tests.polling import PATIENCE
 
 SIZE = 4 << 20
@@ -112,7 +112,7 @@ def test_all_errors_of_the_disk_mean_lost_pages(tmp_path, monkeypatch, number, l
     (tmp_path / "data").touch()
     with pytest.raises(OSError, match=os.strerror(number)) as raised:
         write_range(tmp_path / "data", 0, SIZE)
-    assert isinstance(raised.value, PagesLost) == lost
+    assert isinstance(raised.value, WritebackError) == lost
 
 
 def test_the_error_of_the_system_is_raised():

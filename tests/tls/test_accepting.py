@@ -12,7 +12,7 @@ from typing import cast
 
 import pytest
 
-from oarlock.tls import Acceptor, Certificates, accepting, client_context, server_context
+from oarlock.tls import Acceptor, Certificates, acceptor, client_context, server_context
 from oarlock.tls.authority import Authority
 from tests.polling import eventually
 
@@ -138,7 +138,7 @@ async def test_garbage_is_answered_once_and_closed(certificates: Certificates, g
 async def test_many_idle_connections_do_not_lock_out_an_honest_client(
     certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(accepting, "HANDSHAKES_MAX", 20)
+    monkeypatch.setattr(acceptor, "HANDSHAKES_MAX", 20)
     async with listening(server_context(certificates), seconds=60) as port:
         idle = [await port.connect() for _ in range(50)]
         reader, writer = await port.connect(client_context(certificates))
@@ -178,10 +178,10 @@ async def test_an_error_is_not_logged_repeatedly_and_few_errors_are_remembered(
     certificates: Certificates, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with listening(server_context(certificates)) as port:
-        for number in range(3 * accepting.LOGGED_ERRORS_MAX):
+        for number in range(3 * acceptor.LOGGED_ERRORS_MAX):
             port.acceptor.complain("rude", number, "it is rude")
             port.acceptor.complain(f"host-{number}", 1, "it is rude")
-        assert len(port.acceptor._logged_errors) == accepting.LOGGED_ERRORS_MAX
+        assert len(port.acceptor._logged_errors) == acceptor.LOGGED_ERRORS_MAX
     assert caplog.text.count("from rude:") == 1
 
 

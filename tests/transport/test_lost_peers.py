@@ -15,7 +15,7 @@ import pytest
 
 from oarlock.raft.messages import Propose
 from oarlock.raft.types import Member
-from oarlock.testing.transport_suite import GROUP, Calls, Inbox, probe
+from oarlock.testing.transport_suite import GROUP, CallRecorder, Inbox, probe
 from oarlock.transport import Address, TcpTransport, dialing, outbound
 from oarlock.wire import Hello, HelloAccepted, HelloRejected, encode_handshake
 from tests.transport.test_tcp import closing, member_of, started, status_with, until
@@ -68,9 +68,9 @@ async def peer_process(of: TcpTransport) -> AsyncIterator[PeerProcess]:
 
 
 @asynccontextmanager
-async def one_with_calls() -> AsyncIterator[tuple[TcpTransport, Calls]]:
+async def one_with_calls() -> AsyncIterator[tuple[TcpTransport, CallRecorder]]:
     """Start member 1, and record the peers that it has lost."""
-    one, lost = await started(1, 1), Calls()
+    one, lost = await started(1, 1), CallRecorder()
     one.register(GROUP, Inbox(), on_lost=lost)
     async with closing(one):
         yield one, lost
@@ -94,7 +94,7 @@ async def test_a_killed_process_is_reported_lost_at_once_and_only_once(endless_b
 
 async def test_suspended_process_is_not_lost_and_gets_its_queued_messages_when_it_resumes() -> None:
     """After SIGSTOP, the connections stay open, but the process does not read."""
-    one, lost = await started(1, 1, queue_bytes_max=1 << 20), Calls()
+    one, lost = await started(1, 1, queue_bytes_max=1 << 20), CallRecorder()
     one.register(GROUP, Inbox(), on_lost=lost)
     async with closing(one), peer_process(one) as peer:
         one.send(GROUP, [probe(1, 2, 1)])

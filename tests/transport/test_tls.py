@@ -99,7 +99,7 @@ async def test_peer_that_is_not_trusted_is_refused_and_both_sides_log_why(
         assert not dialer.peer_status()[1].connected
         dialer.send(GROUP, [probe(2, 1, 1)])
         assert received.messages == []
-    warnings = [record for record in caplog.records if record.name == "oarlock.tls.accepting"]
+    warnings = [record for record in caplog.records if record.name == "oarlock.tls.acceptor"]
     assert len(warnings) == 1, "the peer keeps retrying, but is logged only once"
 
 

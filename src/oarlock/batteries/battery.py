@@ -11,7 +11,7 @@ import msgspec
 from oarlock.errors import OarlockError
 from oarlock.machine import StateMachine, command, query
 from oarlock.machine.calls import spec_of
-from oarlock.machine.generics import Typed
+from oarlock.machine.generics import GenericMachine
 
 T = TypeVar("T")
 
@@ -33,7 +33,7 @@ class Stored(msgspec.Struct, Generic[T], array_like=True, frozen=True):
     items: list[T]
 
 
-class Battery(Typed, StateMachine):
+class Battery(GenericMachine, StateMachine):
     """The base class of the replicated collections, queues and locks.
 
     The command `limit` sets the capacity. It is part of the replicated state, so every member rejects the

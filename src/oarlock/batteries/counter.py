@@ -9,7 +9,7 @@ from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
 from oarlock.machine.declare import extension
 from oarlock.machine.extensions import deadlines_of, prepare_expiry
-from oarlock.machine.incremental import Frozen, Incremental
+from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 
 T = TypeVar("T")
 
@@ -17,7 +17,7 @@ _NUMBER_MAX = 2**63 - 1
 """Larger numbers cannot be stored."""
 
 
-class Counter(Battery, Incremental, Generic[T]):
+class Counter(Battery, CopyOnWriteMachine, Generic[T]):
     """Replicated integers, one for each key: ``Counter[str]()``.
 
     Each number starts at 0. A key whose number is 0 takes no memory: `copy` omits it, and `size` does not
@@ -82,8 +82,8 @@ class Counter(Battery, Incremental, Generic[T]):
     def restore(self, state: Stored[tuple[T, int]]) -> None:
         self._maxsize, self._numbers = state.maxsize, dict(state.items)
 
-    def _freeze(self) -> Frozen:
-        return Frozen((self._maxsize,), len(self), self._numbers.copy().items())
+    def _freeze(self) -> FrozenState:
+        return FrozenState((self._maxsize,), len(self), self._numbers.copy().items())
 
     def __oarlock_expire__(self, key: T) -> None:
         Counter.pop(self, key)

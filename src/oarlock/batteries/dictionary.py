@@ -10,7 +10,7 @@ from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
 from oarlock.machine.declare import extension
 from oarlock.machine.extensions import deadlines_of, prepare_expiry
-from oarlock.machine.incremental import Frozen, Incremental
+from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -31,7 +31,7 @@ class _FrozenItems(Generic[K, V]):
         return zip(self._keys, map(self._replaced.get, self._keys, current), strict=True)
 
 
-class Dict(Battery, Incremental, Generic[K, V]):
+class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
     """A replicated dictionary that preserves insertion order: ``Dict[str, int]()``.
 
     A state machine can have a `Dict` as a part, and use it like a `dict`: ``self.stock["oar"] = 5``.
@@ -143,12 +143,12 @@ class Dict(Battery, Incremental, Generic[K, V]):
         self._maxsize, self._items = state.maxsize, dict(state.items)
         self._replaced_values = []
 
-    def _freeze(self) -> Frozen:
+    def _freeze(self) -> FrozenState:
         self._copied = {}
         replaced: dict[K, V] = {}
         in_progress = [each for each in self._replaced_values if each[0]]
         self._replaced_values = [*in_progress, (self._readers[-1], replaced)]
-        return Frozen((self._maxsize,), len(self), _FrozenItems(self._items, replaced))
+        return FrozenState((self._maxsize,), len(self), _FrozenItems(self._items, replaced))
 
     def _preserve(self, key: K) -> None:
         """Save the value of a key for the snapshots in progress, before it is replaced or deleted."""

@@ -8,12 +8,12 @@ from typing import Any, Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
-from oarlock.machine.incremental import Frozen, Incremental
+from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 
 T = TypeVar("T")
 
 
-class List(Battery, Incremental, Generic[T]):
+class List(Battery, CopyOnWriteMachine, Generic[T]):
     """A replicated list: ``List[str]()``.
 
     A state machine can have a `List` as a part, and use it like a `list`: ``self.log[0] = "started"``.
@@ -93,9 +93,9 @@ class List(Battery, Incremental, Generic[T]):
         self._maxsize, self._items = state.maxsize, state.items
         self._copied = bytearray(len(self))
 
-    def _freeze(self) -> Frozen:
+    def _freeze(self) -> FrozenState:
         self._copied = bytearray(len(self))
-        return Frozen((self._maxsize,), len(self), self._items.copy())
+        return FrozenState((self._maxsize,), len(self), self._items.copy())
 
     def _own(self, index: Any) -> Any:
         """Return an item, or a slice of items, that a command may change."""

@@ -15,7 +15,7 @@ from oarlock.machine import command, now, query
 from oarlock.machine.clock import deadline, has_passed, query_clock
 from oarlock.machine.declare import extension
 from oarlock.machine.extensions import use_extensions
-from oarlock.machine.incremental import Frozen, Incremental
+from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 
 T = TypeVar("T")
 
@@ -64,7 +64,7 @@ class Stored(msgspec.Struct, Generic[T], array_like=True, frozen=True):
     entries: list[Entry[T]]
 
 
-class Queue(Battery, Incremental, Generic[T]):
+class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     """A replicated queue, whose oldest item is handed out first: ``Queue[str]()``.
 
     A worker calls `get` to receive an item, and `done` when it has processed the item. If it does not call
@@ -231,9 +231,9 @@ class Queue(Battery, Incremental, Generic[T]):
         self._maxsize, self._last_id, self._last_token = state.maxsize, state.last_id, state.last_token
         self._load(state.entries)
 
-    def _freeze(self) -> Frozen:
+    def _freeze(self) -> FrozenState:
         self._copied = set()
-        return Frozen(
+        return FrozenState(
             (self._maxsize, self._last_id, self._last_token), len(self), self._entries.copy().values()
         )
 

@@ -7,12 +7,12 @@ from typing import Generic, TypeVar
 
 from oarlock.batteries.battery import Battery, Stored
 from oarlock.machine import command, query
-from oarlock.machine.incremental import Frozen, Incremental
+from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 
 T = TypeVar("T")
 
 
-class Set(Battery, Incremental, Generic[T]):
+class Set(Battery, CopyOnWriteMachine, Generic[T]):
     """A replicated set: ``Set[str]()``.
 
     Items keep their insertion order. Unlike the order of a Python `set`, it is the same on every member, so
@@ -68,8 +68,8 @@ class Set(Battery, Incremental, Generic[T]):
     def restore(self, state: Stored[T]) -> None:
         self._maxsize, self._items = state.maxsize, dict.fromkeys(state.items)
 
-    def _freeze(self) -> Frozen:
-        return Frozen((self._maxsize,), len(self), self._items.copy())
+    def _freeze(self) -> FrozenState:
+        return FrozenState((self._maxsize,), len(self), self._items.copy())
 
     def __contains__(self, item: object) -> bool:
         return item in self._items

@@ -21,7 +21,7 @@ from oarlock.cli.flags import Group, group
 from oarlock.cli.options import duration_option, json_option
 from oarlock.cli.streams import status_line
 from oarlock.errors import UsageError
-from oarlock.host.escapes import one_line
+from oarlock.host.escaping import one_line
 
 if TYPE_CHECKING:
     from oarlock.linearizability import History, Partition, Result

@@ -17,7 +17,7 @@ import click
 
 from oarlock.cli.failure import BAD_FEATURE, Failure
 from oarlock.cli.quoting import in_hex, quoted
-from oarlock.host.escapes import one_line
+from oarlock.host.escaping import one_line
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message

@@ -15,7 +15,7 @@ from oarlock.cli.output import header_fields, key_line, lines, show
 from oarlock.cli.quoting import quoted
 from oarlock.client import prefix_end
 from oarlock.client.keys import key_range
-from oarlock.host.escapes import one_line
+from oarlock.host.escaping import one_line
 from oarlock.rpc.etcd_pb import auth_pb2
 
 _READ, _WRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE

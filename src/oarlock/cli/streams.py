@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, TextIO
 
-from oarlock.host.escapes import for_terminal
+from oarlock.host.escaping import for_terminal
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer

@@ -12,7 +12,7 @@ from oarlock.cli.options import client_options
 from oarlock.cli.output import lines, show
 from oarlock.cli.role import print_permissions
 from oarlock.cli.standard_input import input_lines, read_password
-from oarlock.host.escapes import one_line
+from oarlock.host.escaping import one_line
 
 _interactive_option = click.option(
     "--interactive", is_flag=True, default=True, help="Set to false to read the password from standard input."

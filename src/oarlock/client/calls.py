@@ -19,7 +19,7 @@ from oarlock.client.endpoints import Endpoint, parse
 from oarlock.client.login import Login, Token
 from oarlock.client.retry import RetryDecision, classify
 from oarlock.errors import OutcomeUnknown, RequestTimeout, UsageError
-from oarlock.host import OwnLoop
+from oarlock.host import LoopAffinity
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, ClientStream, RpcError, StatusCode
 
@@ -53,7 +53,7 @@ class Calls:
         self._endpoints = [
             Endpoint(address, ssl, dial_timeout) for address in parse(endpoints, ssl is not None)
         ]
-        self._own_loop: OwnLoop | None = None
+        self._own_loop: LoopAffinity | None = None
         """The event loop that uses the connections."""
         self._closed = False
         self._current = 0
@@ -92,7 +92,7 @@ class Calls:
         request, response = messages_of(method)
         return await self.call(method, request(**fields), response, write=write, timeout=timeout)
 
-    def _bind_loop(self) -> OwnLoop:
+    def _bind_loop(self) -> LoopAffinity:
         """Bind the client to the running event loop, with new connections if the previous loop has stopped.
 
         Raises:
@@ -106,7 +106,7 @@ class Calls:
                 own.check()
             self._endpoints = [endpoint.unconnected() for endpoint in self._endpoints]
             self._login.forget_loop()
-        self._own_loop = OwnLoop("this Client", "client.get(…)", "make another Client here")
+        self._own_loop = LoopAffinity("this Client", "client.get(…)", "make another Client here")
         return self._own_loop
 
     def _check_open(self) -> None:

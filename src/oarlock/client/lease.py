@@ -22,7 +22,7 @@ from oarlock.client.calls import Calls
 from oarlock.client.errors import LeaseLost
 from oarlock.client.results import LeaseGrantResponse, LeaseTimeToLiveResponse, header
 from oarlock.errors import OarlockError
-from oarlock.host import OwnLoop
+from oarlock.host import LoopAffinity
 
 RENEWALS_PER_TTL = 3
 """Renewing three times per TTL, as Go's client does, tolerates two consecutive failed renewals."""
@@ -50,7 +50,7 @@ class Lease:
 
     async def __aenter__(self) -> Lease:
         """Grant or renew the lease. Raises `LeaseLost` if the lease to renew no longer exists."""
-        self._own_loop = OwnLoop("this lease", "client.lease_revoke(lease.id)", "create another one")
+        self._own_loop = LoopAffinity("this lease", "client.lease_revoke(lease.id)", "create another one")
         loop = asyncio.get_running_loop()
         began = loop.time()
         if self._ours:

@@ -29,7 +29,7 @@ from oarlock.client.errors import ClusterRestored, Compacted
 from oarlock.client.keys import Key, RangeOptions, key_range
 from oarlock.client.results import Header, KeyValue, header, pair
 from oarlock.errors import RequestTimeout
-from oarlock.host import OwnLoop
+from oarlock.host import LoopAffinity
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.rpc.grpc import ClientStream, RpcError, StatusCode
 
@@ -66,7 +66,7 @@ class Watch:
         self._calls = calls
         self._request = request
         self._stream: ClientStream | None = None
-        self._own_loop: OwnLoop | None = None
+        self._own_loop: LoopAffinity | None = None
         """The event loop that the stream uses."""
         self._id = 0
         self._events: deque[Event] = deque()

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from oarlock.host.dns_srv import find_servers
 from oarlock.host.forks import keep_connection_from_children, keep_from_children
-from oarlock.host.freed_memory import keep_freed_memory
+from oarlock.host.malloc_tuning import keep_freed_memory
 from oarlock.host.own_address import own_address
-from oarlock.host.service_records import find_servers
 from oarlock.host.standard_streams import fill_standard_streams
 from oarlock.host.supervisor import Supervisor
 from oarlock.host.text_files import decode_text, marked_encoding, read_text
 from oarlock.host.unix_sockets import bind_socket, remove_socket, server_name, socket_path
 
 if TYPE_CHECKING:
-    from oarlock.host.loops import OwnLoop
+    from oarlock.host.loop_affinity import LoopAffinity
 
 __all__ = [
-    "OwnLoop",
+    "LoopAffinity",
     "Supervisor",
     "bind_socket",
     "decode_text",
@@ -36,9 +36,9 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
-    """Import `OwnLoop` on first use: it needs asyncio, which would slow down `oarlock --help`."""
-    if name != "OwnLoop":
+    """Import `LoopAffinity` on first use: it needs asyncio, which would slow down `oarlock --help`."""
+    if name != "LoopAffinity":
         raise AttributeError(f"module 'oarlock.host' has no attribute {name!r}")
-    from oarlock.host.loops import OwnLoop
+    from oarlock.host.loop_affinity import LoopAffinity
 
-    return OwnLoop
+    return LoopAffinity

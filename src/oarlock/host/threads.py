@@ -82,11 +82,11 @@ class _Inbox:
 _inboxes: WeakKeyDictionary[object, _Inbox] = WeakKeyDictionary()
 
 
-class Call(Generic[R]):
+class CrossThreadCall(Generic[R]):
     """A call of a coroutine function on the event loop of another thread.
 
-    Unlike a `concurrent.futures.Future`, a `Call` has no lock that the loop must acquire. An exception from a
-    signal handler could leave a future's lock held and deadlock the loop.
+    Unlike a `concurrent.futures.Future`, a `CrossThreadCall` has no lock that the loop must acquire. An
+    exception from a signal handler could leave a future's lock held and deadlock the loop.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, function: Callable[[], Awaitable[R]]) -> None:
@@ -101,7 +101,7 @@ class Call(Generic[R]):
         self._pending = threading.Lock()
         self._pending.acquire()
 
-    def start(self) -> Call[R]:
+    def start(self) -> CrossThreadCall[R]:
         """Schedule the call on the loop."""
         self._loop.call_soon_threadsafe(self._begin)
         return self

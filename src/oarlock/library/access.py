@@ -20,7 +20,7 @@ from typing import Any, TypeVar, cast
 import msgspec
 
 from oarlock.errors import DataLost, RequestTimeout, Stopped, UsageError, WrongVersion
-from oarlock.host import OwnLoop
+from oarlock.host import LoopAffinity
 from oarlock.library.assembly import Assembly
 from oarlock.library.backups import back_up, check_target
 from oarlock.library.changes import StateChange
@@ -31,7 +31,7 @@ from oarlock.library.safeguards import Safeguards
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter, prepare_query, run_query
 from oarlock.machine.clock import QueryClock
-from oarlock.machine.commands import Commands
+from oarlock.machine.commands import CommandTable
 from oarlock.raft import Configuration, NodeId, Role
 from oarlock.raft.types import Change
 from oarlock.runtime import Runtime, Status
@@ -78,7 +78,7 @@ class Access(ABC):
         methods: Its commands and queries, for decoding results.
     """
 
-    commands: Commands
+    commands: CommandTable
     methods: Methods
 
     @abstractmethod
@@ -209,7 +209,7 @@ class LocalAccess(MemberAccess):
         self._starting: asyncio.Task[None] | None = None
         self._parts = AsyncExitStack()
         self._runtime: Runtime | None = None
-        self._own_loop: OwnLoop
+        self._own_loop: LoopAffinity
         self._closed = False
         self._failed: asyncio.Future[BaseException] | None = None
         self._removed: asyncio.Future[str] | None = None
@@ -252,7 +252,7 @@ class LocalAccess(MemberAccess):
                 service = RemoteService(self.frontend, self._assembly.serving, self)
                 self._safeguards.spawn(parts, service.run)
                 await service.listen(parts)
-            self._own_loop = OwnLoop("this Replica", "replica.submit(…)", ONE_LOOP)
+            self._own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
             self._runtime = runtime
             self._parts = parts.pop_all()
 

@@ -11,12 +11,12 @@ from oarlock.batteries.topics import topic_of
 from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
 from oarlock.machine import MachineAdapter, StateMachine
-from oarlock.machine.calls import Spec, decode_call, spec_of
+from oarlock.machine.calls import MethodSignature, decode_call, spec_of
 from oarlock.machine.declare import commands_of, kind_of, queries_of
 from oarlock.machine.extensions import LOCKS
 from oarlock.machine.generics import hints_of
-from oarlock.machine.models import from_fields
 from oarlock.machine.parts import parts_of
+from oarlock.machine.pydantic_models import from_fields
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
@@ -26,7 +26,7 @@ class _Method(NamedTuple):
     prefix: str
     machine: StateMachine
     function: Callable[..., Any]
-    spec: Spec
+    spec: MethodSignature
 
 
 class PreparedQuery(NamedTuple):
@@ -113,6 +113,6 @@ class Methods:
         return kind_of(function) == "command", spec.encode(prefix, tuple(values.values()), named)
 
 
-def _encoded(spec: Spec, result: Any) -> bytes:
+def _encoded(spec: MethodSignature, result: Any) -> bytes:
     encoded = spec.encode_result(result)
     return spec.exact_result(result, encoded) or encoded

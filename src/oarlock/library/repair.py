@@ -23,7 +23,7 @@ from oarlock.machine import MachineAdapter, encode_close
 from oarlock.raft import NodeId
 from oarlock.raft.types import StoredSnapshot
 from oarlock.runtime import Runtime
-from oarlock.runtime.elections import member_name
+from oarlock.runtime.leader_changes import member_name
 
 _log = logging.getLogger("oarlock.library")
 

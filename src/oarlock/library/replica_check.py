@@ -4,7 +4,7 @@ Twice a second, each member sends the others the checksums of its latest results
 after a mismatch, the leader picks an index, and all members exchange checksums of their state at that index:
 a command can diverge in its effect and still return the same result.
 
-Each member evaluates the vote for itself (`oarlock.runtime.hash_vote`). If a majority contradicts its state,
+Each member evaluates the vote for itself (`oarlock.runtime.divergence`). If a majority contradicts its state,
 it fetches the majority's state (`oarlock.library.repair`). If a majority contradicts one of its results, its
 queries wait until its state is verified. If no side has a majority, all members report the mismatch and
 continue.
@@ -35,8 +35,8 @@ from oarlock.machine.fingerprints import REMEMBERED, SUM_BYTES, conflict, first_
 from oarlock.machine.snapshot import StateCapture, StateSums
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
-from oarlock.runtime.elections import member_name
-from oarlock.runtime.hash_vote import Verdict, agreed_value, judge
+from oarlock.runtime.divergence import Verdict, agreed_value, judge
+from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.pacing import throttled
 from oarlock.runtime.status import Difference
 

@@ -14,7 +14,7 @@ from oarlock.library.lock import Lock
 from oarlock.library.watch import Watch
 from oarlock.machine import Machine, StateMachine, check_method, encode_query, name_of_part
 from oarlock.machine.bytes_adapter import encode_bytes
-from oarlock.machine.calls import Spec, spec_of_command
+from oarlock.machine.calls import MethodSignature, spec_of_command
 from oarlock.machine.extensions import LOCKS
 
 M = TypeVar("M", bound=StateMachine | Machine)
@@ -53,7 +53,7 @@ class Requests(Generic[M]):
         self._prefix = prefix
         self._timeout = timeout
         self._max_staleness = max_staleness
-        self._checked: tuple[object, Spec] | None = None
+        self._checked: tuple[object, MethodSignature] | None = None
         """The command that was last submitted: programs often repeat one."""
 
     def within(self, seconds: float) -> Requests[M]:

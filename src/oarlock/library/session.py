@@ -26,7 +26,7 @@ from oarlock.errors import (
     UsageError,
     WrongVersion,
 )
-from oarlock.host import OwnLoop
+from oarlock.host import LoopAffinity
 from oarlock.library.requests import TakesBytes
 from oarlock.machine import (
     OUTSTANDING_MAX,
@@ -83,7 +83,7 @@ class Session(Generic[M]):
             patience: The timeout in seconds for a command, including all retries.
             alive: The replica's open sessions, from which this one removes itself.
         """
-        self._own_loop = OwnLoop("this session", "session.submit(…)", _RESUME)
+        self._own_loop = LoopAffinity("this session", "session.submit(…)", _RESUME)
         self.id = id_
         self.next_serial = next_serial
         self.machine = machine

@@ -3,17 +3,17 @@
 The package checks histories from any source, and depends on neither Raft nor the rest of Oarlock.
 
 Reading order: `history` (the input), `model` (the specification; write your own in ten lines), `search` (the
-algorithm), `checker` (the verdict), `register`, `lock`, `kv` and `kv_whole` (models), `page` (visualizes a
-violation).
+algorithm), `checker` (the verdict), `register`, `lock`, `kv` and `kv_whole_store` (models), `html_report`
+(visualizes a violation).
 """
 
 from oarlock.linearizability.checker import DeadEnd, Partition, Result, Verdict, check, describe
 from oarlock.linearizability.history import History, HistoryError, Operation, encode_history, parse_history
+from oarlock.linearizability.html_report import render_page
 from oarlock.linearizability.kv import KV
-from oarlock.linearizability.kv_whole import KV_WHOLE
+from oarlock.linearizability.kv_whole_store import KV_WHOLE
 from oarlock.linearizability.lock import LOCK
 from oarlock.linearizability.model import UNKNOWN, Conflict, Model
-from oarlock.linearizability.page import render_page
 from oarlock.linearizability.register import REGISTER
 
 __all__ = [

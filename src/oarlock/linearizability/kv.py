@@ -47,9 +47,9 @@ from typing import Any
 
 import msgspec
 
-from oarlock.linearizability import kv_sweep
+from oarlock.linearizability import kv_revision_check
 from oarlock.linearizability.history import Operation
-from oarlock.linearizability.kv_answers import NOT_REPORTED, read, revision_order, shown, target_of, wrote
+from oarlock.linearizability.kv_parsing import NOT_REPORTED, read, revision_order, shown, target_of, wrote
 from oarlock.linearizability.model import UNKNOWN, Conflict, Model
 from oarlock.linearizability.values import UNOBSERVED, show
 
@@ -73,7 +73,7 @@ class KeyValueModel(Model[State]):
             self._free[revision] = self._free.get(revision + 1, revision + 1)
 
     def informed(self, operations: Sequence[Operation]) -> KeyValueModel:
-        return KeyValueModel(kv_sweep.revisions_written(operations))
+        return KeyValueModel(kv_revision_check.revisions_written(operations))
 
     def too_late(self, state: State, order: int) -> bool:
         return (order + 1) // 2 <= abs(state[2])
@@ -157,7 +157,7 @@ class KeyValueModel(Model[State]):
         return revision_order(operation)
 
     def across(self, operations: Sequence[Operation]) -> Conflict | None:
-        return kv_sweep.sweep(operations)
+        return kv_revision_check.sweep(operations)
 
     def show(self, state: State) -> str:
         value, create, mod, version = state

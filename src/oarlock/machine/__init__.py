@@ -7,8 +7,8 @@ Reading order: `declare` (the application's API), `calls` (encoding of commands 
 runtime's interface), `adapter` (connects the two), `clock` (the cluster clock), `sessions` (exactly-once
 execution), `snapshot` (serialization) and `parts` (composition). `versions` and `commands` support rolling
 upgrades of a class, and `incremental` snapshots large batteries. `generics` resolves type arguments, and
-`models` supports Pydantic. `round_trip`, `direct_calls`, `schema`, `read_back` and `fingerprints` detect
-application bugs.
+`pydantic_models` supports Pydantic. `round_trip`, `direct_calls`, `schema`, `snapshot_verification` and
+`fingerprints` detect application bugs.
 """
 
 from oarlock.machine.adapter import MachineAdapter

@@ -17,9 +17,9 @@ from oarlock.errors import (
     WrongVersion,
     invariant,
 )
-from oarlock.machine.calls import Call, Spec, decode_call
+from oarlock.machine.calls import Call, MethodSignature, decode_call
 from oarlock.machine.clock import CommandClock, QueryClock, query_clock
-from oarlock.machine.commands import Commands
+from oarlock.machine.commands import CommandTable
 from oarlock.machine.declare import StateMachine
 from oarlock.machine.direct_calls import allow_direct_calls, refuse_direct_calls
 from oarlock.machine.fingerprints import Fingerprints
@@ -76,7 +76,7 @@ class MachineAdapter:
         self.inside = False
         self.last_run: dict[str, int] = {}
         self.replaced_at = self.changed_at = 0
-        self.commands = Commands(machine, parts)
+        self.commands = CommandTable(machine, parts)
         self.extensions = self.commands.extensions
         self.on_change: Callable[[str, Sequence[Any]], None] | None = None
         self._clock = CommandClock(extensions=self.extensions)
@@ -292,7 +292,7 @@ class MachineAdapter:
                 if self.on_change is not None:
                     self.on_change(f"{prefix}expire", (key,))
 
-    def _execute(self, call: Call, command: Command) -> tuple[Spec, Any]:
+    def _execute(self, call: Call, command: Command) -> tuple[MethodSignature, Any]:
         """Call the method of a command. Raises `CommandFailed`, or `IncompatibleCode`."""
         index = command.index
         if self._excludes:

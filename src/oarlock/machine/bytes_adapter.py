@@ -15,7 +15,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
 from oarlock.machine.adapter import MachineAdapter, failure_of
-from oarlock.machine.calls import Call, Spec, encode_call
+from oarlock.machine.calls import Call, MethodSignature, encode_call
 from oarlock.machine.declare import StateMachine, command
 from oarlock.machine.ports import Capture, Command, Machine, TakesLong
 from oarlock.machine.sessions import SessionRecord, Sessions
@@ -111,7 +111,7 @@ class BytesAdapter(MachineAdapter):
     def _restore(self, prepared: DecodedSnapshot, applied_index: int) -> None:
         self.inner.install(prepared.state, applied_index)
 
-    def _execute(self, call: Call, command: Command) -> tuple[Spec, Any]:
+    def _execute(self, call: Call, command: Command) -> tuple[MethodSignature, Any]:
         try:
             name, _, spec = self.commands.find(call.name)
             [data] = spec.check(call.arguments)

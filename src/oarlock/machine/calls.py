@@ -21,11 +21,11 @@ from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, UsageError
 from oarlock.machine.declare import extension_from, kind_of, options_of
 from oarlock.machine.fingerprints import shape_bits
-from oarlock.machine.generics import Typed, hints_of
-from oarlock.machine.models import encode_value, from_fields
+from oarlock.machine.generics import GenericMachine, hints_of
+from oarlock.machine.pydantic_models import encode_value, from_fields
 from oarlock.machine.round_trip import ATOMS, comparison_for, may_lose_zones, with_zones
 from oarlock.machine.schema import Defaults, Schema
-from oarlock.machine.unordered import unordered
+from oarlock.machine.unordered_checksum import unordered
 
 DEPTH_MAX = 200
 """Maximum nesting depth of an argument, so that no member overflows its stack copying or comparing it."""
@@ -46,7 +46,7 @@ def _atoms_in(annotation: Any) -> frozenset[object]:
     return ATOMS.intersection(typing.get_args(annotation) if union else (annotation,))
 
 
-class Spec:
+class MethodSignature:
     """The signature of one command or query: encodes, decodes and checks its arguments and results.
 
     Args:
@@ -99,7 +99,7 @@ class Spec:
         for schema in self._schemas:
             for name, values in schema.defaults.items():
                 self.defaults.setdefault(name, []).extend(values)
-        objects = isinstance(machine, Typed)
+        objects = isinstance(machine, GenericMachine)
         comparisons = [comparison_for(hints.get(name, Any), objects=objects) for name in self._names]
         self._comparisons = [(place, compare) for place, compare in enumerate(comparisons) if compare]
         self._compare_result = comparison_for(result)
@@ -267,16 +267,16 @@ def _reason(error: Exception) -> str:
     return str(error).replace("`ext`", "`datetime`")  # the only type that is encoded as an extension
 
 
-def spec_of(function: Callable[..., Any], machine: object = None) -> Spec:
-    """Return a method's `Spec`, cached per method and, for a `Typed` machine, per type."""
-    kind = getattr(machine, "__orig_class__", type(machine)) if isinstance(machine, Typed) else None
-    specs: dict[object, Spec] = function.__dict__.setdefault(_SPECS, {})
+def spec_of(function: Callable[..., Any], machine: object = None) -> MethodSignature:
+    """Return a method's `MethodSignature`, cached per method and, for a `GenericMachine` machine, per type."""
+    kind = getattr(machine, "__orig_class__", type(machine)) if isinstance(machine, GenericMachine) else None
+    specs: dict[object, MethodSignature] = function.__dict__.setdefault(_SPECS, {})
     if kind not in specs:
-        specs[kind] = Spec(function, machine)
+        specs[kind] = MethodSignature(function, machine)
     return specs[kind]
 
 
-def spec_of_command(function: Callable[..., Any], machine: object) -> Spec:
+def spec_of_command(function: Callable[..., Any], machine: object) -> MethodSignature:
     """Like `spec_of`. Raises `UsageError` if the function is not a command."""
     _check_kind(function, "command")
     return spec_of(function, machine)
@@ -323,7 +323,7 @@ def encode_call(
     """Encode a command call for the log.
 
     Args:
-        machine: The state machine; required if it is `Typed`.
+        machine: The state machine; required if it is `GenericMachine`.
         prefix: The prefix of the command name: "" or, for a part, the part's name and a dot.
         session, serial, lowest: See `Call` and `oarlock.machine.sessions`.
 

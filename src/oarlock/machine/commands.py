@@ -1,4 +1,4 @@
-"""`Commands`: finds the method for a log entry, and decides which calls may enter the log.
+"""`CommandTable`: finds the method for a log entry, and decides which calls may enter the log.
 
 A call is validated twice. An invalid call that is not yet in the log raises an exception in the caller. Once
 a call is in the log, other members may have executed it, so a member that cannot execute it must stop.
@@ -13,7 +13,15 @@ from typing import Any, NamedTuple
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, UsageError, WrongVersion
-from oarlock.machine.calls import DEPTH_MAX, Call, Spec, decode_call, encode_decoded, is_too_deep, spec_of
+from oarlock.machine.calls import (
+    DEPTH_MAX,
+    Call,
+    MethodSignature,
+    decode_call,
+    encode_decoded,
+    is_too_deep,
+    spec_of,
+)
 from oarlock.machine.declare import StateMachine, commands_of, queries_of, upgrades_of
 from oarlock.machine.extensions import BUILT_IN, ENABLE_NAME, LOCKS, Extensions, NotEnabled
 from oarlock.machine.schema import checksum
@@ -27,10 +35,10 @@ class BoundCommand(NamedTuple):
     name: str
     """The current name, such as `stock.set`. All fingerprints share this string, to save memory."""
     method: Callable[..., Any]
-    spec: Spec
+    spec: MethodSignature
 
 
-class Commands:
+class CommandTable:
     """The commands and upgrades of a state machine and its parts.
 
     Attributes:
@@ -119,7 +127,7 @@ class Commands:
             return data
         return encode_decoded(msgspec.structs.replace(call, defaults=spec.defaults))
 
-    def check_fields(self, call: Call, spec: Spec, version: int) -> None:
+    def check_fields(self, call: Call, spec: MethodSignature, version: int) -> None:
         """Raise `UsageError` if decoding would drop a field of an argument."""
         defaults = call.defaults or {}
         for field, value in spec.unknown_fields(call.arguments):

@@ -25,8 +25,8 @@ from oarlock.machine import clock
 from oarlock.machine.declare import StateMachine, command
 from oarlock.machine.generics import hints_of
 from oarlock.machine.lock_table import LockTable, Semaphore
-from oarlock.machine.models import fields_of, from_fields
 from oarlock.machine.parts import parts_of
+from oarlock.machine.pydantic_models import fields_of, from_fields
 
 BUILT_IN = "oarlock/"
 """The prefix of the built-in commands. No method or part can have such a name."""

@@ -10,7 +10,7 @@ from oarlock.errors import UsageError
 from oarlock.machine.direct_calls import original_function
 
 
-class Typed:
+class GenericMachine:
     """Base class of generic state machines that validate values against their type arguments.
 
     For example, ``Dict[str, int]()`` only accepts integers as values. Without this base class, a generic
@@ -22,7 +22,7 @@ def hints_of(function: Callable[..., Any], machine: object) -> dict[str, Any]:
     """Return the annotations of a method as types.
 
     Args:
-        machine: The state machine whose type arguments replace type variables, if it is `Typed`.
+        machine: The state machine whose type arguments replace type variables, if it is `GenericMachine`.
 
     Raises:
         UsageError: An annotation cannot be evaluated.
@@ -34,7 +34,7 @@ def hints_of(function: Callable[..., Any], machine: object) -> dict[str, Any]:
             f"{function.__qualname__}: {error}: annotations are evaluated at run time, so import their "
             "types outside `if TYPE_CHECKING`"
         ) from None
-    if not isinstance(machine, Typed):
+    if not isinstance(machine, GenericMachine):
         return hints
     plain = getattr(function, "__func__", function)
     found = type_arguments(machine)

@@ -6,7 +6,7 @@ from typing import Any
 
 from oarlock.errors import UsageError
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.generics import Typed
+from oarlock.machine.generics import GenericMachine
 
 
 class Parts(StateMachine):
@@ -62,7 +62,7 @@ def parts_of(machine: object) -> dict[str, Any]:
     return {
         name: each
         for name, each in getattr(machine, "__dict__", {}).items()
-        if isinstance(each, StateMachine) and (isinstance(machine, Parts) or isinstance(each, Typed))
+        if isinstance(each, StateMachine) and (isinstance(machine, Parts) or isinstance(each, GenericMachine))
     }
 
 

@@ -16,7 +16,7 @@ import msgspec
 from msgspec import inspect as types
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.models import encode_value, fields_of, is_model
+from oarlock.machine.pydantic_models import encode_value, fields_of, is_model
 
 Comparison = Callable[[Any, Any], str]
 """Compares a value with its decoded copy. Returns the difference and how to fix it, or ""."""

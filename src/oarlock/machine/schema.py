@@ -14,7 +14,7 @@ import msgspec
 from msgspec import inspect as types
 
 from oarlock.errors import DECODE_ERRORS
-from oarlock.machine.models import encode_value, is_model
+from oarlock.machine.pydantic_models import encode_value, is_model
 
 Defaults = dict[str, list[int]]
 """Maps field and part names to the `checksum` of each of their default values."""

@@ -19,14 +19,14 @@ import msgspec
 
 from oarlock.decoders import msgpack_decoder
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, StorageError, UsageError
-from oarlock.machine import read_back
+from oarlock.machine import snapshot_verification
 from oarlock.machine.declare import StateMachine, kind_of
 from oarlock.machine.extensions import StoredExtensions
 from oarlock.machine.generics import hints_of
-from oarlock.machine.incremental import Frozen, freeze, is_incremental, own_attributes
-from oarlock.machine.models import encode_value, fields_of, from_fields
+from oarlock.machine.incremental import FrozenState, freeze, is_incremental, own_attributes
 from oarlock.machine.parts import Parts, parts_of
 from oarlock.machine.ports import CaptureFailed
+from oarlock.machine.pydantic_models import encode_value, fields_of, from_fields
 from oarlock.machine.round_trip import (
     compare_models,
     comparison_for,
@@ -36,7 +36,7 @@ from oarlock.machine.round_trip import (
 )
 from oarlock.machine.schema import Defaults, Schema, checksum
 from oarlock.machine.sessions import SessionRecord, Sessions
-from oarlock.machine.unordered import in_order, unordered
+from oarlock.machine.unordered_checksum import in_order, unordered
 from oarlock.machine.versions import NewerVersion, VersionDeclaration, at_version, declared_by
 
 FORMAT = 1
@@ -82,7 +82,7 @@ class _CapturedPart(typing.NamedTuple):
     """The captured state of one state machine or part: encoded bytes, or a copy-on-write view."""
 
     methods: SnapshotMethods
-    state: bytes | Frozen
+    state: bytes | FrozenState
     reading: list[bool]
 
 
@@ -161,7 +161,7 @@ class SnapshotMethods:
         }
         self._incremental = is_incremental(machine)
         copied = bool(own_attributes(machine)) if self._incremental else not parts
-        self._initial = read_back.clone(machine) if copied else None
+        self._initial = snapshot_verification.clone(machine) if copied else None
         try:
             initial = self._snapshot()
             self._blank: bytes = self._blank_state()
@@ -256,18 +256,18 @@ class SnapshotMethods:
             raise
         return pieces
 
-    def encoded(self, state: bytes | Frozen) -> Iterator[bytes]:
+    def encoded(self, state: bytes | FrozenState) -> Iterator[bytes]:
         """Yield a captured state as bytes, verifying frozen slices on the way. Raises `CaptureFailed`."""
         if isinstance(state, bytes):
             yield state
             return
         yield _frozen_header(state, state.size)
         for items, encoded, decoded in self._slices(state):
-            if lost := read_back.difference(items, decoded):
+            if lost := snapshot_verification.difference(items, decoded):
                 raise self._unreadable(lost) from ValueError(lost)
             yield encoded
 
-    def checksums(self, state: bytes | Frozen) -> Iterator[int]:
+    def checksums(self, state: bytes | FrozenState) -> Iterator[int]:
         """Yield the running checksum of a captured state, as `restore` would receive it."""
         try:
             if isinstance(state, bytes):
@@ -287,7 +287,7 @@ class SnapshotMethods:
         except Exception as error:
             raise self._failed(error) from error
 
-    def _slices(self, state: Frozen) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
+    def _slices(self, state: FrozenState) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
         """Yield each slice of a frozen state three ways: original, encoded, and decoded again."""
         left, count = iter(state.items), 1
         while items := list(islice(left, count)):
@@ -327,7 +327,7 @@ class SnapshotMethods:
         if self._incremental and (names := own_attributes(self._machine)):
             name = names[0]
             if self._initial is not None:
-                name = read_back.omitted_attribute(self._machine, self._initial, only=names)
+                name = snapshot_verification.omitted_attribute(self._machine, self._initial, only=names)
             if name:
                 lost = f"the attribute {name} would have another value"
                 raise self._unreadable(lost) from ValueError(lost)
@@ -336,15 +336,15 @@ class SnapshotMethods:
         """Raise `CaptureFailed` unless restoring `encoded` reproduces the current state."""
         try:
             state = self._decode_state(encoded, drop)
-            twin: Any = None if self._initial is None else read_back.clone(self._initial)
+            twin: Any = None if self._initial is None else snapshot_verification.clone(self._initial)
             if twin is None:
                 if whole:
                     raise TypeError("the state machine cannot be copied for a trial restore")
                 return
             twin.restore(state)
-            lost = read_back.difference(self._snapshot(), twin.snapshot())
-            lost = lost or read_back.changed_attribute(self._machine, twin)
-            if not lost and whole and (name := read_back.omitted_attribute(self._machine, twin)):
+            lost = snapshot_verification.difference(self._snapshot(), twin.snapshot())
+            lost = lost or snapshot_verification.changed_attribute(self._machine, twin)
+            if not lost and whole and (name := snapshot_verification.omitted_attribute(self._machine, twin)):
                 lost = f"the attribute {name} would have another value"
         except Exception as error:
             raise self._unreadable(f"{type(error).__name__}: {error}") from error
@@ -448,7 +448,7 @@ class SnapshotMethods:
 
     def _derived_fields(self, encoded: bytes | msgspec.Raw) -> set[tuple[str, int]]:
         """Return the fields that `restore` ignores but `snapshot` writes again, with their checksums."""
-        twin: Any = None if self._initial is None else read_back.clone(self._initial)
+        twin: Any = None if self._initial is None else snapshot_verification.clone(self._initial)
         if twin is None:
             return set()
         try:
@@ -463,7 +463,7 @@ class SnapshotMethods:
         if not self._incremental:
             return memoryview(encoded) == encode_value(state)
         *head, items = msgspec.structs.astuple(state)
-        total = crc32(_frozen_header(Frozen(tuple(head), 0, ()), len(items)))
+        total = crc32(_frozen_header(FrozenState(tuple(head), 0, ()), len(items)))
         for start in range(0, len(items), _SLICE_ITEMS_MAX):  # in slices, to save memory
             some = items[start : start + _SLICE_ITEMS_MAX]
             total = crc32(encode_value(some)[len(_array_header(len(some))) :], total)
@@ -492,7 +492,7 @@ def _joined(pieces: Iterable[bytes | _CapturedPart]) -> list[bytes | _CapturedPa
     return [b"".join(typing.cast("list[bytes]", left[:count])), *left[count:]]
 
 
-def _frozen_header(state: Frozen, size: int) -> bytes:
+def _frozen_header(state: FrozenState, size: int) -> bytes:
     """Encode the bytes that precede the items of a frozen state."""
     return _array_header(len(state.head) + 1) + b"".join(map(encode_value, state.head)) + _array_header(size)
 

@@ -7,7 +7,7 @@ The server, the library and the simulator all start their members with `Node`. R
 - `node` drives the state transitions, `instance` assembles a member's components, and `ports` defines what
   they need.
 - `admission` hooks into each handshake, and `history` tracks the history that handshakes compare.
-- `suspicion` records why data must not be used, `replacement` obtains a new member ID, and `quarantine`
+- `suspect_data` records why data must not be used, `replacement` obtains a new member ID, and `quarantine`
   preserves the old data.
 - `force_new_cluster` and `force_flag` let one member continue after a majority was lost. `replace_request`
   lets an operator request a member's replacement.

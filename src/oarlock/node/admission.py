@@ -30,8 +30,8 @@ from oarlock.node.bootstrap import BOOTSTRAP_INDEX, BootstrapQuorum
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.history import HistoryTracker
 from oarlock.node.ports import GROUP, NodeTransport
-from oarlock.node.rules import Cause, Position, Relation, Side
-from oarlock.node.suspicion import Suspected, Suspicion
+from oarlock.node.rules import DataLossCause, HandshakeParty, HistoryRelation, LogPosition
+from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
 from oarlock.transport.addresses import parse_peer_url
@@ -69,16 +69,16 @@ class IncarnationStore(Protocol):
 
 
 _REASONS = {
-    Cause.EMPTY: "this member was in the cluster before and has lost its data, including its votes",
-    Cause.REPLACED: "this member's data is stale: it has had another ID since",
-    Cause.SUPERSEDED: "this member's cluster was replaced by a new one, after a majority was lost",
-    Cause.SPLIT: "this member's data names no other member, but another cluster has a member at its address: "
+    DataLossCause.EMPTY: "this member was in the cluster before and has lost its data, including its votes",
+    DataLossCause.REPLACED: "this member's data is stale: it has had another ID since",
+    DataLossCause.SUPERSEDED: "this member's cluster was replaced by a new one, after a majority was lost",
+    DataLossCause.SPLIT: "this member's data names no other member, but another cluster has a member at its address: "
     "its data was lost, or is stale. If it is meant to be a cluster of its own, stop it and run "
     "`oarlock member recover`",
 }
 _CONFLICTS = {
-    Relation.OTHER: "the two members belong to different histories: see `oarlock doctor`",
-    Relation.FORKED: "the two members have different committed entries: see `oarlock doctor`",
+    HistoryRelation.OTHER: "the two members belong to different histories: see `oarlock doctor`",
+    HistoryRelation.FORKED: "the two members have different committed entries: see `oarlock doctor`",
 }
 _ONE_IS_EMPTY = "one of the two members has started without its data, and needs a new ID"
 
@@ -160,7 +160,7 @@ class Admission(HandshakePolicy):
         """Peer URLs of the members that have dialed this member's address."""
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        transport.introductions.guard = self
+        transport.handshaker.guard = self
         if history is not None:
             history.on_conflict = transport.disconnect
         if record.unconfirmed and not skip:
@@ -233,7 +233,7 @@ class Admission(HandshakePolicy):
         if self._raft is not None and self._raft.removed and not self._skip:
             members = self._raft.committed_configuration.members
             if any(self._peer_urls.intersection(member.peer_urls) for member in members):
-                self._suspect(Cause.REPLACED)
+                self._suspect(DataLossCause.REPLACED)
 
     def forked(self, leader: NodeId, error: LogForked) -> None:
         """Reject all peers from now on, because this leader and its followers have lost committed entries."""
@@ -262,7 +262,7 @@ class Admission(HandshakePolicy):
         else:
             self._on_hello(hello, rejection is None)
         if rejection is not None:
-            is_stranger = hello.cluster_id != self._transport.introductions.cluster_id
+            is_stranger = hello.cluster_id != self._transport.handshaker.cluster_id
             if is_stranger and isinstance(usual, HelloRejected) and rejection.code == RejectionCode.HISTORY:
                 rejection = replace(rejection, reason=usual.reason)  # that reason names the flags to check
             return rejection
@@ -287,7 +287,7 @@ class Admission(HandshakePolicy):
         elif rejection is None:
             self._on_reply(peer, answer)
         elif answer.history is not None:
-            self._yield_to(Side(peer, answer.history))
+            self._yield_to(HandshakeParty(peer, answer.history))
         return rejection or answer
 
     def unreachable(self, peer: NodeId) -> None:
@@ -315,7 +315,7 @@ class Admission(HandshakePolicy):
         own, theirs = tracker.current(), hello.history or History(hello.cluster_id)
         if hello.history is None and hello.cluster_id == own.cluster_id:
             tracker.forget(hello.sender)  # compat: 0.1
-            relation = Relation.SAME
+            relation = HistoryRelation.SAME
         else:
             relation = tracker.meet(hello.sender, theirs, learn=hello.to == self._transport.node_id)
         if rules.supersedes(own, theirs):
@@ -335,38 +335,44 @@ class Admission(HandshakePolicy):
         if theirs is None:  # compat: 0.1
             if isinstance(answer, HelloAccepted):
                 tracker.forget(peer)
-            return HelloRejected(_CONFLICTS[Relation.FORKED], RejectionCode.HISTORY) if self.fork else None
+            return (
+                HelloRejected(_CONFLICTS[HistoryRelation.FORKED], RejectionCode.HISTORY)
+                if self.fork
+                else None
+            )
         relation = tracker.meet(peer, theirs, learn=isinstance(answer, HelloAccepted))
         if isinstance(answer, HelloRejected) and answer.code in (
             RejectionCode.HISTORY,
             RejectionCode.SUPERSEDED,
         ):
-            if relation is Relation.SAME:  # only the peer has the entries that show the difference
-                tracker.refuse(peer, theirs, Relation.FORKED if theirs.id == tracker.id else Relation.OTHER)
+            if relation is HistoryRelation.SAME:  # only the peer has the entries that show the difference
+                tracker.refuse(
+                    peer, theirs, HistoryRelation.FORKED if theirs.id == tracker.id else HistoryRelation.OTHER
+                )
             return answer
         return self._rejection(tracker, peer, theirs, relation)
 
     def _rejection(
-        self, tracker: HistoryTracker, peer: NodeId, theirs: History, relation: Relation
+        self, tracker: HistoryTracker, peer: NodeId, theirs: History, relation: HistoryRelation
     ) -> HelloRejected | None:
-        if relation is Relation.SAME:
+        if relation is HistoryRelation.SAME:
             if not self.fork:
                 return None
-            tracker.refuse(peer, theirs, relation := Relation.FORKED)
+            tracker.refuse(peer, theirs, relation := HistoryRelation.FORKED)
         reason = _ONE_IS_EMPTY if tracker.one_is_empty(theirs) else _CONFLICTS[relation]
         return HelloRejected(reason, RejectionCode.HISTORY, history=tracker.current())
 
-    def _yield_to(self, peer: Side) -> None:
+    def _yield_to(self, peer: HandshakeParty) -> None:
         """Mark this member's data as suspect if a peer's conflicting history takes precedence."""
         if self._history is None or self._skip:
             return
-        own = Side(self._transport.node_id, self._history.current(), self._has_leader())
-        if rules.relation(own, peer, known=True) is Relation.OTHER:
+        own = HandshakeParty(self._transport.node_id, self._history.current(), self._has_leader())
+        if rules.relation(own, peer, known=True) is HistoryRelation.OTHER:
             cause = rules.yields_to(own, peer, has_data=self._has_data(), alone=self._is_alone())
             if cause is not None:
                 self._suspect(cause)
         elif self._is_alone():
-            self._suspect(Cause.SPLIT)  # in a fork, a member that never had a peer yields
+            self._suspect(DataLossCause.SPLIT)  # in a fork, a member that never had a peer yields
 
     # ---- Checking this member's data
 
@@ -385,12 +391,12 @@ class Admission(HandshakePolicy):
             self._dialers[hello.sender] = tuple(filter(_is_peer_url, hello.urls))
         if not same_history:
             theirs = hello.history or History(hello.cluster_id)
-            self._yield_to(Side(hello.sender, theirs, hello.has_leader))
-        elif hello.cluster_id != self._transport.introductions.cluster_id:
+            self._yield_to(HandshakeParty(hello.sender, theirs, hello.has_leader))
+        elif hello.cluster_id != self._transport.handshaker.cluster_id:
             pass
         elif self._is_alone():
             # Adding a member needs this one's vote, so an unknown peer means that data was lost here.
-            self._suspect(Cause.SPLIT)
+            self._suspect(DataLossCause.SPLIT)
         elif self._quorum is not None and hello.to not in self._configuration().voters:
             # The peer may be dialing an ID that this member had before it lost its data.
             self._later_member_exists()
@@ -411,10 +417,10 @@ class Admission(HandshakePolicy):
             # compat: 0.1 sends this code to every member with a removed ID, even a restored one.
             origin = Origin.UPGRADE if self._history is None else self._history.current().origin
             if not (self._skip or self._has_leader()) and origin in (Origin.UPGRADE, Origin.BOOTSTRAP):
-                self._suspect(Cause.SUPERSEDED)
+                self._suspect(DataLossCause.SUPERSEDED)
         elif self._quorum is not None and answer.code in _SEEN_BEFORE:
             if member in self._configuration().voters:
-                self._suspect(Cause.EMPTY)
+                self._suspect(DataLossCause.EMPTY)
             else:
                 # A member that joined later has recorded no incarnations, so it rejects all initial members.
                 self._later_member_exists()
@@ -422,15 +428,15 @@ class Admission(HandshakePolicy):
     def _compare(self, member: NodeId, answer: HelloAccepted | HelloRejected) -> None:
         raft, mark = self._raft, _mark(answer)
         term, last_index = (0, 0) if self._position is None else self._position()
-        own = Position(term, True, last_index, _no_entries)
+        own = LogPosition(term, True, last_index, _no_entries)
         if raft is not None:
-            own = Position(term, raft.voted_for != NOBODY, last_index, raft.log.term_at)
+            own = LogPosition(term, raft.voted_for != NOBODY, last_index, raft.log.term_at)
         if isinstance(answer, HelloRejected) and answer.replaced:
-            self._suspect(Cause.REPLACED)
+            self._suspect(DataLossCause.REPLACED)
         elif rules.is_stale(own, mark):
             vote = "its vote and " if mark.voted else ""
             self._suspect(
-                Cause.STALE,
+                DataLossCause.STALE,
                 f"this member's data is stale: it ends at index {last_index} in term {term}, but member "
                 f"{member:x} has seen {vote}its index {mark.index} in term {mark.term}",
                 mark,
@@ -444,13 +450,15 @@ class Admission(HandshakePolicy):
         if any(landmark.index > raft.log.last_index for landmark in theirs.landmarks):
             raft.defer_election()
 
-    def _suspect(self, cause: Cause, reason: str = "", mark: HighWaterMark | None = None) -> None:
+    def _suspect(self, cause: DataLossCause, reason: str = "", mark: HighWaterMark | None = None) -> None:
         if self._lost is not None:
             return
         urls = [status.address for status in self._transport.peer_status().values() if status.address]
         urls += [url for each in self._dialers.values() for url in each]
         known = tuple(dict.fromkeys(urls))
-        self._lost = Suspected(Suspicion(reason or _REASONS[cause], known, cause, mark or HighWaterMark()))
+        self._lost = SuspectDataError(
+            SuspectData(reason or _REASONS[cause], known, cause, mark or HighWaterMark())
+        )
         self._changed.set()
         if self._fail is not None:
             self._fail(self._lost)
@@ -540,7 +548,7 @@ class Admission(HandshakePolicy):
         waits = self._quorum is not None and not self._quorum.complete
         if waits and asyncio.get_running_loop().time() >= self._grace_deadline:
             self._suspect(
-                Cause.EMPTY,
+                DataLossCause.EMPTY,
                 "this member has no data, and too few initial members are left to confirm that it is new",
             )
 

@@ -37,8 +37,8 @@ from msgspec.structs import replace
 from oarlock.errors import DataDirError, DataLost, StorageError, UsageError
 from oarlock.node.history import LANDMARKS, describe, read_history, write_history
 from oarlock.node.quarantine import RECORD
-from oarlock.node.rules import Position
-from oarlock.node.suspicion import LOST, PEERS, stored_suspicion
+from oarlock.node.rules import LogPosition
+from oarlock.node.suspect_data import LOST, PEERS, stored_suspicion
 from oarlock.raft.membership import ConfigurationHistory, encode_configuration, without_others
 from oarlock.raft.types import (
     CONFIGURATION,
@@ -258,7 +258,7 @@ def _read(path: Path, files: Files, *, repair: bool) -> _StoredLog:
     return _StoredLog(log, tail, None, log.state.last, time, history.current)
 
 
-def read_position(files: Files, path: Path) -> Position | None:
+def read_position(files: Files, path: Path) -> LogPosition | None:
     """Return the term, vote and log position stored in a directory; None if unreadable. Read-only."""
     try:
         stored = _read_only(path, files)
@@ -266,7 +266,9 @@ def read_position(files: Files, path: Path) -> Position | None:
         return None
     state = stored.log.state.hard_state
     term = max(state.term, stored.last.term)
-    return Position(term, term == state.term and state.voted_for != NOBODY, stored.last.index, stored.term_at)
+    return LogPosition(
+        term, term == state.term and state.voted_for != NOBODY, stored.last.index, stored.term_at
+    )
 
 
 def _read_only(path: Path, files: Files) -> _StoredLog:

@@ -30,8 +30,8 @@ from oarlock.errors import DataLost
 from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import MEMBERS_MAX
-from oarlock.node.rules import Cause, Relation, Side
-from oarlock.node.suspicion import Suspected, Suspicion
+from oarlock.node.rules import DataLossCause, HandshakeParty, HistoryRelation
+from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Index, NodeId, Raft
 from oarlock.raft.log import RaftLog
 from oarlock.runtime.status import HISTORY_CONFLICT_ADVICE, Conflict, HistoryStatus, hexadecimal
@@ -117,10 +117,10 @@ def id_of_log(files: Files, directory: Path) -> int:
 
 
 def check_log_belongs(history: History, log_id: int) -> None:
-    """Raise `Suspected` if the log's history ID differs from that of the other files."""
+    """Raise `SuspectDataError` if the log's history ID differs from that of the other files."""
     if log_id and history.id and log_id != history.id:
         reason = f"the log belongs to history {log_id:x}, but the other files to {history.id:x}"
-        raise Suspected(Suspicion(reason, cause=Cause.MIXED))
+        raise SuspectDataError(SuspectData(reason, cause=DataLossCause.MIXED))
 
 
 def describe(history: History) -> HistoryStatus:
@@ -192,7 +192,7 @@ class HistoryTracker:
         self._raft: Raft | None = None
         self._peers: dict[NodeId, History] = {}
         """The history of each accepted peer, as of its latest handshake."""
-        self._conflicts: dict[NodeId, tuple[History, Relation, float]] = {}
+        self._conflicts: dict[NodeId, tuple[History, HistoryRelation, float]] = {}
         """The history of each rejected peer, and until when the conflict is reported."""
 
     @property
@@ -228,7 +228,7 @@ class HistoryTracker:
         found = [landmark_at(log, each.index) for each in stored.landmarks]
         if rules.has_forked(stored.landmarks, filter(None, found)):
             reason = "the log differs from the entries that this member has committed"
-            raise Suspected(Suspicion(reason, cause=Cause.MIXED))
+            raise SuspectDataError(SuspectData(reason, cause=DataLossCause.MIXED))
         if stored.landmarks and stored.landmarks[-1].index > log.last_index:
             raise DataLost(
                 f"the log lacks entries up to index {stored.landmarks[-1].index}, which this member has "
@@ -237,28 +237,28 @@ class HistoryTracker:
         self._raft = raft
         self.update()
 
-    def meet(self, peer: NodeId, theirs: History, *, learn: bool = True) -> Relation:
+    def meet(self, peer: NodeId, theirs: History, *, learn: bool = True) -> HistoryRelation:
         """Compare a peer's history with this member's, in a handshake.
 
         Args:
             learn: whether to adopt the history ID and incarnations of a peer with the same history.
         """
-        own, raft = Side(self._member_id, self.current()), self._raft
+        own, raft = HandshakeParty(self._member_id, self.current()), self._raft
         # Entries in memory allow an exact comparison, whichever landmarks the peer has chosen.
         exact = self._committed(each.index for each in theirs.landmarks)
         own = own._replace(history=replace(own.history, landmarks=(*own.history.landmarks, *exact)))
         known = raft is None or peer in (*raft.configuration.ids, *raft.configuration.removed)
-        relation = rules.relation(own, Side(peer, theirs), known=known)
-        if relation is not Relation.SAME:
+        relation = rules.relation(own, HandshakeParty(peer, theirs), known=known)
+        if relation is not HistoryRelation.SAME:
             self.refuse(peer, theirs, relation)
         elif learn:
             self._conflicts.pop(peer, None)
             _remember(self._peers, peer, theirs)
-            self._history = rules.merged(Side(self._member_id, self._history), theirs)
+            self._history = rules.merged(HandshakeParty(self._member_id, self._history), theirs)
             self._save()
         return relation
 
-    def refuse(self, peer: NodeId, theirs: History, relation: Relation) -> None:
+    def refuse(self, peer: NodeId, theirs: History, relation: HistoryRelation) -> None:
         """Record that a peer belongs to another history or to a fork, and disconnect it."""
         # A superseded member reports its own state, and only needs to be added again.
         if not (self.one_is_empty(theirs) or self._is_superseded_by(theirs)):
@@ -302,7 +302,7 @@ class HistoryTracker:
             self._history = replace(self._history, id=logged)
         last = self._history.landmarks[-1].index if self._history.landmarks else 0
         for peer, theirs in list(self._peers.items()):
-            if self.meet(peer, theirs) is Relation.SAME:
+            if self.meet(peer, theirs) is HistoryRelation.SAME:
                 # A member that has installed a snapshot has never seen the terms before it.
                 more = [each for each in theirs.landmarks if each.index <= last]
                 self._history = replace(
@@ -333,7 +333,7 @@ class HistoryTracker:
         theirs, relation, _ = self._conflicts[peer]
         return Conflict(
             member=hexadecimal(peer),
-            forked=relation is Relation.FORKED,
+            forked=relation is HistoryRelation.FORKED,
             own=describe(self.current()),
             theirs=describe(theirs),
         )

@@ -34,7 +34,7 @@ from oarlock.node.history import (
 )
 from oarlock.node.ports import GROUP, Application, Environment, NodeSettings, NodeTransport
 from oarlock.node.replacement import JoinHandler
-from oarlock.node.suspicion import PEERS, PeersFileContent, remembered_peers
+from oarlock.node.suspect_data import PEERS, PeersFileContent, remembered_peers
 from oarlock.raft import Configuration, Member, NodeId, Role
 from oarlock.raft.types import Change
 from oarlock.runtime import LogStorage, Runtime, SnapshotStorage
@@ -85,7 +85,7 @@ class MemberInstance:
         settings: NodeSettings,
         environment: Environment,
         identity: MemberIds,
-        quarantines: dict[Path, quarantine.Record],
+        quarantines: dict[Path, quarantine.QuarantineRecord],
     ) -> None:
         self.parts = AsyncExitStack()
         self.machine: Machine | None = None

@@ -25,10 +25,10 @@ from oarlock.node.history import describe, read_history
 from oarlock.node.instance import MemberIds, MemberInstance
 from oarlock.node.ports import GROUP, Application, Environment, Halt, NodeSettings, Reopen
 from oarlock.node.replacement import retry_join
-from oarlock.node.rules import Cause, State
-from oarlock.node.suspicion import (
+from oarlock.node.rules import DataLossCause, State
+from oarlock.node.suspect_data import (
     PEERS,
-    Suspicion,
+    SuspectData,
     clear_suspicion,
     remembered_peers,
     store_suspicion,
@@ -78,7 +78,7 @@ class Node:
         self._application = application
         self._environment = environment
         self._files = environment.files
-        self._quarantines: dict[Path, quarantine.Record] = {}
+        self._quarantines: dict[Path, quarantine.QuarantineRecord] = {}
         self._new_id = 0
         """The proposed ID of this member's replacement. The ID stays the same across retries."""
         self._waiting = ""
@@ -162,7 +162,10 @@ class Node:
                 if suspicion is not None:
                     # A brief outage of the peers must not revive a superseded cluster or a state that is
                     # known to be wrong, so only the next start re-examines these causes.
-                    is_known = is_fresh and suspicion.cause in (Cause.SUPERSEDED, Cause.DIVERGED)
+                    is_known = is_fresh and suspicion.cause in (
+                        DataLossCause.SUPERSEDED,
+                        DataLossCause.DIVERGED,
+                    )
                     limit = None if is_known else seconds
                     join_response = await self._seek_replacement(path, suspicion, limit)
                     if join_response is None:
@@ -178,7 +181,7 @@ class Node:
                 if not isinstance(error, _RECOVERABLE):
                     raise
 
-    async def _handle(self, error: BaseException) -> Suspicion | None:
+    async def _handle(self, error: BaseException) -> SuspectData | None:
         """Return why an error makes the data suspect. If the member cannot continue, halt or raise."""
         if isinstance(error, Reopen):
             _log.error("%s", error)
@@ -202,7 +205,7 @@ class Node:
             ) from error
         return suspicion
 
-    def _suspicion_of(self, error: BaseException) -> Suspicion:
+    def _suspicion_of(self, error: BaseException) -> SuspectData:
         machine = None if self.instance is None else self.instance.machine
         return replace(suspicion_of(error), applied_index=0 if machine is None else machine.applied_index)
 
@@ -240,7 +243,7 @@ class Node:
 
     # ---- Suspicion and replacement
 
-    async def _examine(self, path: Path) -> Suspicion | None:
+    async def _examine(self, path: Path) -> SuspectData | None:
         """Return why the data must not be opened, based on what earlier starts have recorded."""
         files, environment = self._files, self._environment
         force_new_cluster.complete_recovery(files, path, environment.random, environment.date())
@@ -252,17 +255,19 @@ class Node:
         if suspicion is None:
             names = self._names(path)
             if PEERS in names and "IDENTITY" not in names:
-                return Suspicion(f"{path}: this member was in a cluster, but has no data", cause=Cause.EMPTY)
+                return SuspectData(
+                    f"{path}: this member was in a cluster, but has no data", cause=DataLossCause.EMPTY
+                )
             return None
         if not rules.is_proven(suspicion.cause):
-            if suspicion.cause is Cause.MIXED or (
-                suspicion.cause is Cause.UNREADABLE and suspicion.applied_index == 0
+            if suspicion.cause is DataLossCause.MIXED or (
+                suspicion.cause is DataLossCause.UNREADABLE and suspicion.applied_index == 0
             ):
                 clear_suspicion(files, path)  # opening the data shows whether the problem persists
                 return None
             return suspicion  # recorded by a process that had to exit: request one round
         position = None
-        if suspicion.cause is Cause.STALE:
+        if suspicion.cause is DataLossCause.STALE:
             position = await environment.host().in_thread(force_new_cluster.read_position, files, path)
         if rules.still_applies(suspicion.cause, suspicion.mark, position):
             return suspicion
@@ -278,7 +283,7 @@ class Node:
         except OSError:
             return []  # opening the directory reports the error
 
-    def _others(self, path: Path, suspicion: Suspicion) -> tuple[str, ...]:
+    def _others(self, path: Path, suspicion: SuspectData) -> tuple[str, ...]:
         """Return the peer URLs of all other known members."""
         settings = self._settings
         initial = () if settings.bootstrap is None else settings.bootstrap.configuration.members
@@ -287,14 +292,14 @@ class Node:
         return tuple(url for url in dict.fromkeys(known) if url not in settings.peer_urls)
 
     async def _seek_replacement(
-        self, path: Path, suspicion: Suspicion, seconds: float | None
+        self, path: Path, suspicion: SuspectData, seconds: float | None
     ) -> JoinResponse | None:
         """Request a new ID, and then quarantine the data. Return None on timeout."""
         others = self._others(path, suspicion)
         if not others:
             raise DataLost(suspicion.reason)
         why = suspicion.reason + (" " if suspicion.reason.endswith("?") else ". ")
-        kept = "" if suspicion.cause is Cause.EMPTY else "keeps its data without using it, and "
+        kept = "" if suspicion.cause is DataLossCause.EMPTY else "keeps its data without using it, and "
         self._log_once(logging.ERROR, f"{why}This member {kept}needs a new ID from its cluster")
         self._enter(State.SUSPECT, suspicion.reason)
         join_response = None
@@ -324,12 +329,12 @@ class Node:
                 return read_history(self._files, path, self.identity.member_id, self.identity.cluster_id)
         return None
 
-    def _obstacle(self, path: Path, suspicion: Suspicion) -> str:
+    def _obstacle(self, path: Path, suspicion: SuspectData) -> str:
         """Return why this member cannot request a new ID yet, or ""."""
         order = f"stop it, run `oarlock member replace --data-dir {path}`, and start it again"
-        if suspicion.cause is Cause.MIXED:
+        if suspicion.cause is DataLossCause.MIXED:
             return f"Mount the volumes that belong together. To replace this member instead, {order}"
-        if not self._settings.auto_replace and suspicion.cause is not Cause.ORDERED:
+        if not self._settings.auto_replace and suspicion.cause is not DataLossCause.ORDERED:
             return f"Automatic replacement is off. To replace this member, {order}"
         return quarantine.space_shortage(self._files, path)
 
@@ -375,7 +380,7 @@ class Node:
         self._new_id = 0
         return join_response
 
-    async def _quarantine(self, path: Path, suspicion: Suspicion) -> None:
+    async def _quarantine(self, path: Path, suspicion: SuspectData) -> None:
         in_thread, now = self._environment.host().in_thread, int(self._environment.date())
         target = await to_completion(
             in_thread(quarantine.move_to_quarantine, self._files, path, suspicion, now)

@@ -68,7 +68,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
 class NodeTransport(Transport, Protocol):
     """A transport with handshakes, such as `TcpTransport`."""
 
-    introductions: Handshaker
+    handshaker: Handshaker
 
     @property
     def node_id(self) -> NodeId: ...

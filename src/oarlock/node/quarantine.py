@@ -22,8 +22,8 @@ from msgspec.structs import replace
 from oarlock.errors import StorageError, WireError
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.history import HISTORY, LANDMARKS, id_of_log, read_history
-from oarlock.node.rules import Cause, Extent
-from oarlock.node.suspicion import Suspicion, clear_suspicion, store_suspicion
+from oarlock.node.rules import DataLossCause, LogExtent
+from oarlock.node.suspect_data import SuspectData, clear_suspicion, store_suspicion
 from oarlock.storage import DataDir, DiskSnapshots, RealFiles
 from oarlock.storage.datadir import read_file, unusable, write_file
 from oarlock.storage.files import Files
@@ -46,15 +46,15 @@ _OWN_NAME = re.compile(
 _COPY_BYTES = 1 << 20
 
 
-class Record(msgspec.Struct, frozen=True):
+class QuarantineRecord(msgspec.Struct, frozen=True):
     """The content of the file QUARANTINE."""
 
-    cause: Cause
+    cause: DataLossCause
     reason: str
     since: int
     """Unix time."""
     bytes: int
-    extent: Extent | None
+    extent: LogExtent | None
     """None if the data is too damaged to determine where its log ends."""
 
 
@@ -74,7 +74,7 @@ def space_shortage(files: Files, directory: Path) -> str:
     )
 
 
-def move_to_quarantine(files: Files, directory: Path, suspicion: Suspicion, now: int) -> Path | None:
+def move_to_quarantine(files: Files, directory: Path, suspicion: SuspectData, now: int) -> Path | None:
     """Move a member's data into quarantine, or finish an interrupted move. The caller holds the lock.
 
     Args:
@@ -94,7 +94,9 @@ def move_to_quarantine(files: Files, directory: Path, suspicion: Suspicion, now:
         store_suspicion(files, directory, replace(suspicion, quarantine=name))
         files.make_dir(target)
         size = _size(files, directory) + _size(files, target)
-        write_file(files, target, RECORD, Record(suspicion.cause, suspicion.reason, now, size, extent))
+        write_file(
+            files, target, RECORD, QuarantineRecord(suspicion.cause, suspicion.reason, now, size, extent)
+        )
         for owner, path in _data(files, directory):
             if path.name in _NO_DATA:
                 owner.remove(path)
@@ -109,7 +111,7 @@ def move_to_quarantine(files: Files, directory: Path, suspicion: Suspicion, now:
     return target
 
 
-def quarantines(files: Files, directory: Path) -> dict[Path, Record]:
+def quarantines(files: Files, directory: Path) -> dict[Path, QuarantineRecord]:
     """Return the quarantines in a data directory, oldest first."""
     found = {}
     try:
@@ -119,11 +121,11 @@ def quarantines(files: Files, directory: Path) -> dict[Path, Record]:
     for name in names:
         path = directory / QUARANTINE / name
         try:
-            record = read_file(files, path / RECORD, Record)
+            record = read_file(files, path / RECORD, QuarantineRecord)
         except NotADirectoryError:
             continue
         except (StorageError, OSError) as error:
-            record = Record(Cause.UNREADABLE, str(error), 0, 0, None)
+            record = QuarantineRecord(DataLossCause.UNREADABLE, str(error), 0, 0, None)
         if record is not None:
             found[path] = record
     return found
@@ -149,7 +151,7 @@ def delete(files: Files, quarantine: Path) -> None:
         held.close(clean=False)
 
 
-def _is_blank(extent: Extent | None) -> bool:
+def _is_blank(extent: LogExtent | None) -> bool:
     return extent is not None and max(extent.last.index, extent.commit_index) <= BOOTSTRAP_INDEX
 
 
@@ -167,7 +169,7 @@ def _file_system(files: Files, part: str) -> Files:
     return RealFiles() if part == "kv" else files
 
 
-def _extent(files: Files, directory: Path, applied_index: int) -> Extent | None:
+def _extent(files: Files, directory: Path, applied_index: int) -> LogExtent | None:
     try:
         end = find_end(files, directory / "wal")
     except (FileNotFoundError, WireError):
@@ -184,7 +186,7 @@ def _extent(files: Files, directory: Path, applied_index: int) -> Extent | None:
         history = replace(history, id=0)  # terms and indexes of another history prove nothing
     snapshot_index = DiskSnapshots(directory / "snapshots", files=files).newest_index()
     known = (commit_index, applied_index, snapshot_index, *(each.index for each in history.landmarks))
-    return Extent(history, Landmark(last.index, last.term), max(known))
+    return LogExtent(history, Landmark(last.index, last.term), max(known))
 
 
 def _new_name(files: Files, directory: Path, now: int) -> str:

@@ -7,10 +7,10 @@ from pathlib import Path
 from oarlock.errors import DataDirError, StorageError, UsageError
 from oarlock.node.force_new_cluster import check_owner, examine, locked
 from oarlock.node.quarantine import RECORD
-from oarlock.node.rules import Cause
-from oarlock.node.suspicion import (
+from oarlock.node.rules import DataLossCause
+from oarlock.node.suspect_data import (
     PEERS,
-    Suspicion,
+    SuspectData,
     clear_suspicion,
     remembered_peers,
     store_suspicion,
@@ -31,7 +31,7 @@ def request_replacement(path: Path) -> None:
     _check(path)
     with locked(files, path, create=True):
         before = stored_suspicion(path, files)
-        if before is not None and (before.cause is Cause.ORDERED or before.quarantine):
+        if before is not None and (before.cause is DataLossCause.ORDERED or before.quarantine):
             return
         urls = () if before is None else before.peer_urls
         if not urls and not remembered_peers(path, files) and _is_alone(files, path):
@@ -39,7 +39,9 @@ def request_replacement(path: Path) -> None:
                 f"{path}: this member knows no other one that could replace its data. To let it join a "
                 "cluster, add it there, and start it with --join and another data directory"
             )
-        order = Suspicion("an operator has run `oarlock member replace`", urls, Cause.ORDERED, earlier=before)
+        order = SuspectData(
+            "an operator has run `oarlock member replace`", urls, DataLossCause.ORDERED, earlier=before
+        )
         store_suspicion(files, path, order)
 
 
@@ -49,7 +51,7 @@ def cancel_replacement(path: Path) -> bool:
     _check(path)
     with locked(files, path, create=True):
         order = stored_suspicion(path, files)
-        if order is None or order.cause is not Cause.ORDERED or order.quarantine:
+        if order is None or order.cause is not DataLossCause.ORDERED or order.quarantine:
             return False
         if order.earlier is None:
             clear_suspicion(files, path)

@@ -54,7 +54,7 @@ TRANSITIONS = {
 # ---- Comparing histories
 
 
-class Side(NamedTuple):
+class HandshakeParty(NamedTuple):
     """One side of a handshake."""
 
     member: NodeId
@@ -62,7 +62,7 @@ class Side(NamedTuple):
     has_leader: bool = False
 
 
-class Relation(enum.Enum):
+class HistoryRelation(enum.Enum):
     """How the logs of two members relate. Members exchange messages only if their relation is `SAME`."""
 
     SAME = "same"
@@ -72,18 +72,22 @@ class Relation(enum.Enum):
     """The logs have the same origin, but different committed entries."""
 
 
-def relation(own: Side, peer: Side, *, known: bool) -> Relation:
+def relation(own: HandshakeParty, peer: HandshakeParty, *, known: bool) -> HistoryRelation:
     """Compare two members' histories.
 
     Args:
         known: whether the peer is, or was, in this member's configuration.
     """
     if not _same_history(own, peer, known):
-        return Relation.OTHER
-    return Relation.FORKED if has_forked(own.history.landmarks, peer.history.landmarks) else Relation.SAME
+        return HistoryRelation.OTHER
+    return (
+        HistoryRelation.FORKED
+        if has_forked(own.history.landmarks, peer.history.landmarks)
+        else HistoryRelation.SAME
+    )
 
 
-def _same_history(own: Side, peer: Side, known: bool) -> bool:
+def _same_history(own: HandshakeParty, peer: HandshakeParty, known: bool) -> bool:
     one, other = own.history, peer.history
     if one.cluster_id != other.cluster_id:
         return False
@@ -120,7 +124,7 @@ def has_forked(one: Iterable[Landmark], other: Iterable[Landmark]) -> bool:
     return False
 
 
-def merged(own: Side, peer: History) -> History:
+def merged(own: HandshakeParty, peer: History) -> History:
     """Merge a peer's view of the same history into a member's own, except for the landmarks."""
     history = own.history
     if history.origin == Origin.UPGRADE != peer.origin and not peer.id:
@@ -161,7 +165,7 @@ def supersedes(new: History, old: History) -> bool:
 # ---- Whether a member may use its data
 
 
-class Cause(enum.StrEnum):
+class DataLossCause(enum.StrEnum):
     """Why a member does not use its data. The values are stored, and never change."""
 
     EMPTY = "empty"
@@ -184,7 +188,7 @@ class Cause(enum.StrEnum):
     """An operator has requested the member's replacement."""
 
 
-class Position(NamedTuple):
+class LogPosition(NamedTuple):
     """The term, vote and log position of a member's data."""
 
     term: Term
@@ -195,7 +199,7 @@ class Position(NamedTuple):
     """Returns the term of an entry; None if it was compacted."""
 
 
-def is_stale(own: Position, mark: HighWaterMark) -> bool:
+def is_stale(own: LogPosition, mark: HighWaterMark) -> bool:
     """Return whether a member's data lacks a term, vote or entry that a peer has seen from it.
 
     A leader of a later term may have replaced acknowledged entries, so logs are compared only within the term
@@ -211,7 +215,9 @@ def is_stale(own: Position, mark: HighWaterMark) -> bool:
     return bool(mark.entry_term) and own.term_at(mark.index) not in (None, mark.entry_term)
 
 
-def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool) -> Cause | None:
+def yields_to(
+    own: HandshakeParty, peer: HandshakeParty, *, has_data: bool, alone: bool
+) -> DataLossCause | None:
     """Return why a member must abandon its history for a peer's; None if both only report the conflict.
 
     Only a history that was bootstrapped automatically, or superseded by an operator, is ever abandoned.
@@ -223,7 +229,7 @@ def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool) -> Cause | 
     """
     ours, theirs = own.history, peer.history
     if supersedes(theirs, ours):
-        return None if own.has_leader else Cause.SUPERSEDED
+        return None if own.has_leader else DataLossCause.SUPERSEDED
     if ours.origin != Origin.BOOTSTRAP:
         return None
     same_name = ours.cluster_id == theirs.cluster_id
@@ -231,39 +237,48 @@ def yields_to(own: Side, peer: Side, *, has_data: bool, alone: bool) -> Cause | 
     # A restore or a recovery changes the cluster ID, but the flags stay as they are.
     renamed = incarnation is not None and theirs.origin in (Origin.RESTORE, Origin.RECOVERY)
     if alone:
-        return Cause.SPLIT if same_name or (incarnation and peer.has_leader) else None
-    return Cause.EMPTY if not has_data and theirs.landmarks and (same_name or renamed) else None
+        return DataLossCause.SPLIT if same_name or (incarnation and peer.has_leader) else None
+    return DataLossCause.EMPTY if not has_data and theirs.landmarks and (same_name or renamed) else None
 
 
-def is_proven(cause: Cause) -> bool:
+def is_proven(cause: DataLossCause) -> bool:
     """Return whether a suspicion of data loss must be persisted, because peers may forget the evidence.
 
     Any other suspicion is rediscovered at the next start, if it still applies.
     """
-    return cause in (Cause.STALE, Cause.REPLACED, Cause.SPLIT, Cause.ORDERED)
+    return cause in (DataLossCause.STALE, DataLossCause.REPLACED, DataLossCause.SPLIT, DataLossCause.ORDERED)
 
 
-def still_applies(cause: Cause, mark: HighWaterMark, own: Position | None) -> bool:
+def still_applies(cause: DataLossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
     """Return whether a stored suspicion still applies. Different data may have been mounted since.
 
     Args:
         own: the data's current position; None if it is unreadable.
     """
-    if cause is Cause.STALE:
+    if cause is DataLossCause.STALE:
         return own is None or is_stale(own, mark)
     return is_proven(cause)
 
 
-def history_to_rejoin(cause: Cause, own: History | None) -> History | None:
+def history_to_rejoin(cause: DataLossCause, own: History | None) -> History | None:
     """Return the history that a member must rejoin under its new ID; None if any is acceptable."""
-    if own is None or cause in (Cause.EMPTY, Cause.SPLIT, Cause.SUPERSEDED, Cause.ORDERED):
+    if own is None or cause in (
+        DataLossCause.EMPTY,
+        DataLossCause.SPLIT,
+        DataLossCause.SUPERSEDED,
+        DataLossCause.ORDERED,
+    ):
         return None
     return replace(own, landmarks=())
 
 
 def may_replace(own: History, wanted: History | None) -> bool:
     """Return whether a cluster may replace a member that asks to rejoin the history `wanted`."""
-    return wanted is None or supersedes(own, wanted) or _same_history(Side(0, own), Side(0, wanted), True)
+    return (
+        wanted is None
+        or supersedes(own, wanted)
+        or _same_history(HandshakeParty(0, own), HandshakeParty(0, wanted), True)
+    )
 
 
 def obeys_force_flag(*, disarmed: bool, others_answer: bool) -> bool:
@@ -278,7 +293,7 @@ def obeys_force_flag(*, disarmed: bool, others_answer: bool) -> bool:
 # ---- State machine failures
 
 
-class Remedy(enum.Enum):
+class RecoveryAction(enum.Enum):
     """The response to a damaged state, or to an entry that fails."""
 
     REBUILD = "rebuild"
@@ -287,7 +302,7 @@ class Remedy(enum.Enum):
     HALT = "halt"
 
 
-def remedy(*, rebuilt: bool, damaged: bool, entry: Index, failed_before: Index) -> Remedy:
+def remedy(*, rebuilt: bool, damaged: bool, entry: Index, failed_before: Index) -> RecoveryAction:
     """Choose the response to a state machine failure.
 
     Args:
@@ -297,16 +312,16 @@ def remedy(*, rebuilt: bool, damaged: bool, entry: Index, failed_before: Index) 
         failed_before: the entry that failed before the state was rebuilt; 0 if none did.
     """
     if rebuilt and damaged:
-        return Remedy.REPLACE
+        return RecoveryAction.REPLACE
     if entry and entry == failed_before:
-        return Remedy.HALT  # a bug: it would fail on a replacement, too
-    return Remedy.REBUILD
+        return RecoveryAction.HALT  # a bug: it would fail on a replacement, too
+    return RecoveryAction.REBUILD
 
 
 # ---- Deleting quarantined data
 
 
-class Extent(msgspec.Struct, frozen=True):
+class LogExtent(msgspec.Struct, frozen=True):
     """An upper bound on the entries in a data directory."""
 
     history: History
@@ -316,7 +331,7 @@ class Extent(msgspec.Struct, frozen=True):
     """The last entry known to be committed, according to the log, a snapshot or the state machine."""
 
 
-def is_redundant(cause: Cause, extent: Extent | None, current: History) -> bool:
+def is_redundant(cause: DataLossCause, extent: LogExtent | None, current: History) -> bool:
     """Return whether the cluster is proven to have committed everything that quarantined data has.
 
     Two logs that have an entry with the same index and term are identical up to that entry (dissertation
@@ -327,7 +342,7 @@ def is_redundant(cause: Cause, extent: Extent | None, current: History) -> bool:
         extent: None if the data is too damaged to determine where its log ends.
         current: the history of the replacement member, once it participates.
     """
-    if extent is None or cause in (Cause.DIVERGED, Cause.ORDERED):
+    if extent is None or cause in (DataLossCause.DIVERGED, DataLossCause.ORDERED):
         return False  # the majority's state, or the operator's decision, may be wrong
     last, landmarks = extent.last, current.landmarks
     if not current.id or extent.history.id != current.id or extent.commit_index > last.index:

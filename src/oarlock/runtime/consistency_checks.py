@@ -2,8 +2,8 @@
 
 To start a check, a member broadcasts the ID of a part of the data together with its own value for that part,
 such as a checksum. Every other member then broadcasts its own value for the same part. Each member thus
-collects all values, and can determine whether it has diverged (`oarlock.runtime.hash_vote`). Members that are
-down, or run an early build of 0.1, do not respond.
+collects all values, and can determine whether it has diverged (`oarlock.runtime.divergence`). Members that
+are down, or run an early build of 0.1, do not respond.
 
 The state machine defines parts and their values, which must be equal for equal data.
 """
@@ -20,7 +20,7 @@ import msgspec
 
 from oarlock.errors import DECODE_ERRORS
 from oarlock.raft import Configuration, NodeId
-from oarlock.runtime.out_of_band import OutOfBand
+from oarlock.runtime.out_of_band import OutOfBandChannel
 
 TIMEOUT = 5.0
 """Seconds to wait for the values of all voters."""
@@ -31,10 +31,10 @@ _CHECKS_MAX = 256
 """Maximum number of concurrent checks. A member starts a few checks per second."""
 
 
-class Member(Protocol):
+class CheckParticipant(Protocol):
     """The subset of `Runtime` that consistency checks use."""
 
-    out_of_band: OutOfBand
+    out_of_band: OutOfBandChannel
 
     @property
     def node_id(self) -> NodeId: ...
@@ -60,7 +60,7 @@ class ConsistencyChecks:
             always include this member's own.
     """
 
-    member: Member
+    member: CheckParticipant
     read: Callable[[bytes], Awaitable[bytes | None]]
     found: Callable[[bytes, Mapping[NodeId, bytes]], None]
     timeout: float = TIMEOUT

@@ -21,7 +21,7 @@ def out_of_band_group(group: int) -> int:
     return group | _OUT_OF_BAND_BIT
 
 
-class OutOfBand:
+class OutOfBandChannel:
     """Exchanges out-of-band messages with the other members of one Raft group.
 
     Attributes:

@@ -30,7 +30,7 @@ from oarlock.runtime.applier import Applier
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents
 from oarlock.runtime.conditions import ConditionWaiters
-from oarlock.runtime.elections import LeaderChangeLogger
+from oarlock.runtime.leader_changes import LeaderChangeLogger
 from oarlock.runtime.metrics import RuntimeMetrics
 from oarlock.runtime.ports import LogStorage
 from oarlock.runtime.proposals import Proposals

@@ -20,7 +20,7 @@ import msgspec
 from oarlock.errors import DECODE_ERRORS, IncompatibleCode, RequestError, WrongVersion
 from oarlock.machine.versions import encode_switch
 from oarlock.raft import Index, NodeId, Term
-from oarlock.runtime.elections import member_name
+from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.runtime import Runtime
 
 _log = logging.getLogger("oarlock.runtime")

@@ -20,9 +20,9 @@ from oarlock.runtime.applier import Applier
 from oarlock.runtime.changes import ChangeRequests
 from oarlock.runtime.cluster_events import ClusterEvents, EventHistory
 from oarlock.runtime.conditions import ConditionWaiters
-from oarlock.runtime.elections import member_name
+from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.metrics import RuntimeMetrics
-from oarlock.runtime.out_of_band import OutOfBand
+from oarlock.runtime.out_of_band import OutOfBandChannel
 from oarlock.runtime.ports import AdmissionCheck, LogStorage, SnapshotStorage, Transport
 from oarlock.runtime.proposals import ANY, TAG_BYTES, OnDone, Proposals, settle
 from oarlock.runtime.reads import OnReady, Reads
@@ -117,7 +117,7 @@ class Runtime:
         self._publishing: asyncio.Task[None] | None = None
         self._replacing: asyncio.Task[None] | None = None
         self._closed = False
-        self.out_of_band = OutOfBand(transport, group, config.id)
+        self.out_of_band = OutOfBandChannel(transport, group, config.id)
         self._conditions = ConditionWaiters()
         self.observations = RuntimeMetrics()
         """Measurements since the start, for metrics."""

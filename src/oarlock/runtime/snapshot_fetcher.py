@@ -36,7 +36,7 @@ from oarlock.machine import Machine
 from oarlock.raft import Raft
 from oarlock.raft.messages import InstallSnapshot
 from oarlock.raft.types import Snapshot, StoredSnapshot
-from oarlock.runtime.elections import member_name
+from oarlock.runtime.leader_changes import member_name
 from oarlock.runtime.pacing import throttled
 from oarlock.runtime.ports import SnapshotReceiver, SnapshotStorage, Transport
 from oarlock.runtime.recovery import prepare

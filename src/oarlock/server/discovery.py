@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import NotAvailable, UsageError
 from oarlock.host import find_servers
-from oarlock.node.suspicion import remembered_peers, stored_suspicion
+from oarlock.node.suspect_data import remembered_peers, stored_suspicion
 from oarlock.raft.membership import MEMBERS_MAX
 from oarlock.server.settings import Settings
 from oarlock.storage import DataDir

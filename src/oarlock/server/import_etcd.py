@@ -22,7 +22,7 @@ from oarlock.decoders import json_decoder
 from oarlock.errors import DECODE_ERRORS, DataDirError, StorageError
 from oarlock.node.quarantine import QUARANTINE
 from oarlock.node.restore import create_directory
-from oarlock.node.suspicion import LOST
+from oarlock.node.suspect_data import LOST
 from oarlock.raft import Configuration, Member
 from oarlock.server.kv.file.etcd_log import RestoredCluster, restored_cluster
 from oarlock.server.kv.file.from_backup import content_fingerprint

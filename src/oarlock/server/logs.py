@@ -6,7 +6,7 @@ import atexit
 import logging
 import sys
 
-from oarlock.host.escapes import one_line
+from oarlock.host.escaping import one_line
 from oarlock.host.log_stream import LogStream
 
 EXIT_SECONDS = 2.0

@@ -203,7 +203,7 @@ class Server(Application):
             silence_max=settings.election_timeout,
             on_round_trip=on_round_trip,
         )
-        transport.introductions.unlogged_renewals = settings.unlogged_renewals
+        transport.handshaker.unlogged_renewals = settings.unlogged_renewals
         return transport
 
     def open(self, directory: DataDir | None, parts: AsyncExitStack) -> InstrumentedStore:

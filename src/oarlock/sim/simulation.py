@@ -28,7 +28,7 @@ from oarlock.sim.engine.faults import Faults
 from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.network import Network
 from oarlock.sim.engine.scratch import ScratchDirectory
-from oarlock.sim.engine.world import Stuck, World
+from oarlock.sim.engine.world import Livelock, World
 from oarlock.sim.plan import Plan
 from oarlock.sim.workloads.sessions import SessionsWorkload
 from oarlock.sim.workloads.workload import CLIENTS, Client, Workload, serving
@@ -152,7 +152,7 @@ class Simulation:
                 self._accident(cluster, plan.accident)
         except _CheckFailed:
             pass
-        except Stuck as stuck:
+        except Livelock as stuck:
             self._failure = str(stuck)
         finally:
             cluster.end()

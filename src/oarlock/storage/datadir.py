@@ -11,7 +11,7 @@
     HISTORY       which log the data belongs to; LANDMARKS names some of its committed entries
                   (`oarlock.node.history`)
     FORCED        exists while `--force-new-cluster` must be ignored (`oarlock.node.force_new_cluster`) LOST
-    exists while the member's data is suspected to be stale (`oarlock.node.suspicion`) PEERS         the
+    exists while the member's data is suspected to be stale (`oarlock.node.suspect_data`) PEERS         the
     addresses of the other members, in case the log is lost quarantine/   the data from before the member was
     replaced (`oarlock.node.quarantine`) wal/          the write-ahead log, and a copy of HISTORY, because it
     may be a separate volume snapshots/    the newest snapshot, and possibly an unfinished one kv/

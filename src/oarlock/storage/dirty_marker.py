@@ -28,7 +28,7 @@ from contextlib import suppress
 from pathlib import Path
 from time import time_ns
 
-from oarlock.storage.write_back import PagesLost, wait_for_pages
+from oarlock.storage.write_back import WritebackError, wait_for_pages
 
 STORE_FILE = "data.mdb"
 """The store's file, which is never synced."""
@@ -251,5 +251,5 @@ def _write_failed(fd: int) -> bool:
     try:
         wait_for_pages(fd, 0, 1, write=False)
     except (OSError, AttributeError) as error:  # other systems lack the call, and never trust a store
-        return isinstance(error, PagesLost)
+        return isinstance(error, WritebackError)
     return False

@@ -48,7 +48,7 @@ _UNSUPPORTED = frozenset({errno.ENOSYS, errno.EPERM, errno.EINVAL, errno.ESPIPE,
 """Errno values that mean sync_file_range is unavailable. Any other errno may be a disk error."""
 
 
-class PagesLost(OSError):
+class WritebackError(OSError):
     """Writeback of a dirty page failed. The kernel may drop the page and reread its old content."""
 
 
@@ -66,7 +66,7 @@ class WriteBack:
     """
 
     def __init__(
-        self, file: Path, applied_index: Callable[[], int], on_lost: Callable[[PagesLost], None]
+        self, file: Path, applied_index: Callable[[], int], on_lost: Callable[[WritebackError], None]
     ) -> None:
         self._file = file
         self._applied_index = applied_index
@@ -94,7 +94,7 @@ class WriteBack:
                 if FEW_BYTES < min(changed - written, size) <= ENTRY_BYTES_MAX * (applied - index):
                     written, index = changed, applied
                     self._pass(size)
-            except PagesLost as error:
+            except WritebackError as error:
                 return self._on_lost(error)
             except OSError as error:
                 if error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):  # transient
@@ -153,7 +153,7 @@ def wait_for_pages(fd: int, offset: int, size: int, *, write: bool) -> None:
     flags = _WRITE | _WAIT_AFTER if write else _WAIT_AFTER
     if _libc().sync_file_range(fd, ctypes.c_int64(offset), ctypes.c_int64(size), flags):
         number = ctypes.get_errno()
-        raise (OSError if number in _UNSUPPORTED else PagesLost)(number, os.strerror(number))
+        raise (OSError if number in _UNSUPPORTED else WritebackError)(number, os.strerror(number))
 
 
 @cache

@@ -23,7 +23,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, TypeVarTuple
 from oarlock.errors import RequestTimeout, UsageError
 from oarlock.host.clock import monotonic
 from oarlock.host.forks import close_inherited
-from oarlock.host.threads import Call, start_thread, unpatched
+from oarlock.host.threads import CrossThreadCall, start_thread, unpatched
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -153,19 +153,19 @@ def soon(function: Callable[[], object]) -> None:
     _here().loop().call_soon_threadsafe(function)
 
 
-def post(ask: Callable[[], Awaitable[R]]) -> Call[R]:
+def post(ask: Callable[[], Awaitable[R]]) -> CrossThreadCall[R]:
     """Call a function in the background, and await what it returns."""
-    return Call(_here().loop(), ask).start()
+    return CrossThreadCall(_here().loop(), ask).start()
 
 
-def prepare(ask: Callable[[], Awaitable[R]], instead: str) -> Call[R]:
+def prepare(ask: Callable[[], Awaitable[R]], instead: str) -> CrossThreadCall[R]:
     """Return a call for which this thread may wait. The arguments are those of `wait`."""
     if asyncio._get_running_loop() is not None:
         raise UsageError(f"this call would block the event loop that is running here: use {instead}")
-    return Call(_here().loop(), ask)
+    return CrossThreadCall(_here().loop(), ask)
 
 
-def finish(call: Call[Any], timeout: float | None) -> bool:
+def finish(call: CrossThreadCall[Any], timeout: float | None) -> bool:
     """Wait until a call is done. Return False if it has timed out and the background thread is blocked.
 
     Otherwise, the call enforces its own timeout, because only the call knows whether it had an effect.

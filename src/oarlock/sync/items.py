@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from typing import Generic, TypeVar, cast
 
 from oarlock.host.clock import monotonic
-from oarlock.host.threads import Call
+from oarlock.host.threads import CrossThreadCall
 from oarlock.sync.background import finish, prepare
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ class Items(Generic[T]):
     def poll(self, timeout: float | None) -> T | None:
         """Wait up to `timeout` seconds for the next item. Return None if there is none."""
         deadline = None if timeout is None else monotonic() + timeout
-        call: Call[T | None] = prepare(lambda: self._next(deadline), self._instead)
+        call: CrossThreadCall[T | None] = prepare(lambda: self._next(deadline), self._instead)
         try:
             if finish(call.start(), timeout):
                 return call.result()

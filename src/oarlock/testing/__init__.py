@@ -7,7 +7,7 @@ as pytest-asyncio in "auto" mode.
 
 from __future__ import annotations
 
-from oarlock.testing.slow_files import HangingFiles
+from oarlock.testing.hanging_files import HangingFiles
 from oarlock.testing.snapshot_suite import SnapshotSuite
 from oarlock.testing.storage_suite import StorageSuite
 from oarlock.testing.transport_suite import TransportSuite

@@ -310,7 +310,7 @@ class TransportSuite:
         await two.close()
 
     async def test_stopped_member_is_lost_once_for_every_time_that_it_was_there(self) -> None:
-        lost = Calls()
+        lost = CallRecorder()
         one, two, answers, _ = await self.pair(on_lost=lost)
         await two.close()
         await lost.wait_for(1)
@@ -328,7 +328,7 @@ class TransportSuite:
         await one.close()
 
     async def test_nobody_is_lost_by_what_we_do_ourselves(self) -> None:
-        lost = Calls()
+        lost = CallRecorder()
         one, two, _, inbox = await self.pair(on_lost=lost)
         one.set_members(GROUP, [])
         await two.close()
@@ -343,7 +343,7 @@ class TransportSuite:
         await two.close()
 
     async def test_removed_member_is_told_and_delivers_nothing_more(self) -> None:
-        removed = Calls()
+        removed = CallRecorder()
         one, two, inbox_one, inbox_two = await self.pair(on_removed=removed)
         two.set_removed(GROUP, [1])
         two.set_members(GROUP, [])
@@ -466,7 +466,7 @@ class TransportSuite:
         raise AssertionError(f"snapshot {index} was found at offset {offset}")
 
 
-class Calls:
+class CallRecorder:
     """A callback for tests, which records the argument of each call."""
 
     def __init__(self) -> None:

@@ -19,8 +19,8 @@ import msgspec
 from oarlock.errors import UsageError
 from oarlock.tls import pem
 from oarlock.tls.ciphers import for_openssl
+from oarlock.tls.error_messages import reason
 from oarlock.tls.names import common_name, matches_host
-from oarlock.tls.reasons import reason
 from oarlock.tls.revocation import RevocationList
 
 _log = logging.getLogger(__name__)

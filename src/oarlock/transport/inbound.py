@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, cast
 
 from oarlock.errors import SnapshotUnavailable, StorageError, WireError
 from oarlock.raft.messages import Message
-from oarlock.tls.accepting import FIRST_BYTES
+from oarlock.tls.acceptor import FIRST_BYTES
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX, set_socket_options
 from oarlock.transport.handshake import version_rejection
 from oarlock.transport.rtt_probe import ECHO
@@ -252,7 +252,7 @@ class InboundConnection(asyncio.Protocol):
         return False
 
     def _begin_messages(self, hello: Hello) -> bool:
-        answer = self._inbound.owner.introductions.answer(hello)
+        answer = self._inbound.owner.handshaker.answer(hello)
         if isinstance(answer, HelloAccepted) and not self._inbound.identified(self, hello.sender):
             answer = HelloRejected("too many members are connected")
         if isinstance(answer, HelloRejected):
@@ -265,7 +265,7 @@ class InboundConnection(asyncio.Protocol):
         return True
 
     def _begin_snapshot(self, fetch: Fetch) -> None:
-        answer = self._inbound.owner.introductions.answer(fetch.hello)
+        answer = self._inbound.owner.handshaker.answer(fetch.hello)
         if isinstance(answer, HelloRejected):
             self._answer(answer)
             return

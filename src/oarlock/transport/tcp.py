@@ -103,9 +103,9 @@ class TcpTransport(BaseTransport[_Addresses]):
         """Tasks that close links that are no longer needed."""
         self._fetches: dict[asyncio.StreamWriter, None] = {}
         self._answer_joins: Callable[[Join], JoinResponse | HelloRejected] = lambda join: STARTING
-        self.introductions = Handshaker(cluster_id, node_id, self.was_removed, self.has_member_at)
+        self.handshaker = Handshaker(cluster_id, node_id, self.was_removed, self.has_member_at)
         self._link_settings = LinkSettings(
-            self.introductions, lambda: self._own_urls, ssl_client, random, queue_bytes_max, silence_max
+            self.handshaker, lambda: self._own_urls, ssl_client, random, queue_bytes_max, silence_max
         )
         self._inbound = Inbound(self)
         self._servers: list[asyncio.Server] = []
@@ -156,7 +156,7 @@ class TcpTransport(BaseTransport[_Addresses]):
 
     def ask_founders(self, incarnation: int) -> None:
         """Announce this incarnation in every `Hello` from now on; 0 stops announcing it."""
-        self.introductions.incarnation = incarnation
+        self.handshaker.incarnation = incarnation
 
     def disconnect(self, peer: NodeId) -> None:
         """Close a peer's inbound connections, which forces a new handshake."""
@@ -194,7 +194,7 @@ class TcpTransport(BaseTransport[_Addresses]):
         self, group: int, source: NodeId, index: int, offset: int
     ) -> AsyncGenerator[bytes, None]:
         """Yield the bytes of another member's snapshot: see `oarlock.runtime.ports.Transport`."""
-        hello = self.introductions.hello(source, self._own_urls)
+        hello = self.handshaker.hello(source, self._own_urls)
         addresses = self._addresses(source, self._members.get(group, {}))
         if not addresses or not self._running:
             raise ConnectionError(f"no connection to member {source:x}")
@@ -323,7 +323,7 @@ class TcpTransport(BaseTransport[_Addresses]):
     def deliver(self, group: int, messages: list[Message]) -> None:
         """Deliver validated messages from one peer."""
         if messages and not self._has_removed(group, messages[0].sender):
-            self.introductions.guard.observe(group, messages)
+            self.handshaker.guard.observe(group, messages)
             self._dispatch(group, messages)
 
     def _drop_removed(self) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.sim.engine.disk import Disk
-from oarlock.sim.engine.loop import Killed
+from oarlock.sim.engine.loop import ProcessKilled
 from oarlock.sim.plan import DiskQuality
 
 FILE = Path("/d/file")
@@ -117,7 +117,7 @@ def test_a_dead_process_no_longer_changes_its_disk() -> None:
     file = mount.files.create(FILE)
     lock = mount.files.lock(Path("/d/LOCK"))
     mount.end()
-    with pytest.raises(Killed):
+    with pytest.raises(ProcessKilled):
         file.pwrite(b"x", 0)
     mount.cut_short(lambda: file.pwrite(b"x", 0))
     assert disk.files.contents(FILE) == b""
@@ -134,7 +134,7 @@ def test_a_fuse_ends_the_process_at_its_operation() -> None:
     mount = disk.mount(2, lambda: blown.append(mount.operations))
     file = mount.files.create(FILE)
     file.pwrite(b"x", 0)
-    with pytest.raises(Killed):
+    with pytest.raises(ProcessKilled):
         file.pwrite(b"y", 0)
     assert blown == [2]
     assert disk.files.contents(FILE) == b"x"

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from oarlock.sim.engine.loop import Killed, ProcessLoop
+from oarlock.sim.engine.loop import ProcessKilled, ProcessLoop
 from oarlock.sim.engine.world import World
 from tests.sim.worlds import Errors, new_process, new_world, run_in
 
@@ -221,7 +221,7 @@ def test_a_process_can_be_killed_by_its_own_code() -> None:
         try:
             asyncio.create_task(asyncio.sleep(1))  # noqa: RUF006
             loop.end()
-            raise Killed
+            raise ProcessKilled
         finally:
             seen.append("unwound")
             await asyncio.sleep(0)

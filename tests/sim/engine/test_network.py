@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from oarlock.sim.engine.loop import ProcessLoop
-from oarlock.sim.engine.network import ENDED_PORT, Broken, Network, Refused, Reply
+from oarlock.sim.engine.network import ENDED_PORT, ConnectionRefused, ConnectionReset, Network, Reply
 from oarlock.sim.plan import LinkQuality
 from tests.sim.worlds import new_process, new_world, run_in
 
@@ -149,12 +149,12 @@ def test_a_request_is_answered() -> None:
 def test_a_request_is_refused_without_a_listener_and_unanswered_without_power() -> None:
     net = Net()
     net.b.end()
-    with pytest.raises(Refused):
+    with pytest.raises(ConnectionRefused):
         net.call()
     net.network.hosts["b"].powered = False
     with pytest.raises(TimeoutError) as raised:
         net.call()
-    assert not isinstance(raised.value, Broken)
+    assert not isinstance(raised.value, ConnectionReset)
     assert net.world.now > 1.0
 
 
@@ -171,7 +171,7 @@ def test_a_request_to_a_process_that_dies_fails_at_once_with_an_unknown_outcome(
         net.network.ended("b")
 
     net.world.at(0.5, die)
-    with pytest.raises(Broken):
+    with pytest.raises(ConnectionReset):
         net.call(timeout=100.0)
     assert net.world.now < 0.6
     assert net.network.hosts["b"].calls == {}

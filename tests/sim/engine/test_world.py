@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from oarlock.sim.engine.world import Scheduled, Stuck
+from oarlock.sim.engine.world import Livelock, ScheduledCallback
 from tests.sim.worlds import new_process, new_world
 
 
@@ -58,7 +58,7 @@ def test_an_endless_loop_is_reported_as_stuck() -> None:
         world.soon(again)
 
     again()
-    with pytest.raises(Stuck, match="time does not advance"):
+    with pytest.raises(Livelock, match="time does not advance"):
         world.run(never, 1.0)
 
 
@@ -72,7 +72,7 @@ def test_cancelled_callbacks_do_not_run_and_do_not_accumulate() -> None:
     world.cancel(soon)
     world.run(never, 200.0)
     assert seen == [1]
-    assert isinstance(kept, Scheduled)
+    assert isinstance(kept, ScheduledCallback)
     assert not world._later
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from oarlock.raft import Role
 from oarlock.sim.figures import election
-from oarlock.sim.figures.election import Election, NarrowedRandom, NoLeader, Outcome, Setup
+from oarlock.sim.figures.election import Election, NoLeader, Outcome, ScaledRandom, Setup
 
 EQUAL = Setup(servers=5, down=1, timeout_min=1.0, timeout_max=2.0, latency_min=0.05, latency_max=0.05)
 SEEDS = [f"seed {number}" for number in range(40)]
@@ -82,7 +82,7 @@ def test_narrowed_timeouts_stay_in_their_range() -> None:
 
 
 def test_narrowed_random_numbers_fill_their_range() -> None:
-    chance = NarrowedRandom("seed")
+    chance = ScaledRandom("seed")
     chance.share = 0.1
     drawn = [chance.random() for _ in range(1000)]
     assert min(drawn) < 0.001

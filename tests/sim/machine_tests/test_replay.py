@@ -9,14 +9,14 @@ import pytest
 
 from oarlock import UsageError
 from oarlock.machine import Command, encode_call
-from oarlock.sim.machine_tests.ledger import Finding, Ledger
-from oarlock.sim.machine_tests.replay import Origin, _mismatches, elsewhere, origin_of, restoring, step_of
+from oarlock.sim.machine_tests.ledger import CommandLedger, Finding
+from oarlock.sim.machine_tests.replay import ImportPath, _mismatches, elsewhere, origin_of, restoring, step_of
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest, modules_of
 from tests.sim.storm_machines import Counter, Forgetful, HashOfAText
 
 
-def executed(machine: type, *calls: tuple[object, ...]) -> Ledger:
-    ledger = Ledger(machine.__name__)
+def executed(machine: type, *calls: tuple[object, ...]) -> CommandLedger:
+    ledger = CommandLedger(machine.__name__)
     trial = ReplicaUnderTest(machine, replica="n1", number=1, modules=modules_of(machine), ledger=ledger)
     for index, (method, *arguments) in enumerate(calls, 1):
         data = encode_call(method, tuple(arguments), {})  # type: ignore[arg-type]
@@ -54,12 +54,12 @@ def test_scripts_and_files_that_cannot_be_imported_by_name_are_found_by_path(tmp
     file.write_text("from tests.sim.storm_machines import Counter\nprint('noise')\n")
     ledger = executed(Counter, (Counter.add, 1))
     for module in ("__main__", "test_somewhere"):
-        assert elsewhere(Origin(module, str(file), "Counter"), [ledger]) is None
+        assert elsewhere(ImportPath(module, str(file), "Counter"), [ledger]) is None
 
 
 def test_a_missing_class_is_reported(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=r"cannot run Counter of nowhere.py in a fresh process: .*nowhere"):
-        elsewhere(Origin("nowhere", "nowhere.py", "Counter"), [executed(Counter, (Counter.add, 1))])
+        elsewhere(ImportPath("nowhere", "nowhere.py", "Counter"), [executed(Counter, (Counter.add, 1))])
     assert "nowhere" not in sys.modules
 
 

@@ -14,7 +14,7 @@ from oarlock.sim.checks.history import HistoryVerdict
 from oarlock.sim.plan import Fault, Parameters, Plan
 from oarlock.sim.simulation import Simulation
 from oarlock.sim.workloads.kv import Delete, Put, ServedRead, command_of
-from oarlock.sim.workloads.model_kv import KvModel, Pair
+from oarlock.sim.workloads.model_kv import KeyValuePair, KvModel
 from tests.sim.workloads.passed_run import PassedRun
 
 PLAN = Plan(
@@ -125,13 +125,13 @@ def test_the_model_counts_revisions_as_etcd_does() -> None:
     for key, value in (("k", "a"), ("other", "b"), ("k", "c")):
         model.write([(key, value)])
     assert [state.get("k") for state in model.states] == [
-        *(None, None, Pair("a", 2, 2, 1), Pair("a", 2, 2, 1)),
-        Pair("c", 2, 4, 2),
+        *(None, None, KeyValuePair("a", 2, 2, 1), KeyValuePair("a", 2, 2, 1)),
+        KeyValuePair("c", 2, 4, 2),
     ]
     model.write((), ["k"])
     assert (model.revision, model.states[-1].get("k")) == (5, None)
     model.write([("k", "d")])
-    assert model.states[-1]["k"] == Pair("d", 6, 6, 1)
+    assert model.states[-1]["k"] == KeyValuePair("d", 6, 6, 1)
 
 
 def test_commands_are_what_etcd_clients_send() -> None:

@@ -17,10 +17,10 @@ from oarlock.errors import (
 )
 from oarlock.sim.checks.history import Call, HistoryVerdict, Recorder
 from oarlock.sim.plan import Fault, Parameters, Plan
-from oarlock.sim.workloads.client_session import ClientSession, Contradiction, Submit
-from oarlock.sim.workloads.sessions import Failed, SessionsWorkload, _answer, judge_notes
+from oarlock.sim.workloads.client_session import ClientSession, ConflictingResults, Submit
+from oarlock.sim.workloads.sessions import CommandError, SessionsWorkload, _answer, judge_notes
 from oarlock.sim.workloads.vault import ACCOUNTS, TOTAL, Overdrawn, Vault
-from oarlock.sim.workloads.workload import Unanswered, failed
+from oarlock.sim.workloads.workload import RequestFailed, failed
 from tests.sim.workloads.passed_run import PassedRun
 
 PLAN = Plan(
@@ -88,7 +88,7 @@ def test_clients_use_all_commands_and_queries(run: PassedRun) -> None:
         *("transfer", "note", "write", "cas", "read", "balances")
     }
     assert any(call.result is True for call in run.calls if call.name == "cas")
-    assert any(isinstance(call.result, Failed) for call in run.calls if call.name == "transfer")
+    assert any(isinstance(call.result, CommandError) for call in run.calls if call.name == "transfer")
 
 
 def test_a_client_has_several_requests_in_flight(run: PassedRun) -> None:
@@ -156,7 +156,7 @@ def test_an_error_says_whether_the_outcome_is_unknown(error: Exception, unknown:
 
 
 def test_a_command_that_raised_is_an_answer() -> None:
-    assert _answer(None, CommandFailed("Overdrawn: a has 1")).result == Failed("Overdrawn: a has 1")
+    assert _answer(None, CommandFailed("Overdrawn: a has 1")).result == CommandError("Overdrawn: a has 1")
     assert _answer(None, UsageError("does not fit")).error == ""
     assert _answer(5, None).result == 5
     assert _answer(None, SessionExpired("gone")).kind == "SessionExpired"
@@ -204,15 +204,15 @@ async def submitted(
     assert await session.open()
     try:
         result: Any = await session.submit(Vault.note, (1,), patience)
-    except (Unanswered, Contradiction) as error:
+    except (RequestFailed, ConflictingResults) as error:
         result = error
     assert session.id == 7
     return result, asked, session
 
 
-UNKNOWN = Unanswered("no answer", unknown=True)
-NOT_DONE = Unanswered("refused", unknown=False)
-EXPIRED = Unanswered("gone", unknown=False, kind="SessionExpired")
+UNKNOWN = RequestFailed("no answer", unknown=True)
+NOT_DONE = RequestFailed("refused", unknown=False)
+EXPIRED = RequestFailed("gone", unknown=False, kind="SessionExpired")
 
 
 async def test_a_command_is_sent_again_as_the_same_command() -> None:
@@ -232,14 +232,14 @@ async def test_after_expiry_only_an_earlier_attempt_can_have_been_executed(
     answers: list[Exception], unknown: bool
 ) -> None:
     result, _, session = await submitted(*answers)
-    assert isinstance(result, Unanswered)
+    assert isinstance(result, RequestFailed)
     assert result.unknown is unknown
     assert session.ended
 
 
 async def test_a_client_finally_gives_a_command_up() -> None:
     result, asked, session = await submitted(*[UNKNOWN, *[NOT_DONE] * 20], patience=5.0)
-    assert isinstance(result, Unanswered)
+    assert isinstance(result, RequestFailed)
     assert result.unknown
     assert len(asked.requests) == 6
     assert not session.ended
@@ -256,13 +256,13 @@ async def test_a_command_may_be_sent_to_two_members_at_once(answers: tuple[Any, 
 
 async def test_two_different_results_are_a_contradiction() -> None:
     result, _, _ = await submitted(5, 6, twice=True)
-    assert isinstance(result, Contradiction)
+    assert isinstance(result, ConflictingResults)
     assert "5 at n1 and 6 at n2" in str(result)
 
 
 async def test_the_outcome_is_unknown_if_only_one_of_two_members_reports_expiry() -> None:
     result, _, session = await submitted(UNKNOWN, EXPIRED, twice=True)
-    assert isinstance(result, Unanswered)
+    assert isinstance(result, RequestFailed)
     assert result.unknown
     assert session.ended
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from oarlock.errors import DECODE_ERRORS, OutcomeUnknown, RequestTimeout, Stopped, WireError
-from oarlock.host import OwnLoop, keep_connection_from_children
+from oarlock.host import LoopAffinity, keep_connection_from_children
 from oarlock.library.access import CLOSED, ONE_LOOP
 from oarlock.library.changes import StateChange
 from oarlock.library.remote.failures import Failure, FindClass
@@ -114,7 +114,7 @@ class Link(ABC):
     request_bytes_max = FRAME_BYTES_MAX
 
     def __init__(self, find_class: FindClass, former_session: Session[Any] | None) -> None:
-        self.own_loop = OwnLoop("this Replica", "replica.submit(…)", ONE_LOOP)
+        self.own_loop = LoopAffinity("this Replica", "replica.submit(…)", ONE_LOOP)
         self.process = os.getpid()
         self.loop = loop = asyncio.get_running_loop()
         self.index = 0

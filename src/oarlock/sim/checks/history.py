@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from oarlock.linearizability import HistoryError, Model, Operation, Verdict, check
-from oarlock.linearizability.page import render_page
+from oarlock.linearizability.html_report import render_page
 
 STEPS_MAX = 400_000
 """Step budget of the linearizability search: one or two seconds, 100 times the typical need."""

@@ -24,7 +24,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 import msgspec
 
-from oarlock.sim.engine.loop import Killed, ProcessLoop
+from oarlock.sim.engine.loop import ProcessKilled, ProcessLoop
 from oarlock.sim.plan import DiskQuality
 from oarlock.storage.memory_files import MemoryFiles
 
@@ -182,7 +182,7 @@ class Mount:
         self._fuse = rng.choice((None, _WRITTEN, _WRITTEN, rng.randint(0, _OPERATIONS)))
         try:
             work()
-        except Killed:
+        except ProcessKilled:
             pass
         finally:
             self._fuse = None
@@ -194,11 +194,11 @@ class Mount:
 
     def _before(self, operation: str, path: Path) -> None:
         if self._dead:
-            raise Killed
+            raise ProcessKilled
         if self._fuse is not None:
             if self._fuse == 0:
                 self._on_blown()
-                raise Killed
+                raise ProcessKilled
             self._fuse -= 1
         self.operations += 1
         self._disk.before(operation, path)

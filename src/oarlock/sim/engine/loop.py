@@ -27,7 +27,7 @@ from functools import partial
 from typing import Any, TypeVar, TypeVarTuple, Unpack, cast
 
 from oarlock.errors import invariant
-from oarlock.sim.engine.world import Scheduled, World
+from oarlock.sim.engine.world import ScheduledCallback, World
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -35,7 +35,7 @@ Ts = TypeVarTuple("Ts")
 _CLOSINGS_MAX = 20
 
 
-class Killed(BaseException):
+class ProcessKilled(BaseException):
     """Interrupts the code of a simulated process when the process is killed.
 
     `except Exception` does not catch this exception.
@@ -86,7 +86,7 @@ class _Timer(asyncio.TimerHandle):
 
     __slots__ = ("due", "number")
     number: int
-    due: Scheduled
+    due: ScheduledCallback
 
     def go(self) -> None:
         if not self._cancelled:
@@ -224,7 +224,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         events._set_running_loop(self)
         try:
             run(*arguments)
-        except Killed:
+        except ProcessKilled:
             pass  # the code that killed the process has called `end`
         finally:
             events._set_running_loop(before)

@@ -31,7 +31,7 @@ from oarlock.runtime import Host, MemberAttributes, Runtime, RuntimeLimits
 from oarlock.runtime.status import Status
 from oarlock.sim.engine.context import CLUSTER_ID, SimContext
 from oarlock.sim.engine.disk import BitFlip, Disk, DiskWorker
-from oarlock.sim.engine.loop import Killed, ProcessLoop
+from oarlock.sim.engine.loop import ProcessKilled, ProcessLoop
 from oarlock.sim.engine.transport import SimTransport, asking, url_of
 from oarlock.storage import DataDir, DiskStorage
 from oarlock.storage.dirty_marker import STORE_FILE
@@ -352,7 +352,7 @@ class SimMember(Application):
         self.transport = SimTransport(
             self.network, self.host, member_id, lambda _: self.observer.stepped(self), cluster_id=cluster_id
         )
-        self.transport.introductions.unlogged_renewals = self.parameters.unlogged_renewals
+        self.transport.handshaker.unlogged_renewals = self.parameters.unlogged_renewals
         return self.transport
 
     def _state_changed(self, state: State) -> None:
@@ -409,7 +409,7 @@ class SimMember(Application):
         process.end()
         self._mount.end()
         self.world.soon(self._put_back)
-        raise Killed
+        raise ProcessKilled
 
     def _put_back(self) -> None:
         self._clean_up()

@@ -42,11 +42,11 @@ _RETRANSMISSION_SECONDS = 0.2
 """The TCP retransmission delay: Linux's minimum RTO."""
 
 
-class Refused(ConnectionError):
+class ConnectionRefused(ConnectionError):
     """A request on the simulated network was refused, because no process listens on the port."""
 
 
-class Broken(TimeoutError):
+class ConnectionReset(TimeoutError):
     """A simulated connection was closed without a response, so the outcome is unknown."""
 
 
@@ -231,9 +231,9 @@ class Network:
         finally:
             host.calls.pop(number, None)
         if result is _REFUSED:
-            raise Refused(f"{target} refuses the connection")
+            raise ConnectionRefused(f"{target} refuses the connection")
         if result is _BROKEN:
-            raise Broken(f"{target} closed the connection")
+            raise ConnectionReset(f"{target} closed the connection")
         return result
 
     def _arrive(self, source: str, target: str, port: str, value: Any, size: int, answer: Reply) -> None:

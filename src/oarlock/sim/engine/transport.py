@@ -26,7 +26,7 @@ from typing import Literal, NamedTuple
 from oarlock.errors import SnapshotUnavailable, StorageError
 from oarlock.raft.messages import Message, Propose
 from oarlock.raft.types import Index, Member, NodeId
-from oarlock.sim.engine.network import ENDED_PORT, Handler, Host, Network, Refused, Reply
+from oarlock.sim.engine.network import ENDED_PORT, ConnectionRefused, Handler, Host, Network, Reply
 from oarlock.transport.addresses import parse_peer_url
 from oarlock.transport.base import BaseTransport
 from oarlock.transport.handshake import Handshaker
@@ -74,7 +74,7 @@ class _Fetch(NamedTuple):
     offset: int
 
 
-class _Denied(NamedTuple):
+class _FetchRejected(NamedTuple):
     """The rejection of a snapshot chunk request, with its reason."""
 
     why: str
@@ -121,7 +121,7 @@ class SimTransport(BaseTransport[str]):
         self._network = network
         self._host = host
         self.node_id = node_id
-        self.introductions = Handshaker(cluster_id, node_id, self.was_removed, self._has_member_at)
+        self.handshaker = Handshaker(cluster_id, node_id, self.was_removed, self._has_member_at)
         self._on_delivered = on_delivered
         self._chunk_bytes = chunk_bytes
         self._callers: dict[NodeId, str] = {}
@@ -218,7 +218,7 @@ class SimTransport(BaseTransport[str]):
 
     def ask_founders(self, incarnation: int) -> None:
         """Repeat the handshake with all peers, announcing this incarnation."""
-        self.introductions.incarnation = incarnation
+        self.handshaker.incarnation = incarnation
         for peer in self._peers():
             self._send_hello(peer)
 
@@ -242,9 +242,9 @@ class SimTransport(BaseTransport[str]):
                 chunk = await self._network.call(
                     self._host.name, host, BULK_PORT, request, _CHUNK_SECONDS, resent=True
                 )
-            except (TimeoutError, Refused) as error:
+            except (TimeoutError, ConnectionRefused) as error:
                 raise ConnectionError(f"{host}: {error or 'no answer'}") from None
-            if isinstance(chunk, _Denied):
+            if isinstance(chunk, _FetchRejected):
                 error_type = SnapshotUnavailable if chunk.unavailable else ConnectionError
                 raise error_type(f"member {source:x}: {chunk.why}")
             if not chunk:
@@ -283,7 +283,7 @@ class SimTransport(BaseTransport[str]):
             )
 
     def _send_hello(self, peer: NodeId) -> None:
-        hello = self.introductions.hello(peer, (url_of(self._host.name),))
+        hello = self.handshaker.hello(peer, (url_of(self._host.name),))
         frame = _Frame("hello", self.node_id, self._number, peer, handshake=hello)
         self._send(self._host_of(peer), frame)
 
@@ -305,7 +305,7 @@ class SimTransport(BaseTransport[str]):
                 self._answered(frame)
             return
         if frame.kind == "hello" and isinstance(frame.handshake, Hello):
-            response = self.introductions.answer(frame.handshake)
+            response = self.handshaker.answer(frame.handshake)
             # Respond under the ID that was dialed, which may belong to a previous member on this machine.
             self._send(source, _Frame("answer", frame.receiver, self._number, sender, frame.number, response))
             if isinstance(response, HelloRejected):
@@ -325,7 +325,7 @@ class SimTransport(BaseTransport[str]):
             self._send_hello(sender)  # the peer may not have been listening for our previous hello
         if frame.kind == "messages" and not self._has_removed(frame.group, sender):
             messages = [each for each in decode_messages(frame.payload) if each.to == self.node_id]
-            self.introductions.guard.observe(frame.group, messages)
+            self.handshaker.guard.observe(frame.group, messages)
             self._dispatch(frame.group, messages)
             self._on_delivered(messages)
 
@@ -334,7 +334,7 @@ class SimTransport(BaseTransport[str]):
         peer, answer = frame.sender, frame.handshake
         if answer is None or isinstance(answer, Hello):
             return
-        answer = self.introductions.guard.review(peer, answer)
+        answer = self.handshaker.guard.review(peer, answer)
         self._rejecting[peer] = None
         if isinstance(answer, HelloAccepted):
             del self._rejecting[peer]
@@ -350,18 +350,20 @@ class SimTransport(BaseTransport[str]):
     def _serve(self, source: str, request: _Fetch, answer: Reply) -> None:
         """Read a snapshot chunk for a peer, in a worker thread."""
         if request.receiver not in self._accepted:
-            answer(_Denied(f"member {request.receiver:x} is not accepted here"))
+            answer(_FetchRejected(f"member {request.receiver:x} is not accepted here"))
             return
         try:
             reader = self.open_transfer(request.group, request.snapshot, request.offset)
         except (SnapshotUnavailable, StorageError) as error:
-            answer(_Denied(f"the snapshot cannot be read: {error}", unavailable=True))
+            answer(_FetchRejected(f"the snapshot cannot be read: {error}", unavailable=True))
             return
 
         def was_read(reading: asyncio.Future[bytes]) -> None:
             reader.close()
             error = reading.exception()
-            answer(reading.result() if error is None else _Denied(f"the snapshot cannot be read: {error}"))
+            answer(
+                reading.result() if error is None else _FetchRejected(f"the snapshot cannot be read: {error}")
+            )
 
         loop = asyncio.get_running_loop()
         reading = loop.run_in_executor(None, reader.read, request.offset, self._chunk_bytes)
@@ -376,7 +378,7 @@ class SimTransport(BaseTransport[str]):
     def _refused(self, peer: NodeId, number: int) -> None:
         """Handle a refused connection to a peer. `number` identifies the peer's last process."""
         self._lost(peer, number)
-        self.introductions.guard.unreachable(peer)
+        self.handshaker.guard.unreachable(peer)
 
     def _lost(self, peer: NodeId, number: int) -> None:
         """Handle the exit of a peer's process, unless a later process is already connected."""

@@ -28,7 +28,7 @@ _TURNS_WITHOUT_TIME_MAX = 200_000
 """Number of callbacks at one virtual instant that counts as a livelock."""
 
 
-class Stuck(OarlockError):
+class Livelock(OarlockError):
     """The simulation is in a livelock: callbacks keep running, but virtual time does not advance."""
 
 
@@ -38,7 +38,7 @@ class Runnable(Protocol):
     def run(self) -> None: ...
 
 
-class Scheduled:
+class ScheduledCallback:
     """A callback that runs at a certain virtual time, unless `World.cancel` cancels it."""
 
     __slots__ = ("arguments", "callback", "cancelled", "later")
@@ -73,7 +73,7 @@ class World:
         self.processes: list[ProcessLoop] = []
         """All processes that have ever existed."""
         self._soon: deque[Runnable] = deque()
-        self._later: list[tuple[float, int, Scheduled]] = []
+        self._later: list[tuple[float, int, ScheduledCallback]] = []
         self._cancelled_later = 0
         self._serial = 0
         self._halted = False
@@ -92,25 +92,25 @@ class World:
         """Schedule a runnable for the current time, after everything already due."""
         self._soon.append(runnable)
 
-    def soon(self, run: Callable[..., object], *arguments: Any) -> Scheduled:
+    def soon(self, run: Callable[..., object], *arguments: Any) -> ScheduledCallback:
         """Schedule a callback for the current time, after everything already due."""
-        scheduled = Scheduled(run, arguments, False)
+        scheduled = ScheduledCallback(run, arguments, False)
         self._soon.append(scheduled)
         return scheduled
 
-    def at(self, time: float, run: Callable[..., object], *arguments: Any) -> Scheduled:
+    def at(self, time: float, run: Callable[..., object], *arguments: Any) -> ScheduledCallback:
         """Schedule a callback for `time`, or for now if that time has passed."""
         if time <= self.now:
             return self.soon(run, *arguments)
-        scheduled = Scheduled(run, arguments, True)
+        scheduled = ScheduledCallback(run, arguments, True)
         self._serial += 1
         heapq.heappush(self._later, (time, self._serial, scheduled))
         return scheduled
 
-    def after(self, seconds: float, run: Callable[..., object], *arguments: Any) -> Scheduled:
+    def after(self, seconds: float, run: Callable[..., object], *arguments: Any) -> ScheduledCallback:
         return self.at(self.now + seconds, run, *arguments)
 
-    def cancel(self, scheduled: Scheduled) -> None:
+    def cancel(self, scheduled: ScheduledCallback) -> None:
         """Cancel a callback. Most timers are cancelled, so the heap is compacted now and then."""
         if scheduled.cancelled:
             return
@@ -155,7 +155,9 @@ class World:
                     return until()
                 turns_here += 1
                 if turns_here > _TURNS_WITHOUT_TIME_MAX:
-                    raise Stuck(f"{turns_here} callbacks ran at {self.now:.6f} s, but time does not advance")
+                    raise Livelock(
+                        f"{turns_here} callbacks ran at {self.now:.6f} s, but time does not advance"
+                    )
                 soon.popleft().run()
             if until():
                 return True

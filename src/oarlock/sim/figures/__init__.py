@@ -1,6 +1,6 @@
 """Reproduces the election figures of the Raft dissertation (chapter 9) with Oarlock's Raft core.
 
-Reading order: `election` (one election), `catalogue` (how to simulate each figure), `published` and
+Reading order: `election` (one election), `catalogue` (how to simulate each figure), `published_results` and
 `formulas` (the expected results), `runner` (many elections in parallel), `summary`, `table` and `plots`.
 """
 

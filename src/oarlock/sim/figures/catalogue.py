@@ -10,9 +10,9 @@ from itertools import product
 
 import msgspec
 
-from oarlock.sim.figures import formulas, published
+from oarlock.sim.figures import formulas, published_results
 from oarlock.sim.figures.election import Setup
-from oarlock.sim.figures.published import PublishedCurve
+from oarlock.sim.figures.published_results import PublishedCurve
 
 MS = 1e-3
 
@@ -128,15 +128,21 @@ FIGURES = {
             "LAN: from the crash until all others hear the new leader, by the range of the timeouts",
             "ms",
             1_000,
-            _lan(published.LAN_BY_RANGE),
+            _lan(published_results.LAN_BY_RANGE),
         ),
-        Figure("9.8b", "The same, by the scale of the timeouts", "ms", 1_000, _lan(published.LAN_BY_SCALE)),
+        Figure(
+            "9.8b",
+            "The same, by the scale of the timeouts",
+            "ms",
+            1_000,
+            _lan(published_results.LAN_BY_SCALE),
+        ),
         Figure(
             "9.9",
             "WAN: five servers, one way 30–40 ms, timeouts 300–600 ms",
             "ms",
             10_000,
-            _wan(published.WAN),
+            _wan(published_results.WAN),
         ),
     )
 }

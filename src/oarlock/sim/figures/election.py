@@ -80,7 +80,7 @@ class Outcome(NamedTuple):
     """Number of terms that the election took: more than one after a split vote."""
 
 
-class NarrowedRandom(random.Random):
+class ScaledRandom(random.Random):
     """A random number generator that narrows the range of the core's election timeouts.
 
     The core computes each timeout as T × (1 + random()), where T is the shortest timeout. Timeouts are
@@ -105,7 +105,7 @@ class Election:
     def __init__(self, setup: Setup, seed: str) -> None:
         self.setup = setup
         self._rng = random.Random(seed)
-        self.timeouts = NarrowedRandom(seed + " timeouts")
+        self.timeouts = ScaledRandom(seed + " timeouts")
         self.timeouts.share = setup.timeout_max / setup.timeout_min - 1
         self.now = 0.0
         self._serial = 0

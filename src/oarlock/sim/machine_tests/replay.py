@@ -29,7 +29,7 @@ from oarlock.errors import UsageError
 from oarlock.machine import Command, StateMachine
 from oarlock.machine.bytes_adapter import adapter_for
 from oarlock.sim.machine_tests.canonical_form import Canonical, digest
-from oarlock.sim.machine_tests.ledger import CAUSES, ExecutedCommand, Finding, Ledger, compare, hints
+from oarlock.sim.machine_tests.ledger import CAUSES, CommandLedger, ExecutedCommand, Finding, compare, hints
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest, modules_of
 
 HASH_SEEDS = (1, 2, 3)
@@ -42,7 +42,7 @@ _FIRST_NUMBER = 100
 Make = Callable[[], StateMachine]
 
 
-class Origin(msgspec.Struct, frozen=True):
+class ImportPath(msgspec.Struct, frozen=True):
     """Where a fresh process finds the class or factory of the state machine under test."""
 
     module: str
@@ -63,7 +63,7 @@ class ReplayStep(msgspec.Struct, array_like=True, frozen=True):
 class ReplayJob(msgspec.Struct, frozen=True):
     """The commands for a fresh process to replay, and where to find the state machine."""
 
-    origin: Origin
+    origin: ImportPath
     path: list[str]
     runs: list[list[ReplayStep]]
 
@@ -80,12 +80,12 @@ class Mismatch(msgspec.Struct, frozen=True):
     """Index after which the state was restored from a snapshot; 0: never."""
 
 
-def origin_of(make: Any) -> Origin | None:
+def origin_of(make: Any) -> ImportPath | None:
     """Return where another process can import `make`; None if it cannot."""
     name, module = getattr(make, "__qualname__", ""), sys.modules.get(getattr(make, "__module__", ""))
     if not name or "<" in name or module is None:
         return None
-    return Origin(module.__name__, getattr(module, "__file__", None) or "", name)
+    return ImportPath(module.__name__, getattr(module, "__file__", None) or "", name)
 
 
 def step_of(done: ExecutedCommand) -> ReplayStep:
@@ -95,7 +95,7 @@ def step_of(done: ExecutedCommand) -> ReplayStep:
 # ---- In this process
 
 
-def restoring(make: Make, modules: tuple[str, ...], ledger: Ledger, seed: int, **options: Any) -> None:
+def restoring(make: Make, modules: tuple[str, ...], ledger: CommandLedger, seed: int, **options: Any) -> None:
     """Replay a run's commands, with snapshots and restores at random points. Raises `Finding`."""
     found = _restored(make, modules, [step_of(done) for done in ledger.commands()], seed, **options)
     if found is None:
@@ -153,7 +153,7 @@ def _execute(replica: ReplicaUnderTest, step: ReplayStep) -> Mismatch | None:
 # ---- In fresh processes
 
 
-def elsewhere(origin: Origin, ledgers: Sequence[Ledger]) -> tuple[int, Finding] | None:
+def elsewhere(origin: ImportPath, ledgers: Sequence[CommandLedger]) -> tuple[int, Finding] | None:
     """Execute the commands of all runs in fresh processes.
 
     Returns:
@@ -193,7 +193,7 @@ def _start(hash_seed: int, work: bytes) -> subprocess.Popen[bytes]:
     return process
 
 
-def _answer(process: subprocess.Popen[bytes], origin: Origin) -> Mismatch | None:
+def _answer(process: subprocess.Popen[bytes], origin: ImportPath) -> Mismatch | None:
     """Wait for a process and return its result. Raises `UsageError`."""
     try:
         answer, complaint = process.communicate(timeout=_SECONDS)
@@ -208,7 +208,7 @@ def _answer(process: subprocess.Popen[bytes], origin: Origin) -> Mismatch | None
     return msgspec.msgpack.decode(answer, type=Mismatch | None)
 
 
-def _finding(ledger: Ledger, found: Mismatch, seed: int) -> Finding:
+def _finding(ledger: CommandLedger, found: Mismatch, seed: int) -> Finding:
     done = next(done for done in ledger.commands() if done.index == found.index)
     here, there = ", ".join(sorted(done.replicas)), "fresh process"
     lines = compare(done, here, there, found.result, found.state)
@@ -251,7 +251,7 @@ def _mismatches(make: Make, runs: list[list[ReplayStep]]) -> Iterator[Mismatch]:
             yield msgspec.structs.replace(found, run=number)
 
 
-def _load(origin: Origin) -> Any:
+def _load(origin: ImportPath) -> Any:
     if origin.module != "__main__":
         try:
             module = importlib.import_module(origin.module)

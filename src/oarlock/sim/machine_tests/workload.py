@@ -37,12 +37,12 @@ from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.machine_tests.call_order import Request, Response, check_order
 from oarlock.sim.machine_tests.canonical_form import outcome, show
-from oarlock.sim.machine_tests.ledger import Finding, Ledger, describe, name_of
+from oarlock.sim.machine_tests.ledger import CommandLedger, Finding, describe, name_of
 from oarlock.sim.machine_tests.operations import Method, Operations, apply
 from oarlock.sim.machine_tests.replay import restoring
 from oarlock.sim.machine_tests.replica_under_test import Check, ReplicaUnderTest, modules_of
 from oarlock.sim.machine_tests.upgrades import Upgrade
-from oarlock.sim.workloads.workload import Answer, Client, Unanswered, failed
+from oarlock.sim.workloads.workload import Client, MemberResponse, RequestFailed, failed
 
 _SESSION_MS = 24 * 60 * 60 * 1000
 """Long enough that no session expires: the storm tests exactly-once execution, not expiry."""
@@ -99,7 +99,7 @@ class MachineWorkload:
         self._example = make()
         adapter_for(self._example).close()
         machine = type(self._example)
-        self.ledger = Ledger(machine.__name__)
+        self.ledger = CommandLedger(machine.__name__)
         self.found: Finding | UsageError | None = None
         self._class = machine
         self._make = make
@@ -157,7 +157,7 @@ class MachineWorkload:
     # ---- Server side
 
     def serve(
-        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
+        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]
     ) -> None:
         replica = self._replicas[member.name]
         if isinstance(request, Submit):
@@ -165,19 +165,23 @@ class MachineWorkload:
             try:
                 data = replica.adapter.commands.admit(request.data, replica.adapter.version)
             except (UsageError, WrongVersion) as error:
-                answer(Answer(error=str(error), kind=_NOT_ADMITTED))
+                answer(MemberResponse(error=str(error), kind=_NOT_ADMITTED))
                 return
             runtime.propose(data, lambda result, error: answer(_answered(member, result, error, tag)), tag)
         elif replica.is_old:
-            answer(Answer(error="queries are those of the new class", kind=_NOT_ADMITTED))
+            answer(MemberResponse(error="queries are those of the new class", kind=_NOT_ADMITTED))
         else:
             runtime.read_barrier(partial(self._read, member, request, answer))
 
     def _read(
-        self, member: SimMember, request: Query, answer: Callable[[Answer], None], error: BaseException | None
+        self,
+        member: SimMember,
+        request: Query,
+        answer: Callable[[MemberResponse], None],
+        error: BaseException | None,
     ) -> None:
         if error is not None:
-            answer(Answer(error=str(error)))
+            answer(MemberResponse(error=str(error)))
             return
         try:
             result = self._replicas[member.name].ask(getattr(self._class, request.query), request.arguments)
@@ -219,7 +223,7 @@ class MachineWorkload:
             try:
                 response: Response = await client.ask(self._submit(encode_open(_SESSION_MS)))
                 return int(response.value)
-            except Unanswered:
+            except RequestFailed:
                 await asyncio.sleep(_PAUSE)
 
     def _submit(self, data: bytes) -> Submit:
@@ -244,10 +248,10 @@ class MachineWorkload:
                 try:
                     response: Response = await client.ask(request, target=target)
                     break
-                except Unanswered as error:
+                except RequestFailed as error:
                     unknown = unknown or error.unknown
                     if error.kind == _NOT_ADMITTED:
-                        raise Unanswered(str(error), unknown=unknown) from None
+                        raise RequestFailed(str(error), unknown=unknown) from None
                     if not again:
                         raise
                     client.log("fail", f"{text}: {error}")
@@ -359,10 +363,10 @@ class _Replica(ReplicaUnderTest):
             super().install(prepared, applied_index)
 
 
-def _answered(member: SimMember, result: Any, error: BaseException | None, tag: int = 0) -> Answer:
+def _answered(member: SimMember, result: Any, error: BaseException | None, tag: int = 0) -> MemberResponse:
     came = result if error is None else error
     if isinstance(came, UsageError):
-        return Answer(Response(None, member.name, tag, unfit=str(came)))
+        return MemberResponse(Response(None, member.name, tag, unfit=str(came)))
     if isinstance(came, OarlockError) and not isinstance(came, CommandFailed):
         return failed(came)
-    return Answer(Response(outcome(came), member.name, tag))
+    return MemberResponse(Response(outcome(came), member.name, tag))

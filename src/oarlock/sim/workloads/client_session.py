@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from oarlock.machine import encode_call, encode_close, encode_keep_alive, encode_open
-from oarlock.sim.workloads.workload import Client, Unanswered
+from oarlock.sim.workloads.workload import Client, RequestFailed
 
 _PAUSE = 0.02
 _TWICE = 0.1
@@ -27,7 +27,7 @@ class Submit(msgspec.Struct, frozen=True):
     data: bytes
 
 
-class Contradiction(Exception):
+class ConflictingResults(Exception):
     """A command in a client session returned two different results, although it is executed only once."""
 
 
@@ -53,7 +53,7 @@ class ClientSession:
         """Try to open a session. If the response is lost, the session stays unused and expires."""
         try:
             self.id = await self._client.ask(Submit(encode_open(int(self.timeout * 1000))))
-        except Unanswered:
+        except RequestFailed:
             await asyncio.sleep(_PAUSE)
         return self.id != 0
 
@@ -87,18 +87,18 @@ class ClientSession:
                 data = encode_call(command, arguments, {}, session=self.id, serial=serial, lowest=lowest)
                 try:
                     return await self._try(Submit(data))
-                except Unanswered as error:
+                except RequestFailed as error:
                     maybe_executed |= error.unknown
                     if error.kind == "SessionExpired":
                         self.ended = str(error)
                     if self.ended or self._client.now >= deadline:
-                        raise Unanswered(str(error), unknown=maybe_executed, kind=error.kind) from None
+                        raise RequestFailed(str(error), unknown=maybe_executed, kind=error.kind) from None
                 await asyncio.sleep(_PAUSE)
         finally:
             del self._outstanding[serial]
 
     async def _try(self, request: Submit) -> Any:
-        """Send the request to one member, or to two at the same time; raises `Unanswered`."""
+        """Send the request to one member, or to two at the same time; raises `RequestFailed`."""
         client = self._client
         if client.random.random() >= _TWICE:
             return await client.ask(request)
@@ -107,19 +107,21 @@ class ClientSession:
             *(client.ask(request, target=target) for target in targets), return_exceptions=True
         )
         results = [answer for answer in answers if not isinstance(answer, BaseException)]
-        errors = [answer for answer in answers if isinstance(answer, Unanswered)]
+        errors = [answer for answer in answers if isinstance(answer, RequestFailed)]
         if len(results) + len(errors) < len(answers):
-            raise next(a for a in answers if isinstance(a, BaseException) and not isinstance(a, Unanswered))
+            raise next(
+                a for a in answers if isinstance(a, BaseException) and not isinstance(a, RequestFailed)
+            )
         if not results:
             first = next((error for error in errors if error.kind == "SessionExpired"), errors[0])
-            raise Unanswered(str(first), unknown=any(error.unknown for error in errors), kind=first.kind)
+            raise RequestFailed(str(first), unknown=any(error.unknown for error in errors), kind=first.kind)
         if len(results) == 2 and results[0] != results[1]:
-            raise Contradiction(f"{results[0]!r} at {targets[0]} and {results[1]!r} at {targets[1]}")
+            raise ConflictingResults(f"{results[0]!r} at {targets[0]} and {results[1]!r} at {targets[1]}")
         return results[0]
 
     async def _management(self, data: bytes) -> None:
         try:
             await self._client.ask(Submit(data))
-        except Unanswered as error:
+        except RequestFailed as error:
             if error.kind == "SessionExpired":
                 self.ended = str(error)

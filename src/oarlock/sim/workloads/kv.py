@@ -34,8 +34,8 @@ from oarlock.sim.checks.history import HistoryVerdict, Recorder, judge_history
 from oarlock.sim.checks.machines import unequal
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
-from oarlock.sim.workloads.model_kv import KvModel, Pair
-from oarlock.sim.workloads.workload import Answer, Client, failed, read
+from oarlock.sim.workloads.model_kv import KeyValuePair, KvModel
+from oarlock.sim.workloads.workload import Client, MemberResponse, failed, read
 
 MAP_BYTES = 256 << 10
 """Initial map size of a store: small, so that startup is fast and the map has to grow."""
@@ -84,7 +84,7 @@ class Response(msgspec.Struct, frozen=True):
 
     revision: int
     """The store's revision after the operation."""
-    pair: Pair | None = None
+    pair: KeyValuePair | None = None
     """The key-value pair read by a get or a failed swap or, if requested, the one that was replaced."""
     done: int = 1
     """Number of keys that a delete or a compare-and-swap has changed."""
@@ -109,7 +109,7 @@ class KvWorkload:
         self._serial = 0
         self._asked: dict[bytes, Change] = {}
         """The request behind each encoded command."""
-        self._seen: dict[tuple[int, str], Pair] = {}
+        self._seen: dict[tuple[int, str], KeyValuePair] = {}
         """By client and key: the pair that the client last saw."""
         self._latest: dict[str, int] = {}
         """By process: the revision of its latest serializable read."""
@@ -121,7 +121,11 @@ class KvWorkload:
     # ---- Server side
 
     def serve(
-        self, member: SimMember, runtime: Runtime, request: Get | Change, answer: Callable[[Answer], None]
+        self,
+        member: SimMember,
+        runtime: Runtime,
+        request: Get | Change,
+        answer: Callable[[MemberResponse], None],
     ) -> None:
         if not isinstance(request, Get):
             command = command_of(request)
@@ -136,7 +140,7 @@ class KvWorkload:
                     f"serializable reads at {process} go back from revision {latest} to {response.revision}"
                 )
             self._latest[process] = response.revision
-            answer(Answer(response))
+            answer(MemberResponse(response))
         else:
             staleness = member.parameters.election_timeout if request.how == "stale" else 0.0
             serve_read = partial(self._serve_read, member, request.key)
@@ -266,8 +270,8 @@ def _execute(model: KvModel, request: Change) -> Response:
             return Response(model.revision)
 
 
-def _answer(result: Any, error: BaseException | None) -> Answer:
-    return Answer(_response_of(result)) if error is None else failed(error)
+def _answer(result: Any, error: BaseException | None) -> MemberResponse:
+    return MemberResponse(_response_of(result)) if error is None else failed(error)
 
 
 def _response_of(result: Any) -> Any:
@@ -283,11 +287,11 @@ def _response_of(result: Any) -> Any:
     return result
 
 
-def _pair(record: bytes | None) -> Pair | None:
+def _pair(record: bytes | None) -> KeyValuePair | None:
     if record is None:
         return None
     pair = kv_pb2.KeyValue.FromString(record)
-    return Pair(pair.value.decode(), pair.create_revision, pair.mod_revision, pair.version)
+    return KeyValuePair(pair.value.decode(), pair.create_revision, pair.mod_revision, pair.version)
 
 
 def _recorded(request: Get | Change, response: Response) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 import msgspec
 
 
-class Pair(msgspec.Struct, frozen=True):
+class KeyValuePair(msgspec.Struct, frozen=True):
     """A key's value, with its revisions, version and lease."""
 
     value: str
@@ -34,7 +34,7 @@ class KvModel:
     """
 
     def __init__(self) -> None:
-        self.states: list[dict[str, Pair]] = [{}, {}]
+        self.states: list[dict[str, KeyValuePair]] = [{}, {}]
 
     @property
     def revision(self) -> int:
@@ -45,7 +45,7 @@ class KvModel:
         before, revision = self.states[-1], self.revision + 1
         after = {key: pair for key, pair in before.items() if key not in deletes}
         for key, value in puts:
-            old = before.get(key, Pair("", revision, revision, 0))
-            after[key] = Pair(value, old.create_revision, revision, old.version + 1, lease)
+            old = before.get(key, KeyValuePair("", revision, revision, 0))
+            after[key] = KeyValuePair(value, old.create_revision, revision, old.version + 1, lease)
         if after != before:
             self.states.append(after)

@@ -42,9 +42,9 @@ from oarlock.sim.checks.history import (
 from oarlock.sim.checks.machines import unequal
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
-from oarlock.sim.workloads.client_session import ClientSession, Contradiction
+from oarlock.sim.workloads.client_session import ClientSession, ConflictingResults
 from oarlock.sim.workloads.vault import ACCOUNTS, TOTAL, Vault
-from oarlock.sim.workloads.workload import Answer, Client, Unanswered, failed, read
+from oarlock.sim.workloads.workload import Client, MemberResponse, RequestFailed, failed, read
 
 _LANES = 3
 """Maximum number of commands in flight per client."""
@@ -62,7 +62,7 @@ class Query(msgspec.Struct, frozen=True):
     arguments: tuple[Any, ...] = ()
 
 
-class Failed(msgspec.Struct, frozen=True):
+class CommandError(msgspec.Struct, frozen=True):
     """The response to a command that was executed and raised an exception."""
 
     text: str
@@ -84,7 +84,7 @@ class SessionsWorkload:
     # ---- Server side
 
     def serve(
-        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
+        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]
     ) -> None:
         if isinstance(request, Query):
             query = getattr(Vault, request.name)
@@ -146,9 +146,9 @@ class SessionsWorkload:
             timeout = _TIMEOUT_FACTOR * client.parameters.request_timeout
             try:
                 result = await session.submit(command, arguments, timeout)
-            except Contradiction as error:
+            except ConflictingResults as error:
                 self._wrong(f"exactly once: {text} was answered twice, with {error}")
-                raise Unanswered(str(error), unknown=True) from None
+                raise RequestFailed(str(error), unknown=True) from None
             client.returned(call, result, f"{text}: {result!r}")
             if register is not None and (label == "write" or result is True):
                 client.seen[register] = arguments[-1]
@@ -236,7 +236,7 @@ def vault_of(member: SimMember) -> Vault:
     return vault
 
 
-def _answer(result: Any, error: BaseException | None) -> Answer:
+def _answer(result: Any, error: BaseException | None) -> MemberResponse:
     if isinstance(error, CommandFailed | UsageError):
-        return Answer(Failed(str(error)))
-    return Answer(result) if error is None else failed(error)
+        return MemberResponse(CommandError(str(error)))
+    return MemberResponse(result) if error is None else failed(error)

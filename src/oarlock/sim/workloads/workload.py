@@ -27,14 +27,14 @@ from oarlock.runtime import Runtime
 from oarlock.sim.checks.history import Call, HistoryVerdict, Recorder
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
-from oarlock.sim.engine.network import Refused, Reply
+from oarlock.sim.engine.network import ConnectionRefused, Reply
 
 CLIENT_PORT = "client"
 CLIENTS = "c"
 """The clients' host. Faults may partition this host, but never stop it."""
 
 
-class Answer(msgspec.Struct, frozen=True):
+class MemberResponse(msgspec.Struct, frozen=True):
     """A simulated member's response to a client: a result or an error."""
 
     result: Any = None
@@ -45,7 +45,7 @@ class Answer(msgspec.Struct, frozen=True):
     """For an error from `oarlock.errors`, the name of its type."""
 
 
-class Unanswered(Exception):
+class RequestFailed(Exception):
     """A simulated client's request timed out or failed.
 
     Attributes:
@@ -66,7 +66,7 @@ class Workload(Protocol):
         """Create or open a member's state machine, for a new process."""
 
     def serve(
-        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
+        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]
     ) -> None:
         """Handle one request in the member's process, calling `answer` once, immediately or later."""
 
@@ -120,7 +120,7 @@ class Client:
         lane: str = "",
         reads: bool = False,
     ) -> Iterator[Call]:
-        """Record a call. If the block raises `Unanswered`, record the failure and suppress the exception.
+        """Record a call. If the block raises `RequestFailed`, record the failure and suppress the exception.
 
         Args:
             text: describes the call in the event log.
@@ -132,7 +132,7 @@ class Client:
         self.log("call", text)
         try:
             yield call
-        except Unanswered as error:
+        except RequestFailed as error:
             self.recorder.failed(who, call, unknown=error.unknown and not reads)
             self.log("fail", f"{text}: {error}")
 
@@ -163,15 +163,15 @@ class Client:
             answer = await self.cluster.network.call(
                 CLIENTS, name, CLIENT_PORT, request, self.parameters.request_timeout * 1.5
             )
-        except Refused as error:
+        except ConnectionRefused as error:
             self._target = ""
-            raise Unanswered(str(error), unknown=False) from None
+            raise RequestFailed(str(error), unknown=False) from None
         except TimeoutError:
             self._target = ""
-            raise Unanswered(f"{name} does not answer", unknown=True) from None
+            raise RequestFailed(f"{name} does not answer", unknown=True) from None
         if answer.error:
             self._target = ""
-            raise Unanswered(answer.error, unknown=answer.unknown, kind=answer.kind)
+            raise RequestFailed(answer.error, unknown=answer.unknown, kind=answer.kind)
         return answer.result
 
 
@@ -181,7 +181,7 @@ def serving(workload: Workload) -> Callable[[SimMember], None]:
     def serve(member: SimMember) -> None:
         def handle(source: str, request: Any, answer: Reply) -> None:
             if member.runtime is None:
-                answer(Answer(error="the member is starting"))
+                answer(MemberResponse(error="the member is starting"))
                 return
             workload.serve(member, member.runtime, request, answer)
 
@@ -192,19 +192,19 @@ def serving(workload: Workload) -> Callable[[SimMember], None]:
     return serve
 
 
-def failed(error: BaseException) -> Answer:
-    """Convert an error to an `Answer`."""
+def failed(error: BaseException) -> MemberResponse:
+    """Convert an error to an `MemberResponse`."""
     kind = type(error).__name__
     unexpected = isinstance(error, OutcomeUnknown) or not isinstance(error, OarlockError)
     unknown = unexpected or bool(getattr(error, "outcome_unknown", False))
-    return Answer(error=f"{kind}: {error}", unknown=unknown, kind=kind)
+    return MemberResponse(error=f"{kind}: {error}", unknown=unknown, kind=kind)
 
 
 def read(
     member: SimMember,
     runtime: Runtime,
     serve_read: Callable[[], Any],
-    answer: Callable[[Answer], None],
+    answer: Callable[[MemberResponse], None],
     *,
     max_staleness: float = 0.0,
 ) -> None:
@@ -221,6 +221,6 @@ def read(
             answer(msgspec.structs.replace(failed(error), unknown=False))  # a read changes nothing
             return
         served()
-        answer(Answer(serve_read()))
+        answer(MemberResponse(serve_read()))
 
     runtime.read_barrier(on_ready, max_staleness=max_staleness)

@@ -11,7 +11,7 @@ import pytest
 
 from oarlock.errors import StorageError
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.runtime.out_of_band import OutOfBand, out_of_band_group
+from oarlock.runtime.out_of_band import OutOfBandChannel, out_of_band_group
 from oarlock.server.api import CorruptionHandler, StoreCheck
 from oarlock.server.api.background import store_check
 from oarlock.server.api.background.corruption_handler import set_alarm
@@ -44,7 +44,7 @@ class Members(Group):
         transport = self.network.transport(1, member)
         transport.set_members(out_of_band_group(GROUP), self.configuration.members)
         await transport.start()
-        replica.out_of_band = OutOfBand(transport, GROUP, member)  # type: ignore[attr-defined]
+        replica.out_of_band = OutOfBandChannel(transport, GROUP, member)  # type: ignore[attr-defined]
         replica.out_of_band.open()  # type: ignore[attr-defined]
 
         def leave(error: StorageError) -> None:

@@ -15,8 +15,8 @@ from oarlock.sim.workloads.etcd.requests import (
     Revoke,
     Txn,
 )
-from oarlock.sim.workloads.etcd.users import ROOT, Signature
-from oarlock.sim.workloads.model_kv import Pair
+from oarlock.sim.workloads.etcd.users import ROOT, AuthInfo
+from oarlock.sim.workloads.model_kv import KeyValuePair
 
 ALL = Read("a", "z")
 
@@ -29,16 +29,18 @@ def test_a_transaction_changes_all_of_its_keys_at_one_revision() -> None:
     model = EtcdModel()
     assert model.change(put("a", "b"), 0) == Response(2)
     assert model.change(put("a", expected=2, deletes=("b", "c")), 0) == Response(3)
-    assert model.read(ALL) == Response(3, pairs=(("a", Pair("a!", 2, 3, 2)),))
-    assert model.read(Read("a", revision=2)) == Response(3, pairs=(("a", Pair("a!", 2, 2, 1)),))
+    assert model.read(ALL) == Response(3, pairs=(("a", KeyValuePair("a!", 2, 3, 2)),))
+    assert model.read(Read("a", revision=2)) == Response(3, pairs=(("a", KeyValuePair("a!", 2, 2, 1)),))
     assert model.change(put("b"), 0) == Response(4)
-    assert model.read(Read("b")) == Response(4, pairs=(("b", Pair("b!", 4, 4, 1)),))
+    assert model.read(Read("b")) == Response(4, pairs=(("b", KeyValuePair("b!", 4, 4, 1)),))
 
 
 def test_a_transaction_whose_comparison_fails_reads() -> None:
     model = EtcdModel()
     model.change(put("a"), 0)
-    assert model.change(put("a"), 0) == Response(2, succeeded=False, pairs=(("a", Pair("a!", 2, 2, 1)),))
+    assert model.change(put("a"), 0) == Response(
+        2, succeeded=False, pairs=(("a", KeyValuePair("a!", 2, 2, 1)),)
+    )
     assert model.change(put("b", expected=2), 0) == Response(2, succeeded=False)
 
 
@@ -112,10 +114,10 @@ def test_alarms_forbid_the_changes_that_they_concern() -> None:
 def test_only_users_who_may_write_all_keys_of_a_lease_may_change_it() -> None:
     model = EtcdModel()
     for change in (Grant(7, 2), put("k0", "k5", lease=7), *SETUP):
-        model.change(change, 0, Signature(ROOT, 1))
-    who = Signature("u1", model.users.revision)  # up to k3
+        model.change(change, 0, AuthInfo(ROOT, 1))
+    who = AuthInfo("u1", model.users.revision)  # up to k3
     assert model.change(put("k1", lease=7), 0, who) == Response(error="DENIED")
     assert model.change(Revoke(7), 0, who) == Response(error="DENIED")
     assert model.change(put("k1"), 0, who) == Response(3)
-    assert model.change(Revoke(7), 0, Signature("u0", model.users.revision)) == Response(4)
+    assert model.change(Revoke(7), 0, AuthInfo("u0", model.users.revision)) == Response(4)
     assert model.read(ALL, "u1") == Response(error="DENIED")

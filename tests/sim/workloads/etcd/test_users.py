@@ -9,6 +9,7 @@ from oarlock.sim.workloads.etcd.users import (
     ROOT,
     AddRole,
     AddUser,
+    AuthInfo,
     DeleteRole,
     DeleteUser,
     GrantPermission,
@@ -16,14 +17,13 @@ from oarlock.sim.workloads.etcd.users import (
     RevokePermission,
     RevokeRole,
     SetAuthEnabled,
-    Signature,
     UserChange,
     UserModel,
 )
 
 
 def as_root(model: UserModel, *changes: UserChange) -> list[str]:
-    return [model.change(change, Signature(ROOT, model.revision)) for change in changes]
+    return [model.change(change, AuthInfo(ROOT, model.revision)) for change in changes]
 
 
 @pytest.fixture
@@ -48,12 +48,12 @@ def model() -> UserModel:
 
 
 def test_a_user_has_the_permissions_of_all_its_roles_together(model: UserModel) -> None:
-    who = Signature("u", model.revision)
+    who = AuthInfo("u", model.revision)
     assert model.refuses(who, read=[("k0", "k4")], write=[("k2", "")]) == ""
     assert model.refuses(who, read=[("k0", "k5")]) == "DENIED"
     assert model.refuses(who, write=[("k1", "")]) == "DENIED"
     as_root(model, GrantPermission("w", "READWRITE", "k4", "k6"))
-    who = Signature("u", model.revision)
+    who = AuthInfo("u", model.revision)
     assert model.refuses(who, read=[("k1", "k5")]) == ""  # adjacent ranges count as one
     as_root(
         model,
@@ -61,28 +61,28 @@ def test_a_user_has_the_permissions_of_all_its_roles_together(model: UserModel) 
         RevokePermission("w", "k4", "k6"),
         GrantPermission("w", "READ", "k5", "k9"),
     )
-    who = Signature("u", model.revision)
+    who = AuthInfo("u", model.revision)
     assert model.refuses(who, read=[("k1", "k6")]) == "DENIED"  # k4 is missing between them
 
 
 def test_a_request_authenticated_before_a_change_is_refused(model: UserModel) -> None:
-    before = Signature("u", model.revision)
+    before = AuthInfo("u", model.revision)
     as_root(model, GrantRole("u", "r"))  # the user has the role already
     assert model.refuses(before, read=[("k0", "")]) == ""
     as_root(model, RevokeRole("u", "r"))
     assert model.refuses(before, read=[("k0", "")]) == "OLD_REVISION"
-    assert model.refuses(Signature("u", model.revision), read=[("k0", "")]) == "DENIED"
+    assert model.refuses(AuthInfo("u", model.revision), read=[("k0", "")]) == "DENIED"
     assert model.refuses(NOBODY, read=[("k0", "")]) == "USER_EMPTY"
 
 
 def test_a_role_that_is_created_again_belongs_to_no_user(model: UserModel) -> None:
     as_root(model, DeleteRole("r"), AddRole("r"), GrantPermission("r", "READ", "k0", "k4"))
-    assert model.refuses(Signature("u", model.revision), read=[("k0", "")]) == "DENIED"
+    assert model.refuses(AuthInfo("u", model.revision), read=[("k0", "")]) == "DENIED"
 
 
 def test_only_root_may_change_users_and_root_cannot_be_deleted(model: UserModel) -> None:
-    assert model.change(AddUser("v"), Signature("u", model.revision)) == "DENIED"
-    assert model.change(AddUser("v"), Signature("x", model.revision)) == "USER_NOT_FOUND"
+    assert model.change(AddUser("v"), AuthInfo("u", model.revision)) == "DENIED"
+    assert model.change(AddUser("v"), AuthInfo("x", model.revision)) == "USER_NOT_FOUND"
     assert model.change(AddUser("v"), NOBODY) == "USER_EMPTY"
     assert as_root(model, DeleteUser(ROOT), RevokeRole(ROOT, ROOT)) == ["PROTECTED", "PROTECTED"]
     assert as_root(model, SetAuthEnabled(False), DeleteUser(ROOT), SetAuthEnabled(True)) == [

@@ -30,7 +30,7 @@ import msgspec
 
 from oarlock.errors import RequestError
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.runtime.hash_vote import agreed_value
+from oarlock.runtime.divergence import agreed_value
 from oarlock.server.api.background.corruption_handler import DIFFERS, NOBODY, set_alarm
 from oarlock.server.api.ports import ReplicaPort
 from oarlock.server.kv import FutureRevision, KvError, Store

@@ -23,8 +23,8 @@ import msgspec
 from msgspec.structs import replace
 
 from oarlock.errors import DECODE_ERRORS, RequestError
-from oarlock.runtime.consistency_checks import ConsistencyChecks, Member
-from oarlock.runtime.hash_vote import Verdict, judge
+from oarlock.runtime.consistency_checks import CheckParticipant, ConsistencyChecks
+from oarlock.runtime.divergence import Verdict, judge
 from oarlock.server.api.background.corruption_handler import NOBODY, CorruptionHandler, set_alarm
 from oarlock.server.api.ports import ReplicaPort
 from oarlock.server.kv import Store
@@ -76,7 +76,7 @@ class StoreCheck:
     """
 
     def __init__(
-        self, store: Store, replica: ReplicaPort, member: Member, handler: CorruptionHandler
+        self, store: Store, replica: ReplicaPort, member: CheckParticipant, handler: CorruptionHandler
     ) -> None:
         self._store = store
         self._replica = replica

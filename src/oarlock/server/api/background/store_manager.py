@@ -11,8 +11,8 @@ from typing import TypeVar
 from oarlock.errors import LOST_DATA, DataDirError, DiskFailure, DiskFull, Stopped, StorageError, UsageError
 from oarlock.node import rules
 from oarlock.node.ports import Halt, Reopen
-from oarlock.node.rules import Cause, Remedy
-from oarlock.node.suspicion import Suspected, Suspicion
+from oarlock.node.rules import DataLossCause, RecoveryAction
+from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.runtime import Runtime
 from oarlock.server.api.background.corruption_handler import CorruptionHandler
 from oarlock.server.api.background.store_check import StoreCheck
@@ -89,15 +89,15 @@ class StoreManager:
         damaged = not entry or (rebuilt and not await asyncio.to_thread(store.is_readable))
         remedy = rules.remedy(rebuilt=rebuilt, damaged=damaged, entry=entry, failed_before=self._failed_entry)
         what = f"entry {entry} cannot be applied: {type(error).__name__}: {error}" if entry else str(error)
-        if remedy is Remedy.HALT:
+        if remedy is RecoveryAction.HALT:
             return Halt(
                 f"{what}. It failed again with a rebuilt store, so this is a bug. This member keeps its "
                 "data, and resumes when started with a release that can apply the entry. Please report "
                 "this. If its peers have applied the entry, see `oarlock member replace --help`"
             )
-        if remedy is Remedy.REPLACE:
+        if remedy is RecoveryAction.REPLACE:
             reason = f"{what}, although the store was rebuilt from the snapshot and log"
-            self._after = Suspected(Suspicion(reason, cause=Cause.DIVERGED))
+            self._after = SuspectDataError(SuspectData(reason, cause=DataLossCause.DIVERGED))
             return self._after
         self._after, self._failed_entry, self._must_rebuild = StoreDamaged(what), entry, True
         return Reopen(f"{what}. This member rebuilds its store from its snapshot and log")

@@ -21,7 +21,7 @@ from oarlock.sim.workloads.etcd.requests import (
     Revoke,
     Txn,
 )
-from oarlock.sim.workloads.etcd.users import NOBODY, Signature, UserModel
+from oarlock.sim.workloads.etcd.users import NOBODY, AuthInfo, UserModel
 from oarlock.sim.workloads.model_kv import KvModel
 
 
@@ -52,7 +52,7 @@ class EtcdModel(KvModel):
         self.alarms: set[tuple[str, int]] = set()
         self.users = UserModel()
 
-    def change(self, change: Change, time: int, who: Signature = NOBODY) -> Response:
+    def change(self, change: Change, time: int, who: AuthInfo = NOBODY) -> Response:
         """Execute a command that was appended at `time` on the cluster clock."""
         if problem := self._alarmed(change) or self._forbidden(change, who):
             return Response(error=problem)
@@ -93,7 +93,7 @@ class EtcdModel(KvModel):
 
     def read(self, read: Read, user: str = "") -> Response:
         """Return the expected response at the current log position."""
-        if refused := self.users.refuses(Signature(user, self.users.revision), read=[(read.key, read.end)]):
+        if refused := self.users.refuses(AuthInfo(user, self.users.revision), read=[(read.key, read.end)]):
             return Response(error=refused)
         if read.revision > self.revision:
             return Response(error="FutureRevision")
@@ -126,7 +126,7 @@ class EtcdModel(KvModel):
             return "Corrupt"
         return "NoSpace" if "NOSPACE" in kinds and isinstance(change, Txn | Grant) else ""
 
-    def _forbidden(self, change: Change, who: Signature) -> str:
+    def _forbidden(self, change: Change, who: AuthInfo) -> str:
         """Return why the user may not make the change, or "". A lease requires access to all its keys."""
         match change:
             case Txn():

@@ -13,7 +13,7 @@ from oarlock.server.kv import KvError, LeaseResult, RangeResult, TxnResult, comm
 from oarlock.server.kv.auth.errors import AuthRefused
 from oarlock.sim.workloads.etcd.users import UserChange
 from oarlock.sim.workloads.etcd.users import request_of as user_request_of
-from oarlock.sim.workloads.model_kv import Pair
+from oarlock.sim.workloads.model_kv import KeyValuePair
 
 VALUE_BYTES = 1500
 """Size of a large value. Large values exhaust the quota, until a compaction frees space."""
@@ -116,7 +116,7 @@ class Response(msgspec.Struct, frozen=True):
     """The store's revision after the operation."""
     succeeded: bool = True
     """Whether a transaction's comparisons held."""
-    pairs: tuple[tuple[str, Pair], ...] = ()
+    pairs: tuple[tuple[str, KeyValuePair], ...] = ()
     """The key-value pairs that were read, omitting missing keys."""
     time: int = 0
     """For a lease, the time on the cluster clock."""
@@ -187,9 +187,11 @@ def response_of(result: Any) -> Response:
     return Response(getattr(result, "revision", 0))
 
 
-def _pairs(kvs: Iterable[bytes]) -> tuple[tuple[str, Pair], ...]:
+def _pairs(kvs: Iterable[bytes]) -> tuple[tuple[str, KeyValuePair], ...]:
     pairs = []
     for kv in map(kv_pb2.KeyValue.FromString, kvs):
-        pair = Pair(kv.value.decode().rstrip(), kv.create_revision, kv.mod_revision, kv.version, kv.lease)
+        pair = KeyValuePair(
+            kv.value.decode().rstrip(), kv.create_revision, kv.mod_revision, kv.version, kv.lease
+        )
         pairs.append((kv.key.decode(), pair))
     return tuple(pairs)

@@ -50,9 +50,9 @@ from oarlock.sim.workloads.etcd.requests import (
     command_of,
     response_of,
 )
-from oarlock.sim.workloads.etcd.users import NOBODY, Signature
+from oarlock.sim.workloads.etcd.users import NOBODY, AuthInfo
 from oarlock.sim.workloads.etcd.watches import Watch
-from oarlock.sim.workloads.workload import Answer, failed, read
+from oarlock.sim.workloads.workload import MemberResponse, failed, read
 
 STEP, STEP_SECONDS = 3, 0.2
 """Number of records that a member examines per sweep step, and the seconds between steps."""
@@ -98,12 +98,12 @@ class ServiceRecord:
     """
 
     def __init__(self) -> None:
-        self.asked: dict[bytes, tuple[Change, Signature]] = {}
+        self.asked: dict[bytes, tuple[Change, AuthInfo]] = {}
         self.reads: list[ServedRead] = []
         self.watches: list[Watch] = []
         self.renewals: list[Renewal] = []
 
-    def change(self, command: bytes) -> tuple[Change | None, Signature]:
+    def change(self, command: bytes) -> tuple[Change | None, AuthInfo]:
         """Return the change that a logged command makes, or None if the model ignores the command."""
         if command in self.asked:
             return self.asked[command]
@@ -138,20 +138,20 @@ class Service:
             self._unlogged = UnloggedRenewals(store, runtime, 3 * TIMEOUT_SECONDS)
             member.spawn(self._unlogged.run())
 
-    def serve(self, asked: SignedRequest, answer: Callable[[Answer], None]) -> None:
+    def serve(self, asked: SignedRequest, answer: Callable[[MemberResponse], None]) -> None:
         request, store = asked.request, self._store
         if isinstance(request, Read):
             serve_read = partial(self._serve_read, asked.user, request)
             if request.linearizable:
                 read(self._member, self._runtime, serve_read, answer)
             else:
-                answer(Answer(serve_read()))
+                answer(MemberResponse(serve_read()))
             return
         if isinstance(request, WatchAll):
-            answer(Answer(self._listen(request)))
+            answer(MemberResponse(self._listen(request)))
             return
         if self._unlogged is not None and isinstance(request, ExpireDueLeases):
-            answer(Answer(Response()))  # the leader expires leases by itself
+            answer(MemberResponse(Response()))  # the leader expires leases by itself
             return
         if self._unlogged is not None and isinstance(request, Renew):
             self._renew(self._unlogged, asked.user, request, answer)
@@ -162,20 +162,20 @@ class Service:
             request = ExpireLeases(tuple(due))
         self._propose(asked.user, request, answer)
 
-    def _propose(self, user: str, request: Change, answer: Callable[[Answer], None]) -> None:
+    def _propose(self, user: str, request: Change, answer: Callable[[MemberResponse], None]) -> None:
         store, data = self._store, command_of(request)
         if isinstance(request, Txn | Grant) and not self._quota.admits_write(len(data)):
-            answer(Answer(error="there is no space left", kind="NoSpace"))
+            answer(MemberResponse(error="there is no space left", kind="NoSpace"))
             return
         who = NOBODY
         if store.auth is not None and not isinstance(request, ExpireLeases):
-            who = Signature(user, store.auth.revision)
+            who = AuthInfo(user, store.auth.revision)
             data = sign(who.user, who.revision) + data
         self._evidence.asked[data] = request, who
         self._runtime.propose(data, lambda result, error: answer(_answer(result, error)))
 
     def _renew(
-        self, unlogged: UnloggedRenewals, user: str, request: Renew, answer: Callable[[Answer], None]
+        self, unlogged: UnloggedRenewals, user: str, request: Renew, answer: Callable[[MemberResponse], None]
     ) -> None:
         """Renew a lease without the log if possible, as `oarlock.server.api.lease` does."""
         store, began = self._store, self._store.applied_index
@@ -187,7 +187,7 @@ class Service:
                 response = Response(store.revision, ttl=ttls[0])
                 renewal = Renewal(request.lease, began, store.applied_index, response)
                 self._evidence.renewals.append(renewal)
-                return answer(Answer(renewal))
+                return answer(MemberResponse(renewal))
             self._propose(user, request, answer)
 
         unlogged.renew((request.lease,), renewed, TIMEOUT_SECONDS)
@@ -237,8 +237,8 @@ def store_of(member: SimMember) -> Store:
     return store
 
 
-def _answer(result: Any, error: BaseException | None) -> Answer:
-    """Convert a result or error to an `Answer`. A store error counts as a valid response."""
+def _answer(result: Any, error: BaseException | None) -> MemberResponse:
+    """Convert a result or error to an `MemberResponse`. A store error counts as a valid response."""
     if error is None or isinstance(error, KvError):
-        return Answer(response_of(error or result))
+        return MemberResponse(response_of(error or result))
     return failed(error)

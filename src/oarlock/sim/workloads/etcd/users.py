@@ -123,7 +123,7 @@ Keys = tuple[str, str]
 """A key range [start, end), or the single key `start` if `end` is ""."""
 
 
-class Signature(msgspec.Struct, frozen=True):
+class AuthInfo(msgspec.Struct, frozen=True):
     """The signature of a command: its user, and the auth revision when the command arrived.
 
     The revision is 0 if access control was off.
@@ -133,7 +133,7 @@ class Signature(msgspec.Struct, frozen=True):
     revision: int = 0
 
 
-NOBODY = Signature()
+NOBODY = AuthInfo()
 
 
 class UserModel:
@@ -150,11 +150,11 @@ class UserModel:
         self._users: dict[str, set[str]] = {}
         self._roles: dict[str, dict[Keys, str]] = {}
 
-    def change(self, change: UserChange, who: Signature) -> str:
+    def change(self, change: UserChange, who: AuthInfo) -> str:
         """Execute a command. Return why it is rejected, or ""."""
         return self._forbidden_to(who) or self._problem(change) or self._do(change)
 
-    def refuses(self, who: Signature, read: Iterable[Keys] = (), write: Iterable[Keys] = ()) -> str:
+    def refuses(self, who: AuthInfo, read: Iterable[Keys] = (), write: Iterable[Keys] = ()) -> str:
         """Return why the user may not read or write these keys, or ""."""
         if not self.on:
             return ""
@@ -170,7 +170,7 @@ class UserModel:
         allowed &= all(_covers(writable, keys) for keys in write)
         return "" if allowed or ROOT in roles else "DENIED"
 
-    def _forbidden_to(self, who: Signature) -> str:
+    def _forbidden_to(self, who: AuthInfo) -> str:
         """Return why the user may not change access control, which only root may do."""
         if not self.on:
             return ""

@@ -68,7 +68,7 @@ from oarlock.sim.workloads.etcd.service import (
 from oarlock.sim.workloads.etcd.users import ROOT
 from oarlock.sim.workloads.etcd.watches import Watch
 from oarlock.sim.workloads.kv import MAP_BYTES
-from oarlock.sim.workloads.workload import Answer, Client, Unanswered
+from oarlock.sim.workloads.workload import Client, MemberResponse, RequestFailed
 
 EVERYTHING = Read("k", "l")
 """Reads all keys: k0, k1, …"""
@@ -117,7 +117,11 @@ class EtcdWorkload:
         return store
 
     def serve(
-        self, member: SimMember, runtime: Runtime, request: SignedRequest, answer: Callable[[Answer], None]
+        self,
+        member: SimMember,
+        runtime: Runtime,
+        request: SignedRequest,
+        answer: Callable[[MemberResponse], None],
     ) -> None:
         process = name_of(member)
         if process not in self._services:
@@ -245,7 +249,7 @@ class EtcdWorkload:
         with client.calling(text, type(request).__name__, (request,), reads=reads) as call:
             try:
                 result = await client.ask(SignedRequest(user, request), target=target)
-            except Unanswered as error:
+            except RequestFailed as error:
                 self._needs_compaction |= error.kind == "NoSpace"
                 raise
             if isinstance(result, Watch):

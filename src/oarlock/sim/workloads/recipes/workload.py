@@ -29,7 +29,7 @@ from oarlock.sim.plan import SAFETY_SECONDS, Plan, draw
 from oarlock.sim.workloads.recipes.history import Operation, problems
 from oarlock.sim.workloads.recipes.operations import Operations, Workshop
 from oarlock.sim.workloads.recipes.streams import Stream
-from oarlock.sim.workloads.workload import CLIENTS, Answer, Client
+from oarlock.sim.workloads.workload import CLIENTS, Client, MemberResponse
 from oarlock.tls import Certificates
 from oarlock.transport import Address
 
@@ -91,9 +91,9 @@ class RecipesWorkload:
             member.spawn(task)
 
     def serve(
-        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[Answer], None]
+        self, member: SimMember, runtime: Runtime, request: Any, answer: Callable[[MemberResponse], None]
     ) -> None:
-        answer(Answer(error="clients of this workload connect with streams"))
+        answer(MemberResponse(error="clients of this workload connect with streams"))
 
     # ---- Clients
 

@@ -12,9 +12,9 @@ from itertools import islice
 from typing import Any
 
 from oarlock.machine.declare import StateMachine
-from oarlock.machine.models import encode_value
+from oarlock.machine.pydantic_models import encode_value
 from oarlock.machine.round_trip import ATOMS
-from oarlock.machine.unordered import unordered
+from oarlock.machine.unordered_checksum import unordered
 
 _SAMPLE = 8
 """How many items per container have their types compared when the values are equal."""

@@ -14,7 +14,7 @@ import msgspec
 
 from oarlock.errors import DataDirError, DataLost
 from oarlock.node.high_water_marks import HighWaterMark
-from oarlock.node.rules import Cause
+from oarlock.node.rules import DataLossCause
 from oarlock.storage.datadir import FORMAT_VERSION, GUARDED_VERSION, DataDir, read_file, unusable, write_file
 from oarlock.storage.files import Files, RealFiles
 
@@ -23,27 +23,27 @@ _WAS_PROVEN = ("old copy", "data names no other")
 """compat: 0.1 stored no cause, but these words in the reason indicate a stale data directory."""
 
 
-class Suspicion(msgspec.Struct, frozen=True):
+class SuspectData(msgspec.Struct, frozen=True):
     """Why a member does not use its data: the content of the file LOST."""
 
     reason: str
     peer_urls: tuple[str, ...] = ()
     """Members that are known to be running, in addition to those in the settings."""
-    cause: Cause = Cause.UNREADABLE
+    cause: DataLossCause = DataLossCause.UNREADABLE
     mark: HighWaterMark = HighWaterMark()
     """The high-water mark that the stale data falls short of."""
     applied_index: int = 0
     """The state machine's applied index. An applied entry is committed, whatever the log says."""
     quarantine: str = ""
     """The name of the quarantine to which the data is being moved, once the member has a new ID."""
-    earlier: Suspicion | None = None
+    earlier: SuspectData | None = None
     """The suspicion that an operator's replacement request has overridden."""
 
 
-class Suspected(DataLost):
+class SuspectDataError(DataLost):
     """A member must not use its data, for a known cause."""
 
-    def __init__(self, suspicion: Suspicion) -> None:
+    def __init__(self, suspicion: SuspectData) -> None:
         super().__init__(suspicion.reason, suspicion.peer_urls)
         self.suspicion = suspicion
 
@@ -54,12 +54,12 @@ class PeersFileContent(msgspec.Struct, frozen=True):
     peer_urls: tuple[str, ...]
 
 
-def suspicion_of(error: BaseException) -> Suspicion:
+def suspicion_of(error: BaseException) -> SuspectData:
     """Convert one of the errors in `oarlock.errors.LOST_DATA` to a suspicion."""
-    return error.suspicion if isinstance(error, Suspected) else Suspicion(str(error))
+    return error.suspicion if isinstance(error, SuspectDataError) else SuspectData(str(error))
 
 
-def store_suspicion(files: Files, directory: Path, suspicion: Suspicion) -> None:
+def store_suspicion(files: Files, directory: Path, suspicion: SuspectData) -> None:
     """Record that the data in this directory must not be used. Raises `StorageError`."""
     try:
         write_file(files, directory, LOST, suspicion)
@@ -87,18 +87,22 @@ def _set_format(files: Files, directory: Path, version: int) -> None:
             write_file(files, directory, "IDENTITY", identity.changed(format_version=version))
 
 
-def stored_suspicion(directory: Path, files: Files | None = None) -> Suspicion | None:
+def stored_suspicion(directory: Path, files: Files | None = None) -> SuspectData | None:
     """Return the stored suspicion, or None. Raises `StorageError` if it cannot be read."""
     try:
-        found = read_file(files or RealFiles(), directory / LOST, Suspicion)
+        found = read_file(files or RealFiles(), directory / LOST, SuspectData)
     except DataLost as damaged:
-        return Suspicion(str(damaged), cause=Cause.REPLACED)  # it may have been proven
+        return SuspectData(str(damaged), cause=DataLossCause.REPLACED)  # it may have been proven
     except NotADirectoryError:
         return None
     except OSError as error:
         raise unusable(directory, error) from None
-    if found is not None and found.cause is Cause.UNREADABLE and any(w in found.reason for w in _WAS_PROVEN):
-        return msgspec.structs.replace(found, cause=Cause.REPLACED)
+    if (
+        found is not None
+        and found.cause is DataLossCause.UNREADABLE
+        and any(w in found.reason for w in _WAS_PROVEN)
+    ):
+        return msgspec.structs.replace(found, cause=DataLossCause.REPLACED)
     return found
 
 

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from oarlock.linearizability.history import Operation
-from oarlock.linearizability.kv_answers import NOT_REPORTED, read, revision_order, target_of, wrote
+from oarlock.linearizability.kv_parsing import NOT_REPORTED, read, revision_order, target_of, wrote
 from oarlock.linearizability.model import UNKNOWN, Model
 from oarlock.linearizability.values import show
 

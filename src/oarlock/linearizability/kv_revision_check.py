@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from oarlock.linearizability.history import Operation
-from oarlock.linearizability.kv_answers import shown, wrote
+from oarlock.linearizability.kv_parsing import shown, wrote
 from oarlock.linearizability.model import UNKNOWN, Conflict
 
 

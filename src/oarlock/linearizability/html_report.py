@@ -6,7 +6,7 @@ The page is one file without scripts, fonts or network access.
 from __future__ import annotations
 
 from oarlock.linearizability.checker import Partition, Result, Verdict, describe
-from oarlock.linearizability.picture import escape, near_violation, picture, short
+from oarlock.linearizability.timeline import escape, near_violation, picture, short
 
 BROKEN_MAX = 5
 """Maximum number of violating partitions to draw."""

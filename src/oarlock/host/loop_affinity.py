@@ -12,12 +12,12 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from oarlock.errors import RequestTimeout, UsageError
-from oarlock.host.threads import Call
+from oarlock.host.threads import CrossThreadCall
 
 T = TypeVar("T")
 
 
-class OwnLoop:
+class LoopAffinity:
     """The event loop that was running when an object was created: the only one that may use the object.
 
     Args:
@@ -72,7 +72,7 @@ class OwnLoop:
         async def run() -> T:
             return function()
 
-        call = Call(self._loop, run).start()
+        call = CrossThreadCall(self._loop, run).start()
         if not call.wait(timeout):
             call.cancel()
             raise RequestTimeout(timeout, False, f"the event loop of {self._what} is busy")

@@ -23,7 +23,7 @@ from typing import Any, cast
 from oarlock.host import keep_connection_from_children
 from oarlock.host.descriptors import is_in_reserve
 from oarlock.tls.contexts import RenewedContext
-from oarlock.tls.reasons import reason
+from oarlock.tls.error_messages import reason
 
 _log = logging.getLogger(__name__)
 
