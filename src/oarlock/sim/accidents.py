@@ -273,7 +273,7 @@ class Accidents:
             before = MemoryFiles()
             _move(member.disk.files, before, member.directory / part)
             _move(files, member.disk.files, member.directory / part)
-            self._lineages.of[member.name] = ORIGINAL  # also if it was replaced, and had no entry yet
+            self._checker.of[member.name] = ORIGINAL  # also if it was replaced, and had no entry yet
         else:
             self._checker.of[member.name] = history
             member.disk.replace(files)
