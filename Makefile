@@ -23,8 +23,6 @@ $(READY): pyproject.toml requirements/dev.txt
 	$(PYTHON) -m venv $(VENV)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check -r requirements/dev.txt
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-deps --editable .
-	@# This leftover would make pytest treat the whole source as a plugin, and recompile it in each worker.
-	@rm -rf src/*.egg-info
 	@touch $(READY)
 
 demo: $(READY) ## Start three members, kill them under load, verify that nothing was lost.

@@ -28,14 +28,13 @@ settings.load_profile("same" if SEED is None else "new")
 
 SLOW = (
     *("cli", "client", "compat", "deployments", "examples", "host", "integration", "lab", "library", "model"),
-    *("rpc/grpc", "server", "sim", "sync", "tls", "transport"),
+    *("linearizability", "rpc/grpc", "server", "sim", "storage", "sync", "tls", "transport"),
     "batteries/test_storm.py",
     "raft/test_schedules.py",
     "rpc/http2/test_hostile.py",
     "runtime/test_small_disks.py",
     "runtime/test_snapshots.py",
     "runtime/test_storms.py",
-    "storage/test_crashes.py",
     *("test_deploy.py", "test_docs.py", "test_guides.py", "test_other_systems.py", "test_typing.py"),
 )
 """Directories and files that `make quick` leaves out, in addition to the tests marked `processes`."""
