@@ -17,7 +17,7 @@ from typing import Any
 
 from oarlock.machine.ports import Command
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.server.api.header import Headers, field
+from oarlock.server.api.header import HeaderEncoder, field
 from oarlock.server.kv import PUT, PutResult, Store
 from oarlock.server.kv.commands import decode
 
@@ -85,7 +85,7 @@ def main() -> None:
         for name, leader in (("follower", False), ("leader", True)):
             costs = batches(store, options.rounds, options.batch, options.keys, leader=leader)
             print(f"apply, {name:9} {statistics.median(costs):6.2f} µs per put, batches of {options.batch}")
-        headers = Headers(FixedReplica())  # type: ignore[arg-type]
+        headers = HeaderEncoder(FixedReplica())  # type: ignore[arg-type]
         result = PutResult(123_456)
         print(f"put response     {each(lambda: headers.encode(result.revision)):6.2f} µs")
         read = rpc_pb2.RangeRequest(key=b"key/%010d" % 4711)

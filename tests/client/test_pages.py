@@ -6,7 +6,7 @@ import socket
 import threading
 from typing import Any
 
-from oarlock.client.pages import fetch_page
+from oarlock.client.status_pages import fetch_page
 
 
 def answered_with(*parts: bytes, forever: bytes = b"") -> Any:

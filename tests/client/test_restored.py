@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.cli.failure import Failure
-from oarlock.cli.mirror import Mirror, Route
+from oarlock.cli.mirror import Mirror, PrefixMapping
 from oarlock.client import Client, Compacted
 from tests.polling import eventually
 from tests.server.api.single import SingleMember
@@ -79,7 +79,7 @@ async def test_a_mirror_ends_if_its_source_was_restored(
 ) -> None:
     source, replace = cluster
     async with SingleMember(tmp_path / "copy") as member, member.client() as copy, asyncio.timeout(20):
-        mirror = Mirror(source, copy, Route(b"", b""), max_txn_ops=9)
+        mirror = Mirror(source, copy, PrefixMapping(b"", b""), max_txn_ops=9)
         running = asyncio.create_task(mirror.run(2))
         for value in "abc":
             await source.put("k", value)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from oarlock.cli.failure import Failure
-from oarlock.cli.mirror import PAGE_KEYS, Mirror, Route, check_disjoint
+from oarlock.cli.mirror import PAGE_KEYS, Mirror, PrefixMapping, check_disjoint
 from oarlock.client import Client, GetResponse, txn
 from oarlock.rpc.grpc.channel import MAX_RESPONSE
 from oarlock.server.processes import ProcessCluster
@@ -45,7 +45,9 @@ async def pairs(client: Client, prefix: str) -> Pairs:
 
 
 @asynccontextmanager
-async def mirroring(source: Client, target: Client, route: Route, revision: int = 0) -> AsyncIterator[None]:
+async def mirroring(
+    source: Client, target: Client, route: PrefixMapping, revision: int = 0
+) -> AsyncIterator[None]:
     mirror = asyncio.create_task(Mirror(source, target, route, max_txn_ops=3).run(revision))
     try:
         yield
@@ -75,7 +77,7 @@ async def test_a_mirror_has_the_same_keys(clusters: list[ProcessCluster]) -> Non
                     key: value for key, value in (await pairs(target, "")).items() if key.isdigit()
                 } == expected
 
-            async with mirroring(source, impatient, Route(b"from/", b"")):
+            async with mirroring(source, impatient, PrefixMapping(b"from/", b"")):
                 await eventually(is_equal)
                 target_cluster.kill()
                 await source.txn(then=[txn.put(f"from/{number}", "new") for number in range(8)])
@@ -87,28 +89,28 @@ async def test_a_mirror_has_the_same_keys(clusters: list[ProcessCluster]) -> Non
 
             await target.put("9", "")
             await target.put("8", "changed")
-            async with mirroring(source, impatient, Route(b"from/", b""), continues):
+            async with mirroring(source, impatient, PrefixMapping(b"from/", b""), continues):
                 expected[b"8"] = b"changed"  # it did not change at the source
                 await eventually(is_equal)
 
             await source.compact((await source.put("k", "v")).header.revision)
             with pytest.raises(Failure, match="the source compacted changes"):
-                await Mirror(source, target, Route(b"", b""), max_txn_ops=3).run(2)
+                await Mirror(source, target, PrefixMapping(b"", b""), max_txn_ops=3).run(2)
             with pytest.raises(Failure, match="the source has only reached revision"):
-                await Mirror(source, target, Route(b"", b""), max_txn_ops=3).run(1 << 40)
+                await Mirror(source, target, PrefixMapping(b"", b""), max_txn_ops=3).run(1 << 40)
 
 
 async def test_a_cluster_is_not_copied_into_itself(clusters: list[ProcessCluster]) -> None:
     for cluster in clusters:
         async with Client(cluster.endpoints, timeout=PATIENCE) as client:
-            await check_disjoint(client, client, Route(b"a", b"b"))
+            await check_disjoint(client, client, PrefixMapping(b"a", b"b"))
             with pytest.raises(Failure, match="is the same cluster"):
-                await check_disjoint(client, client, Route(b"a", b"a/b"))
+                await check_disjoint(client, client, PrefixMapping(b"a", b"a/b"))
     async with (
         Client(clusters[0].endpoints, timeout=PATIENCE) as first,
         Client(clusters[1].endpoints, timeout=PATIENCE) as second,
     ):
-        await check_disjoint(first, second, Route(b"", b""))
+        await check_disjoint(first, second, PrefixMapping(b"", b""))
 
 
 def test_the_largest_keys_can_be_read_together() -> None:
@@ -131,7 +133,7 @@ async def test_a_compaction_during_the_copy_is_reported(clusters: list[ProcessCl
             Client(target_cluster.endpoints, timeout=PATIENCE) as target,
         ):
             with pytest.raises(Failure, match="the source compacted changes"):
-                await Mirror(source, target, Route(b"", b""), max_txn_ops=3).run(0)
+                await Mirror(source, target, PrefixMapping(b"", b""), max_txn_ops=3).run(0)
 
 
 async def test_a_stopped_mirror_can_continue_even_if_its_keys_rarely_change(
@@ -141,7 +143,7 @@ async def test_a_stopped_mirror_can_continue_even_if_its_keys_rarely_change(
         Client(clusters[1].endpoints, timeout=PATIENCE) as source,
         Client(clusters[0].endpoints, timeout=PATIENCE) as target,
     ):
-        mirror = Mirror(source, target, Route(b"rare/", b"copies/"), max_txn_ops=3)
+        mirror = Mirror(source, target, PrefixMapping(b"rare/", b"copies/"), max_txn_ops=3)
         running = asyncio.create_task(mirror.run(0))
 
         async def reaches(revision: int) -> bool:

@@ -52,7 +52,7 @@ NEEDED = {
         "late volumes",
         ONE_DIRECTORY,
     ),
-    Clause("landmarks are compared", rules.relation, "Relation.FORKED if", "Relation.SAME if"): (
+    Clause("landmarks are compared", rules.relation, "HistoryRelation.FORKED", "HistoryRelation.SAME"): (
         "disk snapshots, one starts late",
         NO_SPLICE,
     ),
@@ -130,7 +130,7 @@ NEEDED = {
         HEALS,
     ),
     Clause(
-        "a follower compares entries of one term", RaftLog.first_conflict, "entry.index > 1 and", "False and"
+        "a follower compares entries of one term", RaftLog._check_equal, "entry.index > 1 and", "False and"
     ): ("disk snapshots", NO_SPLICE),
     Clause("an earlier term is stale", rules.is_stale, "return own.term < mark.term", "return False"): (
         "stale term",
@@ -186,15 +186,15 @@ NEEDED = {
         "restored cluster",
         HEALS,
     ),
-    Clause("staleness is stored", rules.is_proven, "Cause.STALE, ", ""): ("forgetful peers", SERVES),
-    Clause("an order is stored", rules.is_proven, ", Cause.ORDERED", ""): (
+    Clause("staleness is stored", rules.is_proven, "LossCause.STALE, ", ""): ("forgetful peers", SERVES),
+    Clause("an order is stored", rules.is_proven, ", LossCause.ORDERED", ""): (
         "late log beside another history",
         HEALS,
     ),
     Clause(
         "other suspicions are not stored", rules.is_proven, "return cause in", "return True or cause in"
     ): ("late logs", SERVES),
-    Clause("staleness is examined again", rules.still_applies, "cause is Cause.STALE", "False"): (
+    Clause("staleness is examined again", rules.still_applies, "cause is LossCause.STALE", "False"): (
         "stale log",
         SERVES,
     ),
@@ -206,26 +206,26 @@ NEEDED = {
         "late log beside another history",
         STAYS,
     ),
-    Clause("an empty member returns to any history", rules.history_to_rejoin, "Cause.EMPTY, ", ""): (
+    Clause("an empty member returns to any history", rules.history_to_rejoin, "LossCause.EMPTY, ", ""): (
         "lost directories",
         HEALS,
     ),
-    Clause("a split member returns to any history", rules.history_to_rejoin, "Cause.SPLIT, ", ""): (
+    Clause("a split member returns to any history", rules.history_to_rejoin, "LossCause.SPLIT, ", ""): (
         "sole founder",
         HEALS,
     ),
-    Clause("an ordered member returns to any history", rules.history_to_rejoin, ", Cause.ORDERED", ""): (
+    Clause("an ordered member returns to any history", rules.history_to_rejoin, ", LossCause.ORDERED", ""): (
         "late log beside another history",
         HEALS,
     ),
-    Clause("a recovery takes its parent's members", rules.may_replace, "supersedes(own, wanted) or ", ""): (
+    Clause("a recovery takes its parent's members", rules.may_replace, "or supersedes(own, wanted)", ""): (
         "recover beside one without the ID",
         HEALS,
     ),
     Clause(
         "a history takes its own members",
         rules.may_replace,
-        "_same_history(Side(0, own), Side(0, wanted), True)",
+        "_same_history(HandshakeParty(0, own), HandshakeParty(0, wanted), True)",
         "False",
     ): ("late logs", HEALS),
     Clause("the flag acts once", rules.obeys_force_flag, "not disarmed and ", ""): ("force flag", SERVES),
@@ -318,18 +318,23 @@ NEEDED = {
         "interrupted bootstrap",
         NOT_LOST,
     ),
-    Clause("a replacement is stored", rules.is_proven, "Cause.REPLACED, ", ""): (
+    Clause("a replacement is stored", rules.is_proven, "LossCause.REPLACED, ", ""): (
         "replaced directory",
         STAYS_OUT,
     ),
-    Clause("a split is stored", rules.is_proven, "Cause.SPLIT, ", ""): ("sole founder", STAYS_OUT),
-    Clause("a superseded member returns to any history", rules.history_to_rejoin, "Cause.SUPERSEDED, ", ""): (
+    Clause("a split is stored", rules.is_proven, "LossCause.SPLIT, ", ""): ("sole founder", STAYS_OUT),
+    Clause(
+        "a superseded member returns to any history",
+        rules.history_to_rejoin,
+        "LossCause.SUPERSEDED, ",
+        "",
+    ): (
         "recover twice",
         HEALS,
     ),
     Clause("a bug is not damage", rules.remedy, "rebuilt and damaged", "rebuilt"): ("damage", TRUSTED),
-    Clause("diverged data is kept", _redundant, "Cause.DIVERGED, ", "None, "): ("damage", STATE_KEPT),
-    Clause("ordered data is kept", _redundant, ", Cause.ORDERED", ", None"): (
+    Clause("diverged data is kept", _redundant, "LossCause.DIVERGED, ", "None, "): ("damage", STATE_KEPT),
+    Clause("ordered data is kept", _redundant, ", LossCause.ORDERED", ", None"): (
         "ordered replacement",
         STATE_KEPT,
     ),

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from itertools import combinations, permutations
 
 from oarlock.node.high_water_marks import HighWaterMark
-from oarlock.node.rules import DataLossCause, State
+from oarlock.node.rules import LossCause, State
 from oarlock.raft import Role
 from oarlock.raft.messages import AppendEntriesReply
 from oarlock.wire.handshake import History, Origin
@@ -268,7 +268,7 @@ class LifeCycle:
         disk = world.members[place].disk
         if disk is None:
             if place + 1 not in self._founders:
-                return world.put(Member(place, None, State.SUSPECT, DataLossCause.EMPTY))  # it asks to join
+                return world.put(Member(place, None, State.SUSPECT, LossCause.EMPTY))  # it asks to join
             world, disk = self._bootstrap(world, place)
         opened = self._members.open(place, disk.but(forced=flag is not Flag.NONE), world.buggy)
         if opened is None:
@@ -566,7 +566,7 @@ class LifeCycle:
     def _order_replacement(self, world: World, place: int) -> World | None:
         disk = world.members[place].disk
         return disk and world.put(
-            Member(place, disk.but(given_up=True, lost=(DataLossCause.ORDERED, HighWaterMark())))
+            Member(place, disk.but(given_up=True, lost=(LossCause.ORDERED, HighWaterMark())))
         )
 
     def _restore(self, world: World, place: int, places: Iterable[int] = PLACES) -> World:
@@ -640,7 +640,7 @@ def _followers(world: World, leader: Member) -> list[Member]:
 
 
 def _examines_again(member: Member) -> bool:
-    return member.state is State.SUSPECT and member.cause is not DataLossCause.SUPERSEDED
+    return member.state is State.SUSPECT and member.cause is not LossCause.SUPERSEDED
 
 
 def _may_stand(member: Member) -> bool:

@@ -17,11 +17,11 @@ from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX, BootstrapQuorum
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.rules import (
-    DataLossCause,
     HandshakeParty,
     HistoryRelation,
     LogExtent,
     LogPosition,
+    LossCause,
     RecoveryAction,
     State,
 )
@@ -98,7 +98,7 @@ class Members:
                 return Member(place, disk, State.SUSPECT, cause)
             disk = disk.but(lost=None)
         if not is_readable(disk) or disk.damage is Damage.FILE:
-            return self.suspect(Member(place, disk), DataLossCause.UNREADABLE)
+            return self.suspect(Member(place, disk), LossCause.UNREADABLE)
         entry = len(disk.applied) if buggy else 0
         for attempt in range(_REOPENINGS_MAX):
             if disk.damage is Damage.NONE and not entry:
@@ -107,7 +107,7 @@ class Members:
             if remedy is RecoveryAction.HALT:
                 return Member(place, disk, State.HALTED)
             if remedy is RecoveryAction.REPLACE:
-                return self.suspect(Member(place, disk), DataLossCause.DIVERGED)
+                return self.suspect(Member(place, disk), LossCause.DIVERGED)
             if disk.damage is Damage.STORE:
                 disk = disk.but(damage=Damage.NONE)
         return None
@@ -115,14 +115,14 @@ class Members:
     def remedy(self, rebuilt: bool, damaged: bool, entry: int) -> RecoveryAction:
         return rules.remedy(rebuilt=rebuilt, damaged=damaged, entry=entry, failed_before=entry * rebuilt)
 
-    def suspect(self, member: Member, cause: DataLossCause, mark: HighWaterMark = _NO_MARK) -> Member:
+    def suspect(self, member: Member, cause: LossCause, mark: HighWaterMark = _NO_MARK) -> Member:
         disk = member.disk.but(lost=(cause, mark)) if self.is_proven(cause) else member.disk
         return Member(member.place, disk, State.SUSPECT, cause)
 
-    def is_proven(self, cause: DataLossCause) -> bool:
+    def is_proven(self, cause: LossCause) -> bool:
         return rules.is_proven(cause)
 
-    def still_applies(self, cause: DataLossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
+    def still_applies(self, cause: LossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
         return rules.still_applies(cause, mark, own)
 
     def obeys_force_flag(self, disk: Disk | None, others_answer: bool) -> bool:
@@ -205,7 +205,7 @@ class Members:
             if refused:
                 listener = self.give_way(listener, listener_led, hello, caller_led, called=True)
             elif same_name and self.knows_no_caller(answer, directed):
-                listener = self.suspect(listener, DataLossCause.SPLIT)
+                listener = self.suspect(listener, LossCause.SPLIT)
         removed = same_name and hello.member in config.removed
         welcome = same_name and not refused and not removed and directed
         forgotten = removed or (same_name and not directed and to in config.removed)
@@ -218,11 +218,11 @@ class Members:
         if welcome:
             caller = self.meet(caller, listener)
         if removed and member_at(config, caller.place):
-            caller = self.suspect(caller, DataLossCause.REPLACED)
+            caller = self.suspect(caller, LossCause.REPLACED)
         elif self.is_stale(_position(hello.wal), mark):
-            caller = self.suspect(caller, DataLossCause.STALE, mark)
+            caller = self.suspect(caller, LossCause.STALE, mark)
         elif hello.unconfirmed and forgotten:
-            caller = self.suspect(caller, DataLossCause.EMPTY)
+            caller = self.suspect(caller, LossCause.EMPTY)
         elif hello.unconfirmed and welcome:
             caller = self._confirm(caller, to)
         return caller, listener, welcome and caller.listens and listener.listens
@@ -238,7 +238,7 @@ class Members:
         disk = member.disk
         own, theirs = self.side(disk, led), self.side(peer, peer_led)
         if rules.relation(own, theirs, known=True) is not HistoryRelation.OTHER:
-            return self.suspect(member, DataLossCause.SPLIT) if is_alone(disk) else member
+            return self.suspect(member, LossCause.SPLIT) if is_alone(disk) else member
         cause = rules.yields_to(own, theirs, has_data=has_data(disk), alone=is_alone(disk))
         return member if cause is None else self.suspect(member, cause)
 
@@ -327,10 +327,10 @@ class Members:
 
     # ── replacement: `Successions`, `quarantine` and `Node._sweep` ─────────────────────────────────
 
-    def may_replace(self, cluster: History, cause: DataLossCause, own: History | None) -> bool:
+    def may_replace(self, cluster: History, cause: LossCause, own: History | None) -> bool:
         return rules.may_replace(cluster, rules.history_to_rejoin(cause, own))
 
-    def move_to_quarantine(self, member: Member) -> tuple[tuple[DataLossCause, Disk], ...]:
+    def move_to_quarantine(self, member: Member) -> tuple[tuple[LossCause, Disk], ...]:
         """Return a directory's quarantines after its data was moved there."""
         disk = member.disk
         if disk is None:
@@ -341,7 +341,7 @@ class Members:
         kept = Disk(disk.member, disk.history, wal, disk.applied, damage=disk.damage, given_up=disk.given_up)
         return (*disk.quarantines, (member.cause, kept))
 
-    def redundant(self, cause: DataLossCause, old: Disk, history: History, applied: Log) -> bool:
+    def redundant(self, cause: LossCause, old: Disk, history: History, applied: Log) -> bool:
         extent = None
         if old.log:
             last = Landmark(old.log[-1].index, old.log[-1].term)

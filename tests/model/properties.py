@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from functools import cache
 from itertools import combinations, permutations
 
-from oarlock.node.rules import DataLossCause, State
+from oarlock.node.rules import LossCause, State
 from oarlock.wire.handshake import Origin
 from tests.model.members import has_data, is_alone, is_readable
 from tests.model.world import PLACES, Config, Damage, Disk, Entry, Log, Member, World, member_at
@@ -52,7 +52,7 @@ def of_step(before: World, after: World) -> Iterator[str]:
         if len(_doubtful(new.disk)) < len(_doubtful(old.disk)):
             yield STATE_KEPT
         if (
-            old.cause in (DataLossCause.REPLACED, DataLossCause.SPLIT)
+            old.cause in (LossCause.REPLACED, LossCause.SPLIT)
             and new.listens
             and new.disk.member == old.disk.member
         ):
@@ -61,7 +61,7 @@ def of_step(before: World, after: World) -> Iterator[str]:
             if _is_intact(old.disk) and not is_lone_bootstrap(old.disk) and old.place in before.led():
                 yield UNDISTURBED
             if (
-                new.cause is DataLossCause.EMPTY
+                new.cause is LossCause.EMPTY
                 and not before.committed
                 and before.machines[old.place].drawn == 1
             ):
@@ -110,7 +110,7 @@ def _is_intact(disk: Disk | None) -> bool:
 
 def is_wronged(member: Member) -> bool:
     return (
-        member.cause in (DataLossCause.STALE, DataLossCause.DIVERGED)
+        member.cause in (LossCause.STALE, LossCause.DIVERGED)
         and _is_intact(member.disk)
         and has_data(member.disk)
     )
@@ -122,7 +122,7 @@ def is_lone_bootstrap(disk: Disk) -> bool:
 
 
 def _has_yielded(disk: Disk) -> bool:
-    return is_lone_bootstrap(disk) and disk.lost is not None and disk.lost[0] is DataLossCause.SPLIT
+    return is_lone_bootstrap(disk) and disk.lost is not None and disk.lost[0] is LossCause.SPLIT
 
 
 def may_leave(world: World, disk: Disk | None, lineage: int) -> bool:
@@ -175,7 +175,7 @@ def _needs_operator(world: World, member: Member, leader: Disk) -> bool:
     disk = member.disk
     if member.listens and not disk.log:
         return disk.member in leader.config.removed  # it knows no peer that could tell it so
-    if disk is None or not has_data(disk) or disk.given_up or member.cause is DataLossCause.SUPERSEDED:
+    if disk is None or not has_data(disk) or disk.given_up or member.cause is LossCause.SUPERSEDED:
         return False
     if disk.lineage in world.ended and leader.history.parent[0] == disk.history.cluster_id:
         return False

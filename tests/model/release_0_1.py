@@ -7,7 +7,7 @@ docstring names the original.
 from __future__ import annotations
 
 from oarlock.node.high_water_marks import HighWaterMark
-from oarlock.node.rules import DataLossCause, HistoryRelation, LogPosition, RecoveryAction
+from oarlock.node.rules import HistoryRelation, LogPosition, LossCause, RecoveryAction
 from oarlock.wire.handshake import History
 from tests.model.members import Members, is_alone
 from tests.model.world import Disk, Member
@@ -35,7 +35,7 @@ class OldMembers(Members):
         """`Introductions.refusal` says that a removed ID of another cluster is superseded."""
         other = self.relation(member.disk, peer) is HistoryRelation.OTHER
         if other and not called and not led and member.disk.member in peer.config.removed:
-            return self.suspect(member, DataLossCause.SUPERSEDED)
+            return self.suspect(member, LossCause.SUPERSEDED)
         return member
 
     def knows_no_caller(self, disk: Disk, directed: bool) -> bool:
@@ -46,11 +46,11 @@ class OldMembers(Members):
         """`memories.is_old_copy`."""
         return (own.term, own.last_index) < (mark.term, mark.index)
 
-    def is_proven(self, cause: DataLossCause) -> bool:
+    def is_proven(self, cause: LossCause) -> bool:
         """`lost_data.give_up` writes LOST for every cause."""
         return True
 
-    def still_applies(self, cause: DataLossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
+    def still_applies(self, cause: LossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
         """`server.identity.identify` never opens a directory that has LOST."""
         return True
 
@@ -58,10 +58,10 @@ class OldMembers(Members):
         """`Healing` gives the data up after any second failure."""
         return RecoveryAction.REPLACE if rebuilt else RecoveryAction.REBUILD
 
-    def may_replace(self, cluster: History, cause: DataLossCause, own: History | None) -> bool:
+    def may_replace(self, cluster: History, cause: LossCause, own: History | None) -> bool:
         """`Successions.answer` only looks at the address."""
         return True
 
-    def move_to_quarantine(self, member: Member) -> tuple[tuple[DataLossCause, Disk], ...]:
+    def move_to_quarantine(self, member: Member) -> tuple[tuple[LossCause, Disk], ...]:
         """`lost_data.remove_lost_data` deletes the data."""
         return ()

@@ -12,7 +12,7 @@ from typing import Any, Self
 import msgspec
 
 from oarlock.node.high_water_marks import HighWaterMark
-from oarlock.node.rules import DataLossCause, State
+from oarlock.node.rules import LossCause, State
 from oarlock.raft import Role
 from oarlock.wire.handshake import History
 
@@ -96,10 +96,10 @@ class Disk(Value):
     """The incarnation of an initial member that has not participated yet."""
     bound: tuple[tuple[int, int | None], ...] = ()
     """The file FOUNDING: the first incarnation that was heard of each other initial member."""
-    lost: tuple[DataLossCause, HighWaterMark] | None = None
+    lost: tuple[LossCause, HighWaterMark] | None = None
     forced: bool = False
     damage: Damage = Damage.NONE
-    quarantines: tuple[tuple[DataLossCause, Disk], ...] = ()
+    quarantines: tuple[tuple[LossCause, Disk], ...] = ()
     lineage: int = 0
     """Ghost: the true history. It begins with a forced recovery, or with an election among members that have
     none, and passes to a member that has none with the first vote or entry."""
@@ -125,7 +125,7 @@ class Member(Value):
     disk: Disk | None = None
     state: State = State.STARTING
     """STARTING: the process does not run. A start is one step."""
-    cause: DataLossCause | None = None
+    cause: LossCause | None = None
     role: Role = Role.FOLLOWER
     marks: tuple[tuple[int, HighWaterMark], ...] = ()
     confirmed_by: frozenset[int] = frozenset()

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from oarlock.errors import DataDirError, UsageError
 from oarlock.node.force_new_cluster import complete_recovery, recover
-from oarlock.node.rules import DataLossCause
+from oarlock.node.rules import LossCause
 from oarlock.node.suspect_data import SuspectData, store_suspicion, stored_suspicion
 from oarlock.raft import Configuration, Member, bootstrap
 from oarlock.raft.membership import decode_configuration, encode_configuration
@@ -46,7 +46,7 @@ async def make(path: Path, configuration: Configuration = THREE, snapshot: Snaps
 
 
 def suspect(path: Path) -> None:
-    store_suspicion(RealFiles(), path, SuspectData("stale", cause=DataLossCause.REPLACED))
+    store_suspicion(RealFiles(), path, SuspectData("stale", cause=LossCause.REPLACED))
 
 
 def log_in(path: Path) -> Recovered:

@@ -12,13 +12,13 @@ from oarlock.errors import StorageError
 from oarlock.node import quarantine
 from oarlock.node.force_new_cluster import recover
 from oarlock.node.history import write_history
-from oarlock.node.rules import DataLossCause, LogExtent, is_redundant
+from oarlock.node.rules import LogExtent, LossCause, is_redundant
 from oarlock.node.suspect_data import SuspectData, stored_suspicion
 from oarlock.storage import DataDir, RealFiles
 from oarlock.wire.handshake import History, Landmark
 from tests.node.test_force_new_cluster import WRITES, log_in, make
 
-STALE = SuspectData("stale", cause=DataLossCause.REPLACED)
+STALE = SuspectData("stale", cause=LossCause.REPLACED)
 
 
 class Killed(BaseException):
@@ -129,14 +129,14 @@ CLUSTER = History(7, 99, landmarks=(Landmark(2, 2), Landmark(10, 2), Landmark(11
     ],
 )
 def test_data_is_redundant_if_the_cluster_has_committed_all_of_it(last, committed, redundant):
-    assert is_redundant(DataLossCause.STALE, LogExtent(History(7, 99), last, committed), CLUSTER) is redundant
+    assert is_redundant(LossCause.STALE, LogExtent(History(7, 99), last, committed), CLUSTER) is redundant
 
 
 def test_data_that_cannot_be_compared_is_never_redundant():
     own = LogExtent(History(7, 99), Landmark(10, 2), 10)
     forked = History(7, 99, landmarks=(Landmark(10, 3),))
     for history in (History(7, 98), History(7), forked):
-        assert not is_redundant(DataLossCause.STALE, LogExtent(history, own.last, 10), CLUSTER)
-    assert not is_redundant(DataLossCause.UNREADABLE, None, CLUSTER)
-    assert not is_redundant(DataLossCause.DIVERGED, own, CLUSTER)
-    assert not is_redundant(DataLossCause.ORDERED, own, CLUSTER)
+        assert not is_redundant(LossCause.STALE, LogExtent(history, own.last, 10), CLUSTER)
+    assert not is_redundant(LossCause.UNREADABLE, None, CLUSTER)
+    assert not is_redundant(LossCause.DIVERGED, own, CLUSTER)
+    assert not is_redundant(LossCause.ORDERED, own, CLUSTER)

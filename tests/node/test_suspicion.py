@@ -12,7 +12,7 @@ from oarlock.errors import DataDirError, DataLost, Stopped
 from oarlock.node.force_new_cluster import recover
 from oarlock.node.high_water_marks import HighWaterMark
 from oarlock.node.history import write_history
-from oarlock.node.rules import DataLossCause, State
+from oarlock.node.rules import LossCause, State
 from oarlock.node.suspect_data import (
     PEERS,
     PeersFileContent,
@@ -57,7 +57,7 @@ async def test_nobody_can_use_the_data_while_its_member_asks_for_a_new_id(tmp_pa
 async def test_a_suspicion_stands_while_the_data_lacks_what_a_peer_has_seen(tmp_path):
     await make(tmp_path)
     store_suspicion(
-        RealFiles(), tmp_path, SuspectData("stale", cause=DataLossCause.STALE, mark=HighWaterMark(2, 6, 2))
+        RealFiles(), tmp_path, SuspectData("stale", cause=LossCause.STALE, mark=HighWaterMark(2, 6, 2))
     )
     async with suspecting(tmp_path):
         assert stored_suspicion(tmp_path) is not None
@@ -66,7 +66,7 @@ async def test_a_suspicion_stands_while_the_data_lacks_what_a_peer_has_seen(tmp_
 @pytest.mark.parametrize(
     "suspicion",
     [
-        SuspectData("stale", cause=DataLossCause.STALE, mark=HighWaterMark(2, 5, 2)),
+        SuspectData("stale", cause=LossCause.STALE, mark=HighWaterMark(2, 5, 2)),
         SuspectData("the log is missing"),
     ],
 )
@@ -118,7 +118,7 @@ async def test_a_member_with_a_wrong_state_stays_out_of_service(tmp_path, monkey
     await node.start()
     node.on_state = states.append
     recovering = asyncio.create_task(
-        node.recover(SuspectDataError(SuspectData("it differs", cause=DataLossCause.DIVERGED)))
+        node.recover(SuspectDataError(SuspectData("it differs", cause=LossCause.DIVERGED)))
     )
 
     async def has_asked() -> None:

@@ -9,7 +9,7 @@ from oarlock.server.api.watching.hub import WatchHub
 from oarlock.server.kv import ranges
 from oarlock.server.kv.apply import alarms, auth, compaction, leases, txn
 from oarlock.server.kv.apply.writer import Writer
-from oarlock.server.kv.auth.rights import Access
+from oarlock.server.kv.auth.permissions import AccessChecker
 from oarlock.server.kv.file import defragmentation
 from oarlock.server.kv.lease_table import Leases
 from oarlock.server.kv.store import Store
@@ -121,7 +121,7 @@ _RIGHTS = (
     Mutation(
         "rights_as_when_it_was_asked",
         "a user authenticated before a change of users or roles must authenticate again",
-        Access._current_permissions,
+        AccessChecker._current_permissions,
         "if self._caller.revision < self._auth.revision:",
         "if False:",
     ),

@@ -21,7 +21,7 @@ _ANY_HISTORY = _always(
     "histories_not_compared",
     "members of different histories refuse each other",
     rules.relation,
-    "Relation.SAME",
+    "HistoryRelation.SAME",
 )
 
 NODE = tuple(
@@ -84,7 +84,7 @@ NODE = tuple(
                 "only a history that began without anybody's decision gives way",
                 rules.yields_to,
                 "if ours.origin != Origin.BOOTSTRAP:\n        return None",
-                "if ours.origin == Origin.RESTORE:\n        return Cause.SUPERSEDED",
+                "if ours.origin == Origin.RESTORE:\n        return LossCause.SUPERSEDED",
             ),
         ),
         (
@@ -113,8 +113,8 @@ NODE = tuple(
                 "poison_counted_as_damage",
                 "an entry that fails twice is a bug: the member halts, and keeps its data",
                 rules.remedy,
-                "return Remedy.HALT",
-                "return Remedy.REPLACE",
+                "return RecoveryAction.HALT",
+                "return RecoveryAction.REPLACE",
             ),
         ),
         (

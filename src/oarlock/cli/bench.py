@@ -17,7 +17,7 @@ from oarlock.cli.options import (
     tls_options,
     together,
 )
-from oarlock.cli.running import run_async
+from oarlock.cli.runners import run_async
 from oarlock.cli.streams import status_line
 
 if TYPE_CHECKING:

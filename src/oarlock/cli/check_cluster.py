@@ -12,7 +12,7 @@ from oarlock.cli.connection import HTTP1, tls_context
 from oarlock.cli.failure import INVALID_INPUT, Failure
 from oarlock.cli.flags import command
 from oarlock.cli.options import Command, duration_option, endpoints_option, tls_options, together
-from oarlock.cli.running import run_async
+from oarlock.cli.runners import run_async
 
 if TYPE_CHECKING:
     from oarlock.cli.loadgen import Load, Report
@@ -156,7 +156,7 @@ def _resident_bytes(options: dict[str, Any]) -> float:
     from http.client import HTTPException
 
     from oarlock.client.endpoints import Address
-    from oarlock.client.pages import open_page
+    from oarlock.client.status_pages import open_page
 
     ssl = tls_context(options, HTTP1)
     url = f"{Address(options['endpoints'][0], ssl is not None).url}/metrics"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from oarlock.cli.output import Text, show
-from oarlock.cli.running import run_async
+from oarlock.cli.runners import run_async
 from oarlock.cli.standard_input import read_password
 from oarlock.errors import UsageError
 

@@ -16,7 +16,7 @@ from pathlib import Path
 import click
 
 from oarlock.cli.flags import command
-from oarlock.cli.running import run_async
+from oarlock.cli.runners import run_async
 
 
 @command("demo")

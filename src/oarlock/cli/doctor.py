@@ -16,7 +16,7 @@ from oarlock.cli.connection import HTTP1, tls_context
 from oarlock.cli.flags import command
 from oarlock.cli.options import duration_option, endpoints_option, json_option, tls_options
 from oarlock.cli.output import json_line
-from oarlock.cli.running import run_async
+from oarlock.cli.runners import run_async
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -97,7 +97,7 @@ async def gather(
         UsageError: An endpoint cannot be parsed.
     """
     from oarlock.client.endpoints import Address
-    from oarlock.client.pages import fetch_page
+    from oarlock.client.status_pages import fetch_page
     from oarlock.runtime.status import Status
 
     def fetch(endpoint: str) -> asyncio.Future[Status | str]:

@@ -14,7 +14,7 @@ from oarlock.cli.connection import call, endpoints_of, make_client
 from oarlock.cli.flags import INT64, group
 from oarlock.cli.options import client_options
 from oarlock.cli.quoting import quoted
-from oarlock.cli.running import run_async
+from oarlock.cli.runners import run_async
 from oarlock.errors import OarlockError
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import RpcError, StatusCode

@@ -13,7 +13,7 @@ import click
 
 from oarlock.cli.flags import command
 from oarlock.cli.options import tls_options
-from oarlock.cli.running import run_async
+from oarlock.cli.runners import run_async
 from oarlock.errors import UsageError
 
 if TYPE_CHECKING:

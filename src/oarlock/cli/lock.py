@@ -16,7 +16,7 @@ from oarlock.cli.flags import INT64, command
 from oarlock.cli.kv import get_lines
 from oarlock.cli.options import client_options
 from oarlock.cli.output import show
-from oarlock.cli.running import run_program
+from oarlock.cli.runners import run_program
 from oarlock.client import Client, Leadership, Lock
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 

@@ -19,7 +19,7 @@ from oarlock.cli.connection import make_client
 from oarlock.cli.failure import BAD_ARGUMENTS, Failure, explained
 from oarlock.cli.flags import INT64, command
 from oarlock.cli.options import client_options
-from oarlock.cli.running import run_async
+from oarlock.cli.runners import run_async
 from oarlock.cli.standard_input import read_password
 from oarlock.client import Client, ClusterRestored, Compacted, txn
 from oarlock.client.keys import key_range
@@ -37,7 +37,7 @@ _START_OVER = "delete the copies at the destination, and start the mirror again"
 Result = TypeVar("Result")
 
 
-class Route(NamedTuple):
+class PrefixMapping(NamedTuple):
     """The prefix of the keys to copy, and the prefix that they have at the destination."""
 
     prefix: bytes
@@ -95,7 +95,7 @@ def make_mirror_command(
     source = prefix.encode(errors="surrogateescape")
     new = dest_prefix.encode(errors="surrogateescape") or (b"" if no_dest_prefix else source)
     clients = make_client(options), make_client(_for_destination(options))
-    run_async(_run(*clients, Route(source, new), rev, max_txn_ops))
+    run_async(_run(*clients, PrefixMapping(source, new), rev, max_txn_ops))
 
 
 def _for_destination(options: dict[str, Any]) -> dict[str, Any]:
@@ -118,7 +118,9 @@ def _for_destination(options: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-async def _run(source: Client, destination: Client, route: Route, revision: int, max_txn_ops: int) -> None:
+async def _run(
+    source: Client, destination: Client, route: PrefixMapping, revision: int, max_txn_ops: int
+) -> None:
     async with source, destination:
         await check_disjoint(source, destination, route)
         mirror = Mirror(source, destination, route, max_txn_ops)
@@ -129,7 +131,7 @@ async def _run(source: Client, destination: Client, route: Route, revision: int,
             reports.cancel()
 
 
-async def check_disjoint(source: Client, destination: Client, route: Route) -> None:
+async def check_disjoint(source: Client, destination: Client, route: PrefixMapping) -> None:
     """Reject a mirror that would copy its own output in a loop."""
     before = (await source.status()).header
     other = (await destination.status()).header
@@ -147,7 +149,7 @@ async def check_disjoint(source: Client, destination: Client, route: Route) -> N
 class Mirror:
     """Copies keys and changes from one cluster to another."""
 
-    def __init__(self, source: Client, destination: Client, route: Route, max_txn_ops: int) -> None:
+    def __init__(self, source: Client, destination: Client, route: PrefixMapping, max_txn_ops: int) -> None:
         self._source = source
         self._destination = destination
         self._route = route

@@ -16,7 +16,7 @@ import click
 from oarlock.cli.failure import file_errors
 from oarlock.cli.flags import group
 from oarlock.cli.options import duration_option
-from oarlock.cli.running import run_async
+from oarlock.cli.runners import run_async
 from oarlock.cli.sim_figures import figures_command
 from oarlock.errors import UsageError
 

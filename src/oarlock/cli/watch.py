@@ -22,7 +22,7 @@ from oarlock.cli.kv import range_options
 from oarlock.cli.options import client_options
 from oarlock.cli.output import as_fields, as_json, header_fields, json_line, lines, pair_lines, show
 from oarlock.cli.quoting import quoted
-from oarlock.cli.running import run_program
+from oarlock.cli.runners import run_program
 from oarlock.cli.standard_input import input_lines, read_command
 from oarlock.client import Batch, Client, Compacted, Event, KeyValue, Watch
 from oarlock.errors import OarlockError, UsageError

@@ -65,7 +65,7 @@ class Leadership:
             raise LeaseLost("another client is now the leader")
 
 
-class Outages:
+class OutageTracker:
     """Decides whether `Election.run` campaigns again after an error, and logs each reason once."""
 
     def __init__(self, election: Key) -> None:
@@ -140,7 +140,7 @@ class Election:
 
             await client.election("scheduler").run(schedule, value="host-7:8080", ttl=10)
         """
-        outages = Outages(self._name)
+        outages = OutageTracker(self._name)
         while True:
             try:
                 async with self._client.lease(ttl) as lease:

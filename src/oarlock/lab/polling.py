@@ -14,7 +14,7 @@ from ssl import SSLContext
 from typing import Final, TypeVar
 
 from oarlock.client.endpoints import Address
-from oarlock.client.pages import fetch_page
+from oarlock.client.status_pages import fetch_page
 from oarlock.errors import UsageError
 from oarlock.runtime.cluster_events import EVENTS_MAX, TEXT_CHARACTERS_MAX, ClusterEvent, EventHistory
 from oarlock.runtime.status import MemberStatus, Status

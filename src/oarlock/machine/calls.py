@@ -268,7 +268,7 @@ def _reason(error: Exception) -> str:
 
 
 def spec_of(function: Callable[..., Any], machine: object = None) -> MethodSignature:
-    """Return a method's `MethodSignature`, cached per method and, for a `GenericMachine` machine, per type."""
+    """Return a method's `MethodSignature`, cached per method and, for a `GenericMachine`, per type."""
     kind = getattr(machine, "__orig_class__", type(machine)) if isinstance(machine, GenericMachine) else None
     specs: dict[object, MethodSignature] = function.__dict__.setdefault(_SPECS, {})
     if kind not in specs:

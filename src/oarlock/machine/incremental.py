@@ -1,4 +1,4 @@
-"""`CopyOnWriteMachine`: lets a worker thread encode a large collection while commands continue to change it."""
+"""`CopyOnWriteMachine`: lets a worker thread encode a large collection while commands change it."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ from oarlock.node.bootstrap import BOOTSTRAP_INDEX, BootstrapQuorum
 from oarlock.node.high_water_marks import HighWaterMark, HighWaterMarks
 from oarlock.node.history import HistoryTracker
 from oarlock.node.ports import GROUP, NodeTransport
-from oarlock.node.rules import DataLossCause, HandshakeParty, HistoryRelation, LogPosition
+from oarlock.node.rules import HandshakeParty, HistoryRelation, LogPosition, LossCause
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
@@ -69,10 +69,11 @@ class IncarnationStore(Protocol):
 
 
 _REASONS = {
-    DataLossCause.EMPTY: "this member was in the cluster before and has lost its data, including its votes",
-    DataLossCause.REPLACED: "this member's data is stale: it has had another ID since",
-    DataLossCause.SUPERSEDED: "this member's cluster was replaced by a new one, after a majority was lost",
-    DataLossCause.SPLIT: "this member's data names no other member, but another cluster has a member at its address: "
+    LossCause.EMPTY: "this member was in the cluster before and has lost its data, including its votes",
+    LossCause.REPLACED: "this member's data is stale: it has had another ID since",
+    LossCause.SUPERSEDED: "this member's cluster was replaced by a new one, after a majority was lost",
+    LossCause.SPLIT: "this member's data names no other member, but another cluster has a member at "
+    "its address: "
     "its data was lost, or is stale. If it is meant to be a cluster of its own, stop it and run "
     "`oarlock member recover`",
 }
@@ -233,7 +234,7 @@ class Admission(HandshakePolicy):
         if self._raft is not None and self._raft.removed and not self._skip:
             members = self._raft.committed_configuration.members
             if any(self._peer_urls.intersection(member.peer_urls) for member in members):
-                self._suspect(DataLossCause.REPLACED)
+                self._suspect(LossCause.REPLACED)
 
     def forked(self, leader: NodeId, error: LogForked) -> None:
         """Reject all peers from now on, because this leader and its followers have lost committed entries."""
@@ -372,7 +373,7 @@ class Admission(HandshakePolicy):
             if cause is not None:
                 self._suspect(cause)
         elif self._is_alone():
-            self._suspect(DataLossCause.SPLIT)  # in a fork, a member that never had a peer yields
+            self._suspect(LossCause.SPLIT)  # in a fork, a member that never had a peer yields
 
     # ---- Checking this member's data
 
@@ -396,7 +397,7 @@ class Admission(HandshakePolicy):
             pass
         elif self._is_alone():
             # Adding a member needs this one's vote, so an unknown peer means that data was lost here.
-            self._suspect(DataLossCause.SPLIT)
+            self._suspect(LossCause.SPLIT)
         elif self._quorum is not None and hello.to not in self._configuration().voters:
             # The peer may be dialing an ID that this member had before it lost its data.
             self._later_member_exists()
@@ -417,10 +418,10 @@ class Admission(HandshakePolicy):
             # compat: 0.1 sends this code to every member with a removed ID, even a restored one.
             origin = Origin.UPGRADE if self._history is None else self._history.current().origin
             if not (self._skip or self._has_leader()) and origin in (Origin.UPGRADE, Origin.BOOTSTRAP):
-                self._suspect(DataLossCause.SUPERSEDED)
+                self._suspect(LossCause.SUPERSEDED)
         elif self._quorum is not None and answer.code in _SEEN_BEFORE:
             if member in self._configuration().voters:
-                self._suspect(DataLossCause.EMPTY)
+                self._suspect(LossCause.EMPTY)
             else:
                 # A member that joined later has recorded no incarnations, so it rejects all initial members.
                 self._later_member_exists()
@@ -432,11 +433,11 @@ class Admission(HandshakePolicy):
         if raft is not None:
             own = LogPosition(term, raft.voted_for != NOBODY, last_index, raft.log.term_at)
         if isinstance(answer, HelloRejected) and answer.replaced:
-            self._suspect(DataLossCause.REPLACED)
+            self._suspect(LossCause.REPLACED)
         elif rules.is_stale(own, mark):
             vote = "its vote and " if mark.voted else ""
             self._suspect(
-                DataLossCause.STALE,
+                LossCause.STALE,
                 f"this member's data is stale: it ends at index {last_index} in term {term}, but member "
                 f"{member:x} has seen {vote}its index {mark.index} in term {mark.term}",
                 mark,
@@ -450,7 +451,7 @@ class Admission(HandshakePolicy):
         if any(landmark.index > raft.log.last_index for landmark in theirs.landmarks):
             raft.defer_election()
 
-    def _suspect(self, cause: DataLossCause, reason: str = "", mark: HighWaterMark | None = None) -> None:
+    def _suspect(self, cause: LossCause, reason: str = "", mark: HighWaterMark | None = None) -> None:
         if self._lost is not None:
             return
         urls = [status.address for status in self._transport.peer_status().values() if status.address]
@@ -548,7 +549,7 @@ class Admission(HandshakePolicy):
         waits = self._quorum is not None and not self._quorum.complete
         if waits and asyncio.get_running_loop().time() >= self._grace_deadline:
             self._suspect(
-                DataLossCause.EMPTY,
+                LossCause.EMPTY,
                 "this member has no data, and too few initial members are left to confirm that it is new",
             )
 

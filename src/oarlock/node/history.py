@@ -30,7 +30,7 @@ from oarlock.errors import DataLost
 from oarlock.node import rules
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.high_water_marks import MEMBERS_MAX
-from oarlock.node.rules import DataLossCause, HandshakeParty, HistoryRelation
+from oarlock.node.rules import HandshakeParty, HistoryRelation, LossCause
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Index, NodeId, Raft
 from oarlock.raft.log import RaftLog
@@ -120,7 +120,7 @@ def check_log_belongs(history: History, log_id: int) -> None:
     """Raise `SuspectDataError` if the log's history ID differs from that of the other files."""
     if log_id and history.id and log_id != history.id:
         reason = f"the log belongs to history {log_id:x}, but the other files to {history.id:x}"
-        raise SuspectDataError(SuspectData(reason, cause=DataLossCause.MIXED))
+        raise SuspectDataError(SuspectData(reason, cause=LossCause.MIXED))
 
 
 def describe(history: History) -> HistoryStatus:
@@ -228,7 +228,7 @@ class HistoryTracker:
         found = [landmark_at(log, each.index) for each in stored.landmarks]
         if rules.has_forked(stored.landmarks, filter(None, found)):
             reason = "the log differs from the entries that this member has committed"
-            raise SuspectDataError(SuspectData(reason, cause=DataLossCause.MIXED))
+            raise SuspectDataError(SuspectData(reason, cause=LossCause.MIXED))
         if stored.landmarks and stored.landmarks[-1].index > log.last_index:
             raise DataLost(
                 f"the log lacks entries up to index {stored.landmarks[-1].index}, which this member has "

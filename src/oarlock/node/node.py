@@ -25,7 +25,7 @@ from oarlock.node.history import describe, read_history
 from oarlock.node.instance import MemberIds, MemberInstance
 from oarlock.node.ports import GROUP, Application, Environment, Halt, NodeSettings, Reopen
 from oarlock.node.replacement import retry_join
-from oarlock.node.rules import DataLossCause, State
+from oarlock.node.rules import LossCause, State
 from oarlock.node.suspect_data import (
     PEERS,
     SuspectData,
@@ -163,8 +163,8 @@ class Node:
                     # A brief outage of the peers must not revive a superseded cluster or a state that is
                     # known to be wrong, so only the next start re-examines these causes.
                     is_known = is_fresh and suspicion.cause in (
-                        DataLossCause.SUPERSEDED,
-                        DataLossCause.DIVERGED,
+                        LossCause.SUPERSEDED,
+                        LossCause.DIVERGED,
                     )
                     limit = None if is_known else seconds
                     join_response = await self._seek_replacement(path, suspicion, limit)
@@ -256,18 +256,18 @@ class Node:
             names = self._names(path)
             if PEERS in names and "IDENTITY" not in names:
                 return SuspectData(
-                    f"{path}: this member was in a cluster, but has no data", cause=DataLossCause.EMPTY
+                    f"{path}: this member was in a cluster, but has no data", cause=LossCause.EMPTY
                 )
             return None
         if not rules.is_proven(suspicion.cause):
-            if suspicion.cause is DataLossCause.MIXED or (
-                suspicion.cause is DataLossCause.UNREADABLE and suspicion.applied_index == 0
+            if suspicion.cause is LossCause.MIXED or (
+                suspicion.cause is LossCause.UNREADABLE and suspicion.applied_index == 0
             ):
                 clear_suspicion(files, path)  # opening the data shows whether the problem persists
                 return None
             return suspicion  # recorded by a process that had to exit: request one round
         position = None
-        if suspicion.cause is DataLossCause.STALE:
+        if suspicion.cause is LossCause.STALE:
             position = await environment.host().in_thread(force_new_cluster.read_position, files, path)
         if rules.still_applies(suspicion.cause, suspicion.mark, position):
             return suspicion
@@ -299,7 +299,7 @@ class Node:
         if not others:
             raise DataLost(suspicion.reason)
         why = suspicion.reason + (" " if suspicion.reason.endswith("?") else ". ")
-        kept = "" if suspicion.cause is DataLossCause.EMPTY else "keeps its data without using it, and "
+        kept = "" if suspicion.cause is LossCause.EMPTY else "keeps its data without using it, and "
         self._log_once(logging.ERROR, f"{why}This member {kept}needs a new ID from its cluster")
         self._enter(State.SUSPECT, suspicion.reason)
         join_response = None
@@ -332,9 +332,9 @@ class Node:
     def _obstacle(self, path: Path, suspicion: SuspectData) -> str:
         """Return why this member cannot request a new ID yet, or ""."""
         order = f"stop it, run `oarlock member replace --data-dir {path}`, and start it again"
-        if suspicion.cause is DataLossCause.MIXED:
+        if suspicion.cause is LossCause.MIXED:
             return f"Mount the volumes that belong together. To replace this member instead, {order}"
-        if not self._settings.auto_replace and suspicion.cause is not DataLossCause.ORDERED:
+        if not self._settings.auto_replace and suspicion.cause is not LossCause.ORDERED:
             return f"Automatic replacement is off. To replace this member, {order}"
         return quarantine.space_shortage(self._files, path)
 

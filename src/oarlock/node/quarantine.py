@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from oarlock.errors import StorageError, WireError
 from oarlock.node.bootstrap import BOOTSTRAP_INDEX
 from oarlock.node.history import HISTORY, LANDMARKS, id_of_log, read_history
-from oarlock.node.rules import DataLossCause, LogExtent
+from oarlock.node.rules import LogExtent, LossCause
 from oarlock.node.suspect_data import SuspectData, clear_suspicion, store_suspicion
 from oarlock.storage import DataDir, DiskSnapshots, RealFiles
 from oarlock.storage.datadir import read_file, unusable, write_file
@@ -49,7 +49,7 @@ _COPY_BYTES = 1 << 20
 class QuarantineRecord(msgspec.Struct, frozen=True):
     """The content of the file QUARANTINE."""
 
-    cause: DataLossCause
+    cause: LossCause
     reason: str
     since: int
     """Unix time."""
@@ -125,7 +125,7 @@ def quarantines(files: Files, directory: Path) -> dict[Path, QuarantineRecord]:
         except NotADirectoryError:
             continue
         except (StorageError, OSError) as error:
-            record = QuarantineRecord(DataLossCause.UNREADABLE, str(error), 0, 0, None)
+            record = QuarantineRecord(LossCause.UNREADABLE, str(error), 0, 0, None)
         if record is not None:
             found[path] = record
     return found

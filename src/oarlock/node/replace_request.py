@@ -7,7 +7,7 @@ from pathlib import Path
 from oarlock.errors import DataDirError, StorageError, UsageError
 from oarlock.node.force_new_cluster import check_owner, examine, locked
 from oarlock.node.quarantine import RECORD
-from oarlock.node.rules import DataLossCause
+from oarlock.node.rules import LossCause
 from oarlock.node.suspect_data import (
     PEERS,
     SuspectData,
@@ -31,7 +31,7 @@ def request_replacement(path: Path) -> None:
     _check(path)
     with locked(files, path, create=True):
         before = stored_suspicion(path, files)
-        if before is not None and (before.cause is DataLossCause.ORDERED or before.quarantine):
+        if before is not None and (before.cause is LossCause.ORDERED or before.quarantine):
             return
         urls = () if before is None else before.peer_urls
         if not urls and not remembered_peers(path, files) and _is_alone(files, path):
@@ -40,7 +40,7 @@ def request_replacement(path: Path) -> None:
                 "cluster, add it there, and start it with --join and another data directory"
             )
         order = SuspectData(
-            "an operator has run `oarlock member replace`", urls, DataLossCause.ORDERED, earlier=before
+            "an operator has run `oarlock member replace`", urls, LossCause.ORDERED, earlier=before
         )
         store_suspicion(files, path, order)
 
@@ -51,7 +51,7 @@ def cancel_replacement(path: Path) -> bool:
     _check(path)
     with locked(files, path, create=True):
         order = stored_suspicion(path, files)
-        if order is None or order.cause is not DataLossCause.ORDERED or order.quarantine:
+        if order is None or order.cause is not LossCause.ORDERED or order.quarantine:
             return False
         if order.earlier is None:
             clear_suspicion(files, path)

@@ -165,7 +165,7 @@ def supersedes(new: History, old: History) -> bool:
 # ---- Whether a member may use its data
 
 
-class DataLossCause(enum.StrEnum):
+class LossCause(enum.StrEnum):
     """Why a member does not use its data. The values are stored, and never change."""
 
     EMPTY = "empty"
@@ -215,9 +215,7 @@ def is_stale(own: LogPosition, mark: HighWaterMark) -> bool:
     return bool(mark.entry_term) and own.term_at(mark.index) not in (None, mark.entry_term)
 
 
-def yields_to(
-    own: HandshakeParty, peer: HandshakeParty, *, has_data: bool, alone: bool
-) -> DataLossCause | None:
+def yields_to(own: HandshakeParty, peer: HandshakeParty, *, has_data: bool, alone: bool) -> LossCause | None:
     """Return why a member must abandon its history for a peer's; None if both only report the conflict.
 
     Only a history that was bootstrapped automatically, or superseded by an operator, is ever abandoned.
@@ -229,7 +227,7 @@ def yields_to(
     """
     ours, theirs = own.history, peer.history
     if supersedes(theirs, ours):
-        return None if own.has_leader else DataLossCause.SUPERSEDED
+        return None if own.has_leader else LossCause.SUPERSEDED
     if ours.origin != Origin.BOOTSTRAP:
         return None
     same_name = ours.cluster_id == theirs.cluster_id
@@ -237,37 +235,32 @@ def yields_to(
     # A restore or a recovery changes the cluster ID, but the flags stay as they are.
     renamed = incarnation is not None and theirs.origin in (Origin.RESTORE, Origin.RECOVERY)
     if alone:
-        return DataLossCause.SPLIT if same_name or (incarnation and peer.has_leader) else None
-    return DataLossCause.EMPTY if not has_data and theirs.landmarks and (same_name or renamed) else None
+        return LossCause.SPLIT if same_name or (incarnation and peer.has_leader) else None
+    return LossCause.EMPTY if not has_data and theirs.landmarks and (same_name or renamed) else None
 
 
-def is_proven(cause: DataLossCause) -> bool:
+def is_proven(cause: LossCause) -> bool:
     """Return whether a suspicion of data loss must be persisted, because peers may forget the evidence.
 
     Any other suspicion is rediscovered at the next start, if it still applies.
     """
-    return cause in (DataLossCause.STALE, DataLossCause.REPLACED, DataLossCause.SPLIT, DataLossCause.ORDERED)
+    return cause in (LossCause.STALE, LossCause.REPLACED, LossCause.SPLIT, LossCause.ORDERED)
 
 
-def still_applies(cause: DataLossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
+def still_applies(cause: LossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
     """Return whether a stored suspicion still applies. Different data may have been mounted since.
 
     Args:
         own: the data's current position; None if it is unreadable.
     """
-    if cause is DataLossCause.STALE:
+    if cause is LossCause.STALE:
         return own is None or is_stale(own, mark)
     return is_proven(cause)
 
 
-def history_to_rejoin(cause: DataLossCause, own: History | None) -> History | None:
+def history_to_rejoin(cause: LossCause, own: History | None) -> History | None:
     """Return the history that a member must rejoin under its new ID; None if any is acceptable."""
-    if own is None or cause in (
-        DataLossCause.EMPTY,
-        DataLossCause.SPLIT,
-        DataLossCause.SUPERSEDED,
-        DataLossCause.ORDERED,
-    ):
+    if own is None or cause in (LossCause.EMPTY, LossCause.SPLIT, LossCause.SUPERSEDED, LossCause.ORDERED):
         return None
     return replace(own, landmarks=())
 
@@ -331,7 +324,7 @@ class LogExtent(msgspec.Struct, frozen=True):
     """The last entry known to be committed, according to the log, a snapshot or the state machine."""
 
 
-def is_redundant(cause: DataLossCause, extent: LogExtent | None, current: History) -> bool:
+def is_redundant(cause: LossCause, extent: LogExtent | None, current: History) -> bool:
     """Return whether the cluster is proven to have committed everything that quarantined data has.
 
     Two logs that have an entry with the same index and term are identical up to that entry (dissertation
@@ -342,7 +335,7 @@ def is_redundant(cause: DataLossCause, extent: LogExtent | None, current: Histor
         extent: None if the data is too damaged to determine where its log ends.
         current: the history of the replacement member, once it participates.
     """
-    if extent is None or cause in (DataLossCause.DIVERGED, DataLossCause.ORDERED):
+    if extent is None or cause in (LossCause.DIVERGED, LossCause.ORDERED):
         return False  # the majority's state, or the operator's decision, may be wrong
     last, landmarks = extent.last, current.landmarks
     if not current.id or extent.history.id != current.id or extent.commit_index > last.index:

@@ -14,7 +14,7 @@ import msgspec
 
 from oarlock.errors import DataDirError, DataLost
 from oarlock.node.high_water_marks import HighWaterMark
-from oarlock.node.rules import DataLossCause
+from oarlock.node.rules import LossCause
 from oarlock.storage.datadir import FORMAT_VERSION, GUARDED_VERSION, DataDir, read_file, unusable, write_file
 from oarlock.storage.files import Files, RealFiles
 
@@ -29,7 +29,7 @@ class SuspectData(msgspec.Struct, frozen=True):
     reason: str
     peer_urls: tuple[str, ...] = ()
     """Members that are known to be running, in addition to those in the settings."""
-    cause: DataLossCause = DataLossCause.UNREADABLE
+    cause: LossCause = LossCause.UNREADABLE
     mark: HighWaterMark = HighWaterMark()
     """The high-water mark that the stale data falls short of."""
     applied_index: int = 0
@@ -92,17 +92,17 @@ def stored_suspicion(directory: Path, files: Files | None = None) -> SuspectData
     try:
         found = read_file(files or RealFiles(), directory / LOST, SuspectData)
     except DataLost as damaged:
-        return SuspectData(str(damaged), cause=DataLossCause.REPLACED)  # it may have been proven
+        return SuspectData(str(damaged), cause=LossCause.REPLACED)  # it may have been proven
     except NotADirectoryError:
         return None
     except OSError as error:
         raise unusable(directory, error) from None
     if (
         found is not None
-        and found.cause is DataLossCause.UNREADABLE
+        and found.cause is LossCause.UNREADABLE
         and any(w in found.reason for w in _WAS_PROVEN)
     ):
-        return msgspec.structs.replace(found, cause=DataLossCause.REPLACED)
+        return msgspec.structs.replace(found, cause=LossCause.REPLACED)
     return found
 
 

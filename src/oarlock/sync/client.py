@@ -14,7 +14,7 @@ from typing import TypeVar
 
 from oarlock.client import Client as AsyncClient
 from oarlock.client import KeyValue
-from oarlock.client.election import PAUSE_SECONDS, Outages
+from oarlock.client.election import PAUSE_SECONDS, OutageTracker
 from oarlock.client.keys import Key
 from oarlock.sync.background import makes, wait, waits
 from oarlock.sync.held import OnLost
@@ -216,7 +216,7 @@ class Election:
 
             client.election("scheduler").run(schedule, value="host-7:8080", ttl=10)
         """
-        outages = Outages(self._name)
+        outages = OutageTracker(self._name)
         while True:
             try:
                 with self.campaign(value, ttl=ttl, on_lost=on_lost) as leadership:

@@ -24,7 +24,7 @@ from oarlock.rpc.grpc import Channel, RpcError, StatusCode
 from oarlock.server.api import Gateway
 from oarlock.server.api.access.authenticator import Authenticator
 from oarlock.server.api.access.jwt_tokens import JwtTokens
-from oarlock.server.kv.auth.rights import Auth, Caller
+from oarlock.server.kv.auth.permissions import Auth, Caller
 from oarlock.server.kv.commands import AUTH_ENABLE, GRANT_TOKEN, GrantToken, sign
 from oarlock.server.kv.commands import PUT as PUT_COMMAND
 from tests.server.api.gateway.test_gateway import Recorded

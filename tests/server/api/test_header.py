@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.server.api.header import Headers
+from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.kv import Store
 from oarlock.server.kv.protobuf import varint
 from tests.server.api.single import LocalReplica
@@ -27,7 +27,7 @@ def test_an_encoded_header_decodes_to_its_parts(tmp_path: Path, revision: int, t
     store = Store.open(tmp_path)
     replica = LocalReplica(store)
     store.close()
-    headers = Headers(replica)
+    headers = HeaderEncoder(replica)
     headers.encode(5)
     replica.term = term  # the new term must invalidate the cached header
     response = rpc_pb2.PutResponse.FromString(headers.encode(revision))

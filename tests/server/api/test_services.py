@@ -15,7 +15,7 @@ from oarlock.rpc import grpc
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Channel, RpcError, StatusCode
 from oarlock.server.api import ETCD_VERSION, kv, large_reads
-from oarlock.server.api.header import Headers
+from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.api.scheduling import admission
 from oarlock.server.kv import PUT, RangeResult, Store
 from oarlock.server.kv.apply import write_cost
@@ -180,16 +180,16 @@ async def test_headers_are_never_shared_between_threads(
 ) -> None:
     """A header caches the last one, so two threads that share it could mix their values."""
     users: dict[int, set[int]] = {}
-    made: list[Headers] = []  # kept alive, so that no id() is reused
-    original = Headers.encode
+    made: list[HeaderEncoder] = []  # kept alive, so that no id() is reused
+    original = HeaderEncoder.encode
 
-    def encode(self: Headers, revision: int) -> bytes:
+    def encode(self: HeaderEncoder, revision: int) -> bytes:
         made.append(self)
         users.setdefault(id(self), set()).add(threading.get_ident())
         return original(self, revision)
 
     monkeypatch.setattr(kv, "INLINE_KEYS", 3)
-    monkeypatch.setattr(Headers, "encode", encode)
+    monkeypatch.setattr(HeaderEncoder, "encode", encode)
     async with member.client() as client:
         for number in range(10):
             await client.put(f"k{number}", "v")

@@ -12,7 +12,7 @@ from oarlock.machine import Command, MachineAdapter, StateMachine, encode_call, 
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv import Store
 from oarlock.server.kv.commands import PUT
-from oarlock.sim.checks.machines import STORE_EVERY, CheckedMachine, MachineChecker, describe, digest_of
+from oarlock.sim.checks.machines import STORE_EVERY, MachineChecker, ObservedMachine, describe, digest_of
 
 
 class Ledger(StateMachine):
@@ -55,9 +55,9 @@ class Cluster:
         self.violations: list[str] = []
         self.checker = MachineChecker(self.violations.append)
 
-    def member(self, name: str, machine: Any = None) -> CheckedMachine:
+    def member(self, name: str, machine: Any = None) -> ObservedMachine:
         machine = MachineAdapter(Ledger()) if machine is None else machine
-        return CheckedMachine(machine, name, self.checker, lambda index: None)
+        return ObservedMachine(machine, name, self.checker, lambda index: None)
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from typing import NoReturn
 from oarlock.rpc.etcd_pb import election_pb2, rpc_pb2
 from oarlock.rpc.grpc import RpcError, Server, ServerStream, StatusCode
 from oarlock.server.api.handlers import parsed
-from oarlock.server.api.header import Headers
+from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.api.lock import WaitQueues, created, leaving, single, while_served
 from oarlock.server.api.watching.internal_watch import Subscription
 from oarlock.server.api.watching.watcher_group import WatchFilter
@@ -24,7 +24,7 @@ from oarlock.server.kv.protobuf import field
 class ElectionService:
     """Serves `v3electionpb.Election` for one member: elections between clients."""
 
-    def __init__(self, queues: WaitQueues, headers: Headers) -> None:
+    def __init__(self, queues: WaitQueues, headers: HeaderEncoder) -> None:
         self._queues = queues
         self._headers = headers
 

@@ -17,7 +17,7 @@ _MORE = [bytes((low | 0x80,)) for low in range(0x80)]
 """The first byte of a varint: the low seven bits of the number, and a bit that says whether more follow."""
 
 
-class Headers:
+class HeaderEncoder:
     """Creates the headers of one member's responses in the etcd v3 API."""
 
     def __init__(self, replica: ReplicaPort) -> None:

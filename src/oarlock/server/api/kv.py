@@ -33,7 +33,7 @@ from oarlock.server.api.service_base import Service, ServiceContext
 from oarlock.server.kv import DELETE_RANGE, PUT, TXN, KvError, TooManyKeys
 from oarlock.server.kv.apply.txn_validation import decode_txn
 from oarlock.server.kv.apply.writer import check_put
-from oarlock.server.kv.auth.rights import Access
+from oarlock.server.kv.auth.permissions import AccessChecker
 from oarlock.server.kv.protobuf import field
 from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.requests import Put, Transaction, decode_put, plain_get, plain_get_in_txn
@@ -171,7 +171,7 @@ class KvService(Service):
             return call.fail(*status_of(error))
         store = self._store
         read = partial(
-            self._read, call, request, Access.range, store.range, store.range_in_thread, encode_range
+            self._read, call, request, AccessChecker.range, store.range, store.range_in_thread, encode_range
         )
         self._scheduler.take(call, read)
 
@@ -179,7 +179,7 @@ class KvService(Service):
         self,
         call: Call,
         request: Request,
-        check: Callable[[Access, Request], None],
+        check: Callable[[AccessChecker, Request], None],
         read: Callable[[Request, int, int], Result],
         read_in_thread: Callable[[Request, ReadBudget | None], Result],
         encode: Callable[[bytes, Result], bytes],
@@ -250,6 +250,6 @@ class KvService(Service):
             return call.fail(*status_of(error))
         store = self._store
         read = partial(
-            self._read, call, request, Access.txn, store.read_txn, store.read_txn_in_thread, encode_txn
+            self._read, call, request, AccessChecker.txn, store.read_txn, store.read_txn_in_thread, encode_txn
         )
         self._scheduler.take(call, read)

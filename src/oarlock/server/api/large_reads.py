@@ -22,12 +22,12 @@ from oarlock.rpc.grpc.server_calls import UnaryCall
 from oarlock.server.api.errors import status_of
 from oarlock.server.api.gateway.calls import GatewayCall
 from oarlock.server.api.handlers import parsed
-from oarlock.server.api.header import Headers
+from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.api.responses import encode_in_parts, encode_pairs, encode_range
 from oarlock.server.api.scheduling.worker import Worker
 from oarlock.server.api.service_base import Service, ServiceContext
 from oarlock.server.kv import RangeResult, TooManyKeys, TxnResult
-from oarlock.server.kv.auth.rights import Access
+from oarlock.server.kv.auth.permissions import AccessChecker
 from oarlock.server.kv.protobuf import field
 from oarlock.server.kv.read_budget import ReadBudget
 from oarlock.server.kv.results import LazyKeyValues
@@ -61,13 +61,13 @@ class LargeReads(Service):
         """Whether a thread is reading."""
         return self._worker.busy
 
-    def answer(self, call: Call, read: Read, check: Callable[[Access], None]) -> None:
+    def answer(self, call: Call, read: Read, check: Callable[[AccessChecker], None]) -> None:
         """Reply to a call with the result of `read`, which runs in a worker thread."""
         task = asyncio.get_running_loop().create_task(self._answer(call, read, check))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _answer(self, call: Call, read: Read, check: Callable[[Access], None]) -> None:
+    async def _answer(self, call: Call, read: Read, check: Callable[[AccessChecker], None]) -> None:
         is_grpc = isinstance(call, UnaryCall)
 
         def work() -> list[bytes | LazyKeyValues]:
@@ -79,8 +79,9 @@ class LargeReads(Service):
                 if not (isinstance(call, GatewayCall) and call.takes_parts):
                     raise
                 found = read(ReadBudget(0, RESPONSE_BYTES))
-            # `Headers` caches the last header, so the event loop's instance must not be used in this thread.
-            parts = encode_in_parts(Headers(self._replica).encode(found.revision), found)
+            # `HeaderEncoder` caches the last header, so the event loop's instance must not be used in this
+            # thread.
+            parts = encode_in_parts(HeaderEncoder(self._replica).encode(found.revision), found)
             return list(_joined(parts))
 
         try:
@@ -120,7 +121,7 @@ class LargeReads(Service):
     async def range_stream(self, stream: ServerStream) -> None:
         """Stream a range of any size in chunks. As in etcd, only the last chunk has header and count."""
         request = parsed(rpc_pb2.RangeRequest, await stream.receive() or b"")
-        check = partial(Access.range, request=request)
+        check = partial(AccessChecker.range, request=request)
         try:
             if not request.serializable:
                 await self._replica.barrier(self._limits.timeout)

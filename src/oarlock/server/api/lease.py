@@ -22,7 +22,7 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Call, RpcError, Server, ServerCall, ServerStream
 from oarlock.server.api.errors import LEASE_TTL_TOO_LARGE, NO_SPACE, failure, status_of
 from oarlock.server.api.handlers import awaited, parsed
-from oarlock.server.api.header import Headers
+from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.api.ports import ReplicaPort
 from oarlock.server.api.scheduling.worker import Worker
 from oarlock.server.api.service_base import Service, ServiceContext
@@ -276,7 +276,7 @@ class RenewalBatcher:
 class _KeepAliveStream:
     """One client's keepalive stream, with its number of renewals in flight."""
 
-    def __init__(self, stream: ServerStream, headers: Headers) -> None:
+    def __init__(self, stream: ServerStream, headers: HeaderEncoder) -> None:
         self._stream = stream
         self._headers = headers
         self.handler: asyncio.Task[Any] | None = None

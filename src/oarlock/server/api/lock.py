@@ -34,7 +34,7 @@ from oarlock.rpc.grpc import (
 )
 from oarlock.server.api.errors import status_of
 from oarlock.server.api.handlers import parsed
-from oarlock.server.api.header import Headers
+from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.api.kv import KvService
 from oarlock.server.api.lease import LeaseService
 from oarlock.server.api.watching.events import Change
@@ -156,7 +156,7 @@ class WaitQueues:
 class LockService:
     """Serves `v3lockpb.Lock` for one member: locks between clients."""
 
-    def __init__(self, queues: WaitQueues, headers: Headers) -> None:
+    def __init__(self, queues: WaitQueues, headers: HeaderEncoder) -> None:
         self._queues = queues
         self._headers = headers
 

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from oarlock.server.api.access.authorizer import Authorizer
 from oarlock.server.api.background.quota import Quota
-from oarlock.server.api.header import Headers
+from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.api.limits import Limits
 from oarlock.server.api.ports import ReplicaPort
 from oarlock.server.kv import Store
@@ -17,7 +17,7 @@ class ServiceContext(NamedTuple):
 
     store: Store
     replica: ReplicaPort
-    headers: Headers
+    headers: HeaderEncoder
     limits: Limits
     quota: Quota
     authorizer: Authorizer

@@ -22,7 +22,7 @@ from oarlock.server.api.background.reclaim import SpaceReclaimer
 from oarlock.server.api.background.store_check import StoreCheck
 from oarlock.server.api.cluster import ClusterService
 from oarlock.server.api.election import ElectionService
-from oarlock.server.api.header import Headers
+from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.api.health import HealthService
 from oarlock.server.api.kv import KvService
 from oarlock.server.api.lease import LeaseService
@@ -86,7 +86,7 @@ def register_services(
     corruption_check.on_corrupt.append(authorizer.close_keys)
     if store_check is not None:
         store_check.handler.on_leave.append(authorizer.close_keys)
-    parts = ServiceContext(store, replica, Headers(replica), limits, quota, authorizer)
+    parts = ServiceContext(store, replica, HeaderEncoder(replica), limits, quota, authorizer)
     kv, leases = KvService(parts), LeaseService(parts)
     queues = WaitQueues(hub, kv, leases)
     reclaimer = SpaceReclaimer(store, quota)

@@ -13,7 +13,7 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Server, ServerStream
 from oarlock.server.api.access.authorizer import Authorizer
 from oarlock.server.api.handlers import parsed
-from oarlock.server.api.header import Headers
+from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.api.limits import Limits
 from oarlock.server.api.watching.events import Batch
 from oarlock.server.api.watching.hub import WatchHub
@@ -46,7 +46,7 @@ _Filter = rpc_pb2.WatchCreateRequest.FilterType
 class WatchService:
     """Serves `etcdserverpb.Watch` for one member: streams of changes to keys."""
 
-    def __init__(self, hub: WatchHub, headers: Headers, limits: Limits, authorizer: Authorizer) -> None:
+    def __init__(self, hub: WatchHub, headers: HeaderEncoder, limits: Limits, authorizer: Authorizer) -> None:
         self.hub = hub
         self.authorizer = authorizer
         self.headers = headers

@@ -20,7 +20,7 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv import ranges, state
 from oarlock.server.kv.apply import compaction, write_cost
 from oarlock.server.kv.apply import txn as txns
-from oarlock.server.kv.auth.rights import Access, Auth, Caller
+from oarlock.server.kv.auth.permissions import AccessChecker, Auth, Caller
 from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.auth.tokens import Tokens
 from oarlock.server.kv.corruption import DAMAGE
@@ -234,9 +234,9 @@ class StoreReader(MappedFile):
         with self._view_in_thread() as (index, _, _):
             return read(Leases(index.txn, self._tables))
 
-    def access(self, auth: Auth, caller: Caller) -> Access:
+    def access(self, auth: Auth, caller: Caller) -> AccessChecker:
         """The current permissions of `caller`, given this store's `auth`. Do not keep the object."""
-        return Access(self._current_view(), self._tables, auth, caller)
+        return AccessChecker(self._current_view(), self._tables, auth, caller)
 
     def hash(self, revision: int = 0) -> int:
         """The hash of `hash_history`, without its revisions."""

@@ -29,7 +29,7 @@ from oarlock.server.kv import alarm_table, state
 from oarlock.server.kv.apply import compaction
 from oarlock.server.kv.apply.dispatch import execute
 from oarlock.server.kv.apply.writer import Writer
-from oarlock.server.kv.auth.rights import Auth
+from oarlock.server.kv.auth.permissions import Auth
 from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.auth.tokens import Tokens
 from oarlock.server.kv.corruption import DAMAGE

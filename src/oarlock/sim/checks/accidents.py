@@ -25,7 +25,7 @@ from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.kv import ALARM, Store
 from oarlock.server.kv.commands import sign
 from oarlock.sim.checks.checkers import Checkers
-from oarlock.sim.checks.machines import CheckedMachine, MachineChecker
+from oarlock.sim.checks.machines import MachineChecker, ObservedMachine
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.workloads.kv import Put, command_of
 from oarlock.sim.workloads.vault import Vault
@@ -45,7 +45,7 @@ class _PoisonCommand(bytes):
         raise InjectedBug("this release cannot apply the command")
 
 
-class _BuggyMachine(CheckedMachine):
+class _BuggyMachine(ObservedMachine):
     """A state machine with an injected bug: it raises on every probe write."""
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
@@ -99,7 +99,7 @@ class AccidentChecker(Checkers):
         """Do nothing: only the probes check a member's state."""
 
     def watch(self, member: SimMember, machine: Machine) -> Machine:
-        watched = _BuggyMachine if self.buggy else CheckedMachine
+        watched = _BuggyMachine if self.buggy else ObservedMachine
         return watched(machine, member.label, MachineChecker(self._on_violation), lambda index: None)
 
     def traced(self, member: SimMember, event: trace.Event) -> None:

@@ -24,7 +24,7 @@ from oarlock.raft.invariants import View, check, check_step
 from oarlock.sim.checks.clock import ClockChecker
 from oarlock.sim.checks.durability import DurabilityChecker
 from oarlock.sim.checks.logs import LogChecker
-from oarlock.sim.checks.machines import CheckedMachine, MachineChecker
+from oarlock.sim.checks.machines import MachineChecker, ObservedMachine
 from oarlock.sim.checks.reads import ReadChecker
 from oarlock.sim.engine.event_log import EventLog
 
@@ -127,7 +127,7 @@ class Checkers:
             if self._log.chatty:
                 member.log("apply", f"to {index}")
 
-        return CheckedMachine(machine, member.label, self.machines, applied)
+        return ObservedMachine(machine, member.label, self.machines, applied)
 
     def reading(self, member: SimMember, max_staleness: float = 0.0) -> Callable[[], None]:
         """Register a read that starts now. Call the returned function when the member serves it."""

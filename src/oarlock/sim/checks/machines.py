@@ -1,6 +1,6 @@
 """Checks that state machines that apply the same commands reach the same state (dissertation, figure 3.2).
 
-`CheckedMachine` sits between a member's runtime and its state machine. The wrapper compares each command's
+`ObservedMachine` sits between a member's runtime and its state machine. The wrapper compares each command's
 result with that of the first member to execute it. Whole states are compared too: after every command for a
 `StateMachine`, and for the key-value store every `STORE_EVERY` entries.
 
@@ -103,7 +103,7 @@ class MachineChecker:
         return f"command {number}, {describe(known.command.data)}, at index {index}"
 
 
-class CheckedMachine:
+class ObservedMachine:
     """Wraps a member's state machine to compare its results and states with those of other members.
 
     Implements `oarlock.machine.Machine`.
@@ -209,7 +209,7 @@ class CheckedMachine:
 
 def digest_of(machine: Machine) -> bytes | None:
     """Return a digest of the whole state, client sessions included; None if the state cannot be encoded."""
-    if isinstance(machine, CheckedMachine):
+    if isinstance(machine, ObservedMachine):
         return digest_of(machine.machine)
     if hasattr(machine, "compact_revision"):  # duck typing, because importing `Store` needs LMDB
         store = cast("Store", machine)

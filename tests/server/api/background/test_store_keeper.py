@@ -7,7 +7,7 @@ import pytest
 from oarlock.errors import DiskFull
 from oarlock.machine.ports import Command
 from oarlock.node.ports import Halt, Reopen
-from oarlock.node.rules import DataLossCause
+from oarlock.node.rules import LossCause
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.api.background.store_manager import StoreManager
 from oarlock.server.kv import Store
@@ -49,7 +49,7 @@ def raising(error):
 async def test_a_contradicted_store_is_rebuilt_once_and_then_replaced(directory):
     keeper, differs = StoreManager(), raising(StoreDamaged("it differs"))
     assert isinstance(await after(keeper, directory, differs), Reopen)
-    assert (await after(keeper, directory, differs)).suspicion.cause is DataLossCause.DIVERGED
+    assert (await after(keeper, directory, differs)).suspicion.cause is LossCause.DIVERGED
 
 
 async def test_an_entry_that_fails_twice_halts_the_member(directory, monkeypatch):

@@ -15,7 +15,7 @@ from oarlock.machine.ports import Command
 from oarlock.rpc.etcd_pb import auth_pb2, rpc_pb2
 from oarlock.server.kv import DELETE_RANGE, Store, commands
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
-from oarlock.server.kv.auth.rights import Caller
+from oarlock.server.kv.auth.permissions import Caller
 from oarlock.server.kv.commands import GrantToken, RenewToken
 from oarlock.server.kv.requests import Transaction
 from tests.server.kv.conftest import Feeder, put_command

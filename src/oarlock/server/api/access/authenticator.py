@@ -16,7 +16,7 @@ from oarlock.rpc.grpc import ServerCall
 from oarlock.server.api.ports import ReplicaPort
 from oarlock.server.kv import Store
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
-from oarlock.server.kv.auth.rights import Auth, Caller
+from oarlock.server.kv.auth.permissions import Auth, Caller
 from oarlock.server.kv.commands import GRANT_TOKEN, RENEW_TOKEN, GrantToken, RenewToken
 
 NOBODY = Caller()

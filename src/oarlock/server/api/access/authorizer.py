@@ -2,7 +2,7 @@
 
 ::
 
-    token or certificate → user (`authenticator`) → permissions (`oarlock.server.kv.auth.rights`)
+    token or certificate → user (`authenticator`) → permissions (`oarlock.server.kv.auth.permissions`)
 
 While auth is enabled, there are two checks. `Authorizer` checks what does not depend on keys: for example,
 that the caller is authenticated, and that only root changes the membership. Key permissions are checked
@@ -34,22 +34,22 @@ from oarlock.server.api.handlers import OpenStreams, parsed
 from oarlock.server.api.ports import ReplicaPort
 from oarlock.server.kv import Store
 from oarlock.server.kv.auth.errors import AuthRefused
-from oarlock.server.kv.auth.rights import Access
+from oarlock.server.kv.auth.permissions import AccessChecker
 from oarlock.server.kv.commands import sign
 
-Rule = Callable[[Access, bytes], None]
+Rule = Callable[[AccessChecker, bytes], None]
 """An authorization rule, which raises `AuthRefused` if the caller may not send the message."""
 
 
-def _named(access: Access, message: bytes) -> None:
+def _named(access: AccessChecker, message: bytes) -> None:
     access.named()
 
 
-def _root(access: Access, message: bytes) -> None:
+def _root(access: AccessChecker, message: bytes) -> None:
     access.root()
 
 
-def _alarm(access: Access, message: bytes) -> None:
+def _alarm(access: AccessChecker, message: bytes) -> None:
     """Any user may list alarms; only root may raise or disarm them."""
     access.named()
     if parsed(rpc_pb2.AlarmRequest, message).action != rpc_pb2.AlarmRequest.GET:
@@ -111,7 +111,7 @@ class Authorizer:
 
     # ---- For services
 
-    def access(self, call: ServerCall) -> Access | None:
+    def access(self, call: ServerCall) -> AccessChecker | None:
         """The caller's current permissions; None while auth is disabled.
 
         Raises:
@@ -122,13 +122,13 @@ class Authorizer:
             return None
         return self._store.access(auth, self.identity.of(call, auth))
 
-    def require(self, call: ServerCall, check: Callable[[Access], None]) -> None:
+    def require(self, call: ServerCall, check: Callable[[AccessChecker], None]) -> None:
         """Raise `AuthRefused` unless auth is disabled or the caller passes `check`."""
         access = self.access(call)
         if access is not None:
             check(access)
 
-    def allows(self, call: Call, check: Callable[[Access], None]) -> bool:
+    def allows(self, call: Call, check: Callable[[AccessChecker], None]) -> bool:
         """Return True if the caller passes `check`; otherwise fail the call and return False."""
         try:
             access = self.access(call)

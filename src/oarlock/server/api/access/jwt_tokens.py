@@ -25,7 +25,7 @@ from oarlock.errors import UsageError
 from oarlock.rpc.grpc import RpcError, StatusCode
 from oarlock.server.kv import Store
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
-from oarlock.server.kv.auth.rights import Auth, Caller
+from oarlock.server.kv.auth.permissions import Auth, Caller
 from oarlock.tls import pem
 
 TTL = "5m"

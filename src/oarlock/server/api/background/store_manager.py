@@ -11,7 +11,7 @@ from typing import TypeVar
 from oarlock.errors import LOST_DATA, DataDirError, DiskFailure, DiskFull, Stopped, StorageError, UsageError
 from oarlock.node import rules
 from oarlock.node.ports import Halt, Reopen
-from oarlock.node.rules import DataLossCause, RecoveryAction
+from oarlock.node.rules import LossCause, RecoveryAction
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.runtime import Runtime
 from oarlock.server.api.background.corruption_handler import CorruptionHandler
@@ -97,7 +97,7 @@ class StoreManager:
             )
         if remedy is RecoveryAction.REPLACE:
             reason = f"{what}, although the store was rebuilt from the snapshot and log"
-            self._after = SuspectDataError(SuspectData(reason, cause=DataLossCause.DIVERGED))
+            self._after = SuspectDataError(SuspectData(reason, cause=LossCause.DIVERGED))
             return self._after
         self._after, self._failed_entry, self._must_rebuild = StoreDamaged(what), entry, True
         return Reopen(f"{what}. This member rebuilds its store from its snapshot and log")

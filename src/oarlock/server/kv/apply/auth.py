@@ -19,8 +19,8 @@ from typing import Any
 from oarlock.rpc.etcd_pb import auth_pb2, rpc_pb2
 from oarlock.server.kv.apply.writer import Writer
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
+from oarlock.server.kv.auth.permissions import AccessChecker, Caller
 from oarlock.server.kv.auth.ranges import is_valid_range
-from oarlock.server.kv.auth.rights import Access, Caller
 from oarlock.server.kv.auth.tables import ROOT, has_role
 from oarlock.server.kv.commands import GrantToken, RenewToken, signature
 from oarlock.server.kv.requests import Put, Transaction
@@ -230,10 +230,10 @@ HANDLERS: dict[type, Callable[[Writer, Any], Any]] = {
 }
 
 _NEED_ROOT = HANDLERS.keys() - {GrantToken, RenewToken}
-_ALLOWED_BY: dict[type, Callable[[Access, Any], None]] = {
-    Put: Access.put,
-    rpc_pb2.DeleteRangeRequest: Access.delete_range,
-    Transaction: Access.txn,
+_ALLOWED_BY: dict[type, Callable[[AccessChecker, Any], None]] = {
+    Put: AccessChecker.put,
+    rpc_pb2.DeleteRangeRequest: AccessChecker.delete_range,
+    Transaction: AccessChecker.txn,
     rpc_pb2.LeaseRevokeRequest: lambda access, request: access.lease(request.ID),
     **dict.fromkeys(_NEED_ROOT, lambda access, request: access.root()),
 }
@@ -243,4 +243,4 @@ def check(writer: Writer, request: Any, data: bytes) -> None:
     """Raise `AuthRefused` unless the user who proposed `data` is currently permitted to run `request`."""
     allow = _ALLOWED_BY.get(type(request))
     if allow is not None and writer.auth is not None:
-        allow(Access(writer.reader, writer.tables, writer.auth, Caller(*signature(data))), request)
+        allow(AccessChecker(writer.reader, writer.tables, writer.auth, Caller(*signature(data))), request)

@@ -16,7 +16,7 @@ import lmdb
 
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.kv.alarm_table import Alarms
-from oarlock.server.kv.auth.rights import Auth
+from oarlock.server.kv.auth.permissions import Auth
 from oarlock.server.kv.auth.tables import Accounts
 from oarlock.server.kv.auth.tokens import Tokens
 from oarlock.server.kv.errors import KeyNotFound, KeyNotProvided, LeaseProvided, ValueProvided

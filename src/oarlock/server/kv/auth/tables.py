@@ -4,7 +4,7 @@ The `auth` table has one record for each user (`authpb.User`) and each role (`au
 holds the auth tokens (`oarlock.server.kv.auth.tokens`). One more record contains the auth revision, and
 whether auth is enabled. As in etcd, every change to users or roles increments the auth revision.
 
-`oarlock.server.kv.auth.rights` derives a user's permissions from these records.
+`oarlock.server.kv.auth.permissions` derives a user's permissions from these records.
 """
 
 from __future__ import annotations

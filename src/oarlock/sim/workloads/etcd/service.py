@@ -29,7 +29,7 @@ from oarlock.server.api.unlogged_renewals import UnloggedRenewals
 from oarlock.server.api.watching.hub import WatchHub
 from oarlock.server.kv import Expire, KeepAlive, KvError, Store
 from oarlock.server.kv.alarm_table import DISK_FULL
-from oarlock.server.kv.auth.rights import Caller
+from oarlock.server.kv.auth.permissions import Caller
 from oarlock.server.kv.commands import decode, sign
 from oarlock.server.kv.file.defragmentation import ResumePoint
 from oarlock.sim.engine.member import SimMember

@@ -80,7 +80,7 @@ class Auth:
         return permissions
 
 
-class Access:
+class AccessChecker:
     """Checks what one caller may do, within one LMDB transaction of the store.
 
     Each check raises `AuthRefused` or returns None.
@@ -201,9 +201,9 @@ class Access:
                 found = cursor.set_range_dup(lease, end) if leap else cursor.next_dup()
 
 
-_IN_TXN: dict[type, Callable[[Access, Any], None]] = {
-    rpc_pb2.RangeRequest: Access.range,
-    Put: Access.put,
-    rpc_pb2.DeleteRangeRequest: Access.delete_range,
-    Transaction: Access.txn,
+_IN_TXN: dict[type, Callable[[AccessChecker, Any], None]] = {
+    rpc_pb2.RangeRequest: AccessChecker.range,
+    Put: AccessChecker.put,
+    rpc_pb2.DeleteRangeRequest: AccessChecker.delete_range,
+    Transaction: AccessChecker.txn,
 }
