@@ -101,6 +101,7 @@ async def test_a_session_runs_a_command_once_across_a_restart(tmp_path: Path, sn
         async with oarlock.Replica(Journal(disk), **options) as replica:
             session = await replica.session()
             assert await session.submit(b"abc") == 3
+            assert await replica.upgrade() == 1
             with pytest.raises(oarlock.CommandFailed, match="ValueError: empty"):
                 await replica.submit(b"")
             replica._access.running().snapshot_at_close = snapshot

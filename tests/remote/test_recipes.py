@@ -178,6 +178,22 @@ async def test_a_command_only_reevaluates_the_watches_of_its_key(
     assert await asyncio.gather(*tasks[8:], *tasks[:7]) == [2] * 49
 
 
+async def test_the_leader_does_not_delay_commits_for_a_follower_with_waiters(members: Members) -> None:
+    await members.start("abc")
+    watches = [each.watch(Office.total) for each in members.running.values()]
+    await asyncio.gather(*map(anext, watches))
+    tasks = [asyncio.create_task(anext(each)) for each in watches]
+
+    async def expedited() -> bool:
+        cores = [each._access.running().raft for each in members.running.values()]
+        followers = [each for core in cores if core.leading for each in core.leading.progress.values()]
+        return [each.awaited_index > waits._EXPEDITED_ENTRIES for each in followers] == [True, True]
+
+    await eventually(expedited)
+    await members.running["a"].part(members.running["a"].machine.hits).submit(Counter.add, "a")
+    assert await asyncio.gather(*tasks) == [1, 1, 1]
+
+
 async def test_an_item_wakes_one_of_many_workers(handle: Any, members: Members, monkeypatch: Any) -> None:
     monkeypatch.setattr(waits, "_RATION_SECONDS", PATIENCE)
     jobs, adapter = handle.part(handle.machine.jobs), members.running["a"]._adapter

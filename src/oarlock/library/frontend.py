@@ -19,6 +19,7 @@ from oarlock.library.members import disconnected_peers
 from oarlock.library.methods import Methods
 from oarlock.library.waits import Waits
 from oarlock.machine import MachineAdapter, encode_close
+from oarlock.machine.bytes_adapter import BytesAdapter
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.extensions import ENABLE, NotEnabled
 from oarlock.runtime import Runtime
@@ -77,7 +78,7 @@ class Frontend:
 
     async def enable_extensions(self, timeout: float, *, by_operator: bool = False) -> str:
         """Enable `oarlock.machine.extensions` if all members support them. Return the obstacle, or ""."""
-        if self.machine.extensions.enabled:
+        if self.machine.extensions.enabled or isinstance(self.machine, BytesAdapter):  # which has none
             return ""
         # compat: 0.1. Every member that announces a version has the extensions.
         if silent := sorted(name for name, version in self._rollout.versions().items() if not version):

@@ -173,6 +173,8 @@ class Requests(Generic[M]):
             async for left in replica.watch(Inventory.left, "oar"):
                 show(left)
         """
+        if not isinstance(self.machine, StateMachine):
+            raise UsageError("watch needs a StateMachine: for a Machine, use `changes` and `query`")
         check_method(self.machine, query)
         return Watch(self._access, encode_query(self.machine, query, args, kwargs, prefix=self._prefix))
 

@@ -105,7 +105,8 @@ class Safeguards:
             await in_thread(self._maintain_files, covered)
             # compat: 0.1. It would skip the extensions' commands in the log, but rejects such a snapshot.
             enabled_at = self._machine.adapter.last_run.get(ENABLE_NAME, 0)
-            if covered < enabled_at and self._machine.can_snapshot and not self._machine.snapshot_problem:
+            sound = self._runtime.halted is None and not self._machine.snapshot_problem
+            if covered < enabled_at and self._machine.can_snapshot and sound:
                 with suppress(StorageError, RequestError):
                     await self._runtime.write_snapshot()
             await asyncio.sleep(_MAINTENANCE_SECONDS)

@@ -20,6 +20,7 @@ import msgspec
 from oarlock.batteries.topics import affected_by
 from oarlock.errors import DECODE_ERRORS, Busy, RequestError, Stopped
 from oarlock.library.methods import PreparedQuery
+from oarlock.library.peer_messages import send, subscribe
 from oarlock.machine.clock import QueryClock
 from oarlock.machine.extensions import LOCKS
 
@@ -39,6 +40,12 @@ _RATION_SECONDS = 0.1
 """How long a woken caller has to claim its item before the next caller is woken."""
 _SLOW_SECONDS, _SLOW_FACTOR = 0.002, 4
 """A slow round of evaluations is followed by a proportional pause, so that it cannot starve commands."""
+_EXPEDITED_ENTRIES, _EXPEDITE_SECONDS = 1000, 1.0
+"""How many entries one `Waiting` message covers, and how often it is repeated in case it was lost."""
+
+
+class Waiting(msgspec.Struct, frozen=True, tag="waiting"):
+    """A follower's out-of-band request not to delay its commits (`send_policy`), because it has waiters."""
 
 
 def digest(encoded: bytes) -> bytes:
@@ -89,7 +96,11 @@ class Waits:
         self._alarm = asyncio.Event()
         self._alarm_at = 0.0
         self._stopped = False
+        self._expedited = (0, 0, 0.0)
+        """The leader that was last sent `Waiting`, and the index and the time at which to repeat that."""
         self._machine.extensions.on_deadline = self._set_alarm
+        runtime = frontend.runtime
+        subscribe(runtime, Waiting, lambda sender, _: runtime.raft.expedite(sender, _EXPEDITED_ENTRIES))
 
     def __len__(self) -> int:
         return self._count
@@ -132,6 +143,7 @@ class Waits:
         timer = self._loop.call_later(timeout, time_out, future)
         group.waiters[future] = known
         self._count += 1
+        self._expedite()
         try:
             return await future
         finally:
@@ -157,6 +169,8 @@ class Waits:
                 except RequestError as error:
                     self._fail(self._groups.values(), error)
                     continue
+                if self._count:
+                    self._expedite()
                 self._evaluate_due()  # first, because most deadlines have been extended in the meantime
                 if self._next_tick() <= frontend.time:
                     with suppress(RequestError):
@@ -213,6 +227,14 @@ class Waits:
                     self._dirty.update(topics.get(topic, ()))
         if self._dirty or self._dirty_prefixes:
             self._schedule()
+
+    def _expedite(self) -> None:
+        runtime, index, now = self._frontend.runtime, self._machine.applied_index, self._loop.time()
+        leader, due_index, due = self._expedited
+        if runtime.leader_id != leader or index >= due_index or now >= due:
+            self._expedited = runtime.leader_id, index + _EXPEDITED_ENTRIES // 2, now + _EXPEDITE_SECONDS
+            if runtime.leader_id in runtime.others:
+                send(runtime, Waiting(), [runtime.leader_id])
 
     def _schedule(self) -> None:
         if not self._scheduled:

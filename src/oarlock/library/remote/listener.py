@@ -11,6 +11,7 @@ from contextlib import AsyncExitStack, suppress
 import msgspec
 
 from oarlock.errors import DECODE_ERRORS, Busy, RequestError, RequestTimeout, UsageError
+from oarlock.host import keep_from_children
 from oarlock.host.descriptors import is_in_reserve, raise_limit
 from oarlock.library.access import Access
 from oarlock.library.frontend import Frontend
@@ -106,6 +107,8 @@ class RemoteService(Service):
         except OSError as error:
             raise UsageError(f"serve: cannot listen on {address}: {listen_problem(error)}") from None
         parts.push_async_callback(stop_listening, [server])
+        for each in server.sockets:
+            keep_from_children(each.fileno())
 
     def close(self) -> None:
         for connection in [*self._greeting, *self.connections]:

@@ -136,8 +136,8 @@ class Operations:
         """Hold a lease, sometimes across renewals, and record until when it was certainly held."""
         self._returned(operation, lease.token)
         long = self._random.random() < self._hold / self._ttl
-        for _ in range(12 if long else 1):
-            await asyncio.sleep(self._ttl / 10 if long else self._random.expovariate(1 / self._hold))
+        for _ in range(10 if long else 1):
+            await asyncio.sleep(self._ttl / 5 if long else self._random.expovariate(1 / self._hold))
             now = self._clock()
             lease.check()
             operation.held_until = now

@@ -33,6 +33,8 @@ from oarlock.sim.workloads.workload import CLIENTS, Client, MemberResponse
 from oarlock.tls import Certificates
 from oarlock.transport import Address
 
+_COMPARE_EVERY = 16
+"""Entries between comparisons of the members' states, which would otherwise take most of the time."""
 _STALLS = 0.03
 """The share of operations during which a client is cut off, often for longer than its leases last."""
 
@@ -42,8 +44,10 @@ def plan_of(seed: int) -> Plan:
 
     Clocks run at the right rate, because mutual exclusion depends on that. Only fencing tokens do not.
     """
-    plan, seconds = draw(seed, workload="recipes"), min(SAFETY_SECONDS)
-    parameters = replace(plan.parameters, safety_seconds=seconds, think_seconds=0.1)
+    size, seconds = 5 if seed % 5 == 0 else 3, min(SAFETY_SECONDS)
+    plans = (draw(each, workload="recipes") for each in count(1000 * seed))
+    plan = next(each for each in plans if each.parameters.members == size and each.faults)
+    parameters = replace(plan.parameters, safety_seconds=seconds, think_seconds=0.05)
     faults = tuple(each for each in plan.faults if each.at < seconds and each.kind not in ("jump", "drift"))
     return replace(plan, parameters=parameters, faults=faults)
 
@@ -76,6 +80,7 @@ class RecipesWorkload:
         watched: Any = member.machine
         if member.runtime is None:
             return
+        watched._every = _COMPARE_EVERY
         rollout, trusted = Rollout(member.runtime, watched.machine), asyncio.Event()
         trusted.set()
         frontend, address = Frontend(member.runtime, watched.machine, rollout, trusted), _address(member.name)
@@ -132,9 +137,12 @@ class RecipesWorkload:
 
         def record(operation: Operation) -> None:
             self.history[operation.id] = operation
+            holds_long = operation.held_until > (operation.returned or 0.0) + ttl / 6
+            if holds_long and client.now < client.parameters.safety_seconds and client.random.random() < 0.4:
+                self._stall(client, client.random.uniform(0.3, 2.0) * ttl)
             client.log("call" if operation.returned is None else "reply", repr(operation))
 
-        ttl = client.random.choice((1.0, 2.0))
+        ttl = client.random.choice((0.5, 1.0))
         return handle, Operations(handle, name, client.random, lambda: client.now, record, ttl=ttl, hold=0.03)
 
     async def _dial(self, client: Client, address: Address, channel: Channel) -> None:
