@@ -433,6 +433,11 @@ class Raft:
         """Report whether the state machine may be corrupt, so that peers prefer other members' snapshots."""
         self.snapshots.unverified = unverified
 
+    def expedite(self, peer: NodeId, entries: int) -> None:
+        """On a leader, send this many further entries and their commits to a follower without delay."""
+        if self.leading is not None:
+            self.leading.awaited_by(peer, self.log.last_index + entries)
+
     def read(self, context: int, now: float) -> None:
         """Request an index at which a read is linearizable (ReadIndex, dissertation 6.4).
 
