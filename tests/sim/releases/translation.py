@@ -49,13 +49,11 @@ _TODAY = {
 }
 _RENAMED = {
     "LogBase": "CompactedPrefix",
-    "LeftOut": "SkippedEntries",
+    "CatchUp": "CatchUpTracker",
     "Welcome": "HelloAccepted",
     "Refusal": "HelloRejected",
     "RefusalCode": "RejectionCode",
     "Invitation": "JoinResponse",
-    "Statement": "HashReport",
-    "Unread": "LazyPairs",
 }
 """The previous release's name of a class → today's."""
 _TODAY |= {old: _TODAY[new] for old, new in _RENAMED.items()}
