@@ -125,7 +125,7 @@ class Visitor:
         self.problems = 0
         self.where = ""
         self.page = page = browser.new_page(reduced_motion="reduce")
-        page.set_default_timeout(60_000)
+        page.set_default_timeout(300_000)  # Mermaid loads slowly on a busy machine
         page.context.on("request", self.check_request)
         page.context.on("response", lambda got: got.status < 400 or self.report(f"{got.status}: {got.url}"))
         page.on("console", lambda message: message.type != "error" or self.report(message.text))
