@@ -25,9 +25,10 @@ def test_a_saved_run_plays_to_its_end_offline(lab: str, open_page: Pages, tmp_pa
     file = tmp_path / "run.html"
     download.value.save_as(file)
     saved = open_page(file.as_uri(), offline=True)
+    go(saved, 14)
     saved.select_option("#speed", "5")
     saved.get_by_role("button", name="play").click()
-    expect(saved.get_by_role("button", name="play")).to_be_visible(timeout=30_000)
+    expect(saved.get_by_role("button", name="play")).to_be_visible()
     saved.get_by_role("button", name="to the end").click()
     page.get_by_role("button", name="to the end").click()
     assert members(saved) == members(page)

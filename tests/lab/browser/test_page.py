@@ -48,7 +48,7 @@ def test_stopping_the_leader_brings_another_and_going_back_restores_it(lab: str,
     page.get_by_role("button", name=f"{old}, leader").click()
     page.get_by_role("button", name="stop", exact=True).click()
     expect(page.get_by_role("button", name=f"{old}, stopped")).to_be_visible()
-    expect(page.locator("#ring .member.leader")).to_be_visible(timeout=30_000)
+    expect(page.locator("#ring .member.leader")).to_be_visible()
     page.get_by_role("button", name="pause").click()
     assert leader(page) != old
     go(page, 2.9)
