@@ -84,7 +84,7 @@ import asyncio, os, sys
 from pathlib import Path
 import google_crc32c
 from oarlock.client import Client
-from oarlock.server.kv.file.environment import INITIAL_MAP_BYTES
+from oarlock.server.kv.file.lmdb_env import INITIAL_MAP_BYTES
 from oarlock.server.processes import OARLOCK, ProcessCluster
 from oarlock.server.restore import restore
 from oarlock.server.settings import load_settings

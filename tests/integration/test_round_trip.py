@@ -24,8 +24,8 @@ from oarlock.client import Client
 from oarlock.machine.ports import Command
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.kv import Store, commands
-from oarlock.server.kv.file.environment import DATA_FILE
 from oarlock.server.kv.file.from_backup import create_store
+from oarlock.server.kv.file.lmdb_env import DATA_FILE
 from oarlock.server.kv.file.to_etcd import export_store
 from oarlock.server.processes import ProcessCluster
 from tests.integration.conftest import UNSYNCED

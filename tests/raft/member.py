@@ -39,7 +39,7 @@ class Member:
         self.id = node_id
         self.disk = disk
         self.raft: Raft | None = None
-        self.view: invariants.View | None = None
+        self.view: invariants.CoreState | None = None
         self.incarnation = 0
         self.origin = 0.0
         self.rate = 1.0
@@ -109,7 +109,7 @@ class Member:
             base=disk.base,
             snapshot=None if newest is None else newest[0],
         )
-        self.view = invariants.View(self.raft)
+        self.view = invariants.CoreState(self.raft)
         cluster.say(lambda: f"start {self.view!r}")
         self.touched()
 
@@ -220,7 +220,7 @@ class Member:
         if raft is None or before is None:
             return
         invariants.check(raft)
-        after = invariants.View(raft)
+        after = invariants.CoreState(raft)
         invariants.check_step(before, after)
         self.view = after
         if after.commit_index > before.commit_index:

@@ -411,7 +411,7 @@ class Stage:
 
     def _states(self) -> None:
         for actor in self.actors.values():
-            self.lines.append(repr(invariants.View(actor.raft)) if actor.raft else f"{actor.id} is down")
+            self.lines.append(repr(invariants.CoreState(actor.raft)) if actor.raft else f"{actor.id} is down")
 
     def _members(self) -> None:
         for actor in self.actors.values():

@@ -184,11 +184,11 @@ def test_an_impossible_step_is_detected(name: str) -> None:
     stage = cluster()
     stage.propose(1, "not committed")
     raft = stage[node_id]
-    before = invariants.View(raft)
-    invariants.check_step(before, invariants.View(raft))
+    before = invariants.CoreState(raft)
+    invariants.check_step(before, invariants.CoreState(raft))
     tamper(raft)
     with pytest.raises(InvariantViolated, match=message):
-        invariants.check_step(before, invariants.View(raft))
+        invariants.check_step(before, invariants.CoreState(raft))
 
 
 def test_committing_an_entry_of_an_earlier_term_by_counting_is_detected() -> None:
@@ -198,14 +198,14 @@ def test_committing_an_entry_of_an_earlier_term_by_counting_is_detected() -> Non
     stage.elect(2)
     raft = stage[2]
     raft.log.commit_index = 1
-    before = invariants.View(raft)
+    before = invariants.CoreState(raft)
     raft.log.commit_index = 2  # an entry of term 2 in term 3
     with pytest.raises(InvariantViolated, match="entries of its own term"):
-        invariants.check_step(before, invariants.View(raft))
+        invariants.check_step(before, invariants.CoreState(raft))
 
 
 def test_a_view_shows_the_most_important_state() -> None:
-    assert repr(invariants.View(cluster()[1])) == (
+    assert repr(invariants.CoreState(cluster()[1])) == (
         "LEADER 1 term=2 vote=1 leader=1 last=(3,2) stored=3 commit=3 applied=3"
     )
 
@@ -213,17 +213,17 @@ def test_a_view_shows_the_most_important_state() -> None:
 def test_a_second_change_before_the_first_is_committed_is_detected() -> None:
     raft = cluster()[1]
     _change(raft, 4, 1, 2)
-    before = invariants.View(raft)
+    before = invariants.CoreState(raft)
     _change(raft, 5, 1)
     with pytest.raises(InvariantViolated, match="one membership change at a time"):
-        invariants.check_step(before, invariants.View(raft))
+        invariants.check_step(before, invariants.CoreState(raft))
 
 
 def test_a_change_before_the_first_commit_of_the_term_is_detected() -> None:
     raft = cluster()[1]
-    before = invariants.View(raft)
+    before = invariants.CoreState(raft)
     raft.log._entries[2] = Entry(3, 1)
     before.commit_term = 1
     _change(raft, 4, 1, 2)
     with pytest.raises(InvariantViolated, match="commits an entry of its term"):
-        invariants.check_step(before, invariants.View(raft))
+        invariants.check_step(before, invariants.CoreState(raft))

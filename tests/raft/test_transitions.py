@@ -263,14 +263,14 @@ def brief(message: Message) -> str:
 
 def outcome(state: Callable[[], Raft], message: str, relation: str) -> str:
     raft = state()
-    before = invariants.View(raft)
+    before = invariants.CoreState(raft)
     error = ""
     try:
         raft.step(MESSAGES[message](TERMS[relation]), raft.now + 0.01)
     except OarlockError as raised:
         error = f" {type(raised).__name__}"
     invariants.check(raft)
-    invariants.check_step(before, invariants.View(raft))
+    invariants.check_step(before, invariants.CoreState(raft))
     sent = settle(raft)
     invariants.check(raft)
     replies = "; ".join(sent)
@@ -318,12 +318,12 @@ def test_the_table_has_all_cases_and_no_others(rewrite: bool) -> None:
 def test_a_message_of_a_lower_term_changes_nothing(state: Callable[[], Raft], message: str) -> None:
     """A membership change is an exception: the leader handles it, whatever the sender's term was."""
     raft = state()
-    before = repr(invariants.View(raft))
+    before = repr(invariants.CoreState(raft))
     raft.step(MESSAGES[message](TERM - 1), raft.now)
     if state is settled_leader and message == "ChangeMembership":
         assert raft.configuration.learners == (NEWCOMER.id,)
     else:
-        assert repr(invariants.View(raft)) == before
+        assert repr(invariants.CoreState(raft)) == before
 
 
 @pytest.mark.parametrize("state", STATES, ids=lambda state: state.__name__)

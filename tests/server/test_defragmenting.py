@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from oarlock.errors import OarlockError
-from oarlock.server.kv.file import environment, shrinking
+from oarlock.server.kv.file import lmdb_env, shrinking
 from tests.server.place import Place, client_of
 
 
@@ -54,7 +54,7 @@ async def test_a_member_goes_on_if_its_store_cannot_be_rewritten(
         await client.put("k", "1")
         with monkeypatch.context() as patched:
             if problem == "full disk":
-                patched.setattr(environment, "free_bytes", lambda _: 1 << 20)
+                patched.setattr(lmdb_env, "free_bytes", lambda _: 1 << 20)
             else:
                 patched.setattr(shrinking, "_some", fail)
             with pytest.raises(OarlockError, match=r"space exceeded|failing disk"):

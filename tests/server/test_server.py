@@ -28,7 +28,7 @@ from oarlock.server.kv.errors import StoreDamaged
 from oarlock.server.processes import HOST, PortReservation, http_get
 from oarlock.server.server import Server
 from oarlock.server.settings import Settings, load_settings
-from oarlock.server.values import Address
+from oarlock.server.value_parsers import Address
 from oarlock.storage import write_back
 from tests.polling import PATIENCE, comes_true, eventually
 

@@ -11,7 +11,7 @@ import pytest
 from oarlock.errors import UsageError
 from oarlock.server import flag_table
 from oarlock.server.settings import Settings, load_settings
-from oarlock.server.values import Address
+from oarlock.server.value_parsers import Address
 from oarlock.tls import Certificates
 
 THREE = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380"

@@ -136,7 +136,7 @@ _RIGHTS = (
         "everybody_may_after_a_restart",
         "a store that is opened, or was received as a snapshot, knows whether access control is on",
         Store._attach,
-        "self.auth = Auth.of(Accounts(txn, self._tables.auth))",
+        "self.auth = Auth.of(AuthTables(txn, self._tables.auth))",
         "self.auth = None",
     ),
     Mutation(

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from oarlock.sim.engine.event_log import LEGEND, EventLog, Line
+from oarlock.sim.engine.event_log import LEGEND, EventLine, EventLog
 from oarlock.sim.plan import Plan, draw
 from oarlock.sim.simulation import Simulation
 from tests.settings import scaled, seed_or
@@ -96,7 +96,7 @@ def test_a_seed_gives_the_same_bytes_twice_in_one_process() -> None:
             logs[plan.seed] = "".join(lines)
         runs.append([logs[plan.seed] for plan in plans])
     assert runs[0] == runs[1]
-    kinds = {Line.parse(line).kind for line in "".join(runs[0]).splitlines()}
+    kinds = {EventLine.parse(line).kind for line in "".join(runs[0]).splitlines()}
     assert {"start", "role", "recv", "reply"} <= kinds <= set(LEGEND), (
         "the legend explains every kind of line"
     )

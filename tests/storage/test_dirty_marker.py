@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from oarlock.server.kv.file.environment import DATA_FILE
+from oarlock.server.kv.file.lmdb_env import DATA_FILE
 from oarlock.storage import DataDir, dirty_marker
 from oarlock.storage.datadir import current_boot_id
 from oarlock.storage.dirty_marker import DirtyMarkerFile

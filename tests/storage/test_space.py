@@ -10,7 +10,7 @@ import pytest
 from oarlock.errors import DiskFull
 from oarlock.raft.types import CompactedPrefix, Configuration, HardState, Member, Snapshot
 from oarlock.storage import DataDir, DiskSnapshots, DiskSpace, DiskStorage, LoopWorker, MemoryFiles, RealFiles
-from oarlock.storage.files import Space
+from oarlock.storage.files import DiskUsage
 from oarlock.storage.space import RESERVE_NAME
 from oarlock.testing.storage_suite import make_entries, store
 
@@ -47,7 +47,7 @@ def test_a_shared_disk_has_enough_space_if_the_log_and_a_snapshot_fit(
 ) -> None:
     files = disk(0)
     for free, lacks in ((60 << 30, False), (5 << 30, False), (1 << 30, True)):
-        monkeypatch.setattr(files, "space", lambda path, free=free: Space(1 << 40, free))
+        monkeypatch.setattr(files, "space", lambda path, free=free: DiskUsage(1 << 40, free))
         space = DiskSpace(files, SNAPSHOTS)
         assert space.lacks(2 << 30, 500 * MIB) is lacks
         assert not space.awaits_snapshot

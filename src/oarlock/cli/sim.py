@@ -278,7 +278,7 @@ def replay(
     from oarlock.lab.export import write_page
     from oarlock.lab.recording import Recording
     from oarlock.sim.campaigns.worker import run_plan
-    from oarlock.sim.engine.event_log import EventLog, Line, legend
+    from oarlock.sim.engine.event_log import EventLine, EventLog, legend
     from oarlock.sim.plan import describe
 
     plan, digest = _plan_of(what)
@@ -295,7 +295,7 @@ def replay(
         if recording is not None:
             recording.line(text)
         if wanted:
-            line = Line.parse(text)
+            line = EventLine.parse(text)
             if first <= line.time <= end and line.kind != "plan" and (not who or line.concerns(who)):
                 click.echo(text)
 

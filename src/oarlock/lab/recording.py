@@ -24,7 +24,7 @@ from oarlock.server.kv.commands import decode
 from oarlock.server.kv.errors import KvError
 from oarlock.server.kv.requests import Put, Transaction
 from oarlock.sim.engine.context import Observer
-from oarlock.sim.engine.event_log import Line
+from oarlock.sim.engine.event_log import EventLine
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.plan import Plan
 
@@ -74,7 +74,7 @@ class Recording:
 
     def line(self, text: str) -> None:
         """Record a line of the simulation's event log, which covers what happens outside the cores."""
-        line = Line.parse(text)
+        line = EventLine.parse(text)
         if line.kind == "plan" or (self._is_over and line.kind != "check"):
             return
         self._is_over |= (line.kind, line.text) == ("phase", "accident")
@@ -91,7 +91,7 @@ class Recording:
         elif line.kind in ("start", "stop", "disk", "admin"):
             self._life_cycle(line)
 
-    def _life_cycle(self, line: Line) -> None:
+    def _life_cycle(self, line: EventLine) -> None:
         """Record a line about a member's process or disk."""
         if line.kind == "stop" and self._now != self._stops[0]:
             self._stops = self._now, len(self._recorder.events)
@@ -103,7 +103,7 @@ class Recording:
         elif line.kind == "stop" and (raft := self._running.pop(line.who, None)) is not None:
             self._stopped(raft)
 
-    def _request(self, line: Line) -> None:
+    def _request(self, line: EventLine) -> None:
         """Record a line about a client request. A response line starts with the request's text."""
         if line.kind == "call":
             self._requests += 1

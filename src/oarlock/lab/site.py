@@ -18,7 +18,7 @@ from typing import Final, NoReturn
 from oarlock.errors import OarlockError
 from oarlock.lab.export import modules_of, page_files
 from oarlock.rpc.http2.aio import Listener
-from oarlock.rpc.http2.errors import ErrorCode, StreamFault
+from oarlock.rpc.http2.errors import ErrorCode, Http2StreamError
 from oarlock.rpc.http2.exchange import Exchange, Handler
 from oarlock.rpc.http2.limits import Limits
 
@@ -152,4 +152,4 @@ def say(exchange: Exchange, status: int, text: str) -> None:
 
 
 def _refuse_http2(*_: object) -> NoReturn:
-    raise StreamFault(ErrorCode.HTTP_1_1_REQUIRED, "the lab speaks HTTP/1.1")
+    raise Http2StreamError(ErrorCode.HTTP_1_1_REQUIRED, "the lab speaks HTTP/1.1")

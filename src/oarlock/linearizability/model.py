@@ -54,7 +54,7 @@ class Conflict(msgspec.Struct, frozen=True):
     """Indices into the history."""
 
 
-class Footprint(msgspec.Struct, frozen=True):
+class StateTransition(msgspec.Struct, frozen=True):
     """The one state that an operation depends on, and the state that the operation produces.
 
     For a compare-and-swap, these are the expected and the new value. If a model provides footprints
@@ -111,7 +111,7 @@ class Model(ABC, Generic[State]):
         """
         return False
 
-    def interest(self, operation: Operation) -> Footprint | None:
+    def interest(self, operation: Operation) -> StateTransition | None:
         """Return the states that the operation depends on and produces, or None if unknown."""
         return None
 

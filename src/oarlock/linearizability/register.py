@@ -38,7 +38,7 @@ from typing import Any
 import msgspec
 
 from oarlock.linearizability.history import Operation
-from oarlock.linearizability.model import UNKNOWN, Footprint, Model
+from oarlock.linearizability.model import UNKNOWN, Model, StateTransition
 from oarlock.linearizability.values import UNOBSERVED, arguments, freeze, show
 
 State = tuple[Any]
@@ -87,15 +87,15 @@ class RegisterModel(Model[State]):
     def is_read(self, operation: Operation) -> bool:
         return operation.op == "read" or (operation.op == "cas" and operation.result is False)
 
-    def interest(self, operation: Operation) -> Footprint:
+    def interest(self, operation: Operation) -> StateTransition:
         if operation.op == "write":
-            return Footprint(brings=operation.args)
+            return StateTransition(brings=operation.args)
         unanswered = operation.returned is None
         if operation.op == "read":
-            return Footprint() if unanswered else Footprint((operation.result,), True)
+            return StateTransition() if unanswered else StateTransition((operation.result,), True)
         expected, new = operation.args
         succeeded = operation.result is True and not unanswered
-        return Footprint((expected,), succeeded, (new,) if unanswered or succeeded else None)
+        return StateTransition((expected,), succeeded, (new,) if unanswered or succeeded else None)
 
     def show(self, state: State) -> str:
         return show(state[0])

@@ -43,7 +43,7 @@ from itertools import pairwise
 from typing import Any
 
 from oarlock.linearizability.history import Operation
-from oarlock.linearizability.model import UNKNOWN, Footprint, Model
+from oarlock.linearizability.model import UNKNOWN, Model, StateTransition
 
 _UNNEEDED = object()
 """Stands for all states that no remaining operation depends on."""
@@ -183,7 +183,7 @@ class Search:
 
     def _watch(self, operations: Sequence[Operation | None]) -> None:
         """Count, for each state, the remaining operations that test for it, require it, or produce it."""
-        self._footprints: list[Footprint] = []
+        self._footprints: list[StateTransition] = []
         """Footprints indexed by move: answered operations by number, unanswered ones from the end."""
         self._testers: Counter[Hashable] = Counter()
         self._dependents: Counter[Hashable] = Counter()
@@ -203,7 +203,7 @@ class Search:
         for interest in self._footprints:
             self._count(interest, 1)
 
-    def _count(self, interest: Footprint, by: int) -> None:
+    def _count(self, interest: StateTransition, by: int) -> None:
         if interest.state is not None:
             self._testers[interest.state] += by
             if interest.needed:

@@ -54,7 +54,7 @@ from oarlock.raft.types import (
 from oarlock.runtime.status import HistoryStatus
 from oarlock.storage.datadir import FORMAT_VERSION, GUARDED_VERSION, DataDir, Identity, unusable, write_file
 from oarlock.storage.files import Files, RealFiles
-from oarlock.storage.recovery import Log, Tail
+from oarlock.storage.recovery import Log, LogTail
 from oarlock.storage.recovery import recover as read_log
 from oarlock.storage.snapshots import DiskSnapshots
 from oarlock.storage.space import SEGMENT_BYTES_MIN
@@ -221,7 +221,7 @@ class _StoredLog(NamedTuple):
     """The log in a data directory, made consistent with the newest snapshot."""
 
     log: Log
-    tail: Tail | None
+    tail: LogTail | None
     reset: CompactedPrefix | None
     """The snapshot's last entry, if the log lacks that entry and must be reset."""
     last: CompactedPrefix

@@ -23,7 +23,7 @@ from oarlock.node.force_flag import apply_force_flag
 from oarlock.node.force_new_cluster import locked
 from oarlock.node.history import describe, read_history
 from oarlock.node.instance import MemberIds, MemberInstance
-from oarlock.node.ports import GROUP, Application, Environment, Halt, NodeSettings, Reopen
+from oarlock.node.ports import GROUP, Application, Environment, HaltRequired, NodeSettings, ReopenRequired
 from oarlock.node.replacement import retry_join
 from oarlock.node.rules import LossCause, State
 from oarlock.node.suspect_data import (
@@ -38,7 +38,7 @@ from oarlock.node.suspect_data import (
 from oarlock.raft import NodeId
 from oarlock.runtime import Runtime
 from oarlock.runtime.cluster_events import EventHistory
-from oarlock.runtime.status import Quarantined, Status, status_without_core
+from oarlock.runtime.status import QuarantineStatus, Status, status_without_core
 from oarlock.storage import DataDir
 from oarlock.transport.joining import ask_to_join
 from oarlock.wire.handshake import History, JoinResponse
@@ -52,7 +52,7 @@ WARN_SECONDS = 2.0
 """Delay before logging what a member is waiting for."""
 _OBSTACLE_SECONDS = 1.0
 _LOGGED_MAX = 16
-_RECOVERABLE = (*LOST_DATA, Reopen, Halt)
+_RECOVERABLE = (*LOST_DATA, ReopenRequired, HaltRequired)
 """Errors that leave the disk in a known state, so that the process can continue."""
 
 
@@ -183,10 +183,10 @@ class Node:
 
     async def _handle(self, error: BaseException) -> SuspectData | None:
         """Return why an error makes the data suspect. If the member cannot continue, halt or raise."""
-        if isinstance(error, Reopen):
+        if isinstance(error, ReopenRequired):
             _log.error("%s", error)
             return None
-        if isinstance(error, Halt):
+        if isinstance(error, HaltRequired):
             _log.error("%s", error)
             self._enter(State.HALTED, str(error))
             path = self._settings.data_dir
@@ -482,7 +482,7 @@ class Node:
 
     def _describe(self, status: Status) -> Status:
         quarantined = tuple(
-            Quarantined(path=str(path), reason=record.reason, bytes=record.bytes, since=record.since)
+            QuarantineStatus(path=str(path), reason=record.reason, bytes=record.bytes, since=record.since)
             for path, record in self._quarantines.items()
         )
         status = replace(status, state=self.state.value, quarantined=quarantined)

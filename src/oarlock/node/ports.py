@@ -113,11 +113,11 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     """Returns extra keyword arguments for `DiskStorage`."""
 
 
-class Reopen(StorageError):
+class ReopenRequired(StorageError):
     """The member can continue in this process after it is closed and reopened."""
 
 
-class Halt(StorageError):
+class HaltRequired(StorageError):
     """The member cannot continue with this software. It keeps its data, and only reports its status."""
 
 
@@ -145,5 +145,5 @@ class Application:
         return False
 
     async def diagnose(self, error: BaseException) -> BaseException:
-        """Classify an error before the member is closed, as `Reopen`, `Halt`, `DataLost` or unchanged."""
+        """Before closing, classify an error as `ReopenRequired`, `HaltRequired`, `DataLost` or itself."""
         return error

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 
-class View:
+class CoreState:
     """The state of one member before or after a step, for comparison by `check_step`.
 
     All fields are copies, except `log`, which is the member's own log and changes with the next step.
@@ -138,7 +138,7 @@ def check_log(raft: Raft) -> None:
         _broken(raft, f"the configuration is valid: {problem}")
 
 
-def check_step(before: View, after: View) -> None:
+def check_step(before: CoreState, after: CoreState) -> None:
     """Check the transition between two states of a member, with no restart in between.
 
     Raises:
@@ -168,7 +168,7 @@ def check_step(before: View, after: View) -> None:
         _broken_step(before, after, "a leader counts replicas only of entries of its own term")
 
 
-def _check_step_within_term(before: View, after: View) -> None:
+def _check_step_within_term(before: CoreState, after: CoreState) -> None:
     if before.voted_for not in (NOBODY, after.voted_for):
         _broken_step(before, after, "a member votes once per term")
     if NOBODY != before.leader_id != after.leader_id != NOBODY:
@@ -182,7 +182,7 @@ def _check_step_within_term(before: View, after: View) -> None:
         _broken_step(before, after, "a leader only appends to its log")
 
 
-def _check_configurations(before: View, after: View) -> None:
+def _check_configurations(before: CoreState, after: CoreState) -> None:
     problem = after.configuration.problem() if after.configuration_index else None
     if problem is not None:
         _broken_step(before, after, f"the configuration is valid: {problem}")
@@ -217,8 +217,8 @@ _REACHABLE = {role: _reachable_within_a_term(role) for role in Role}
 
 
 def _broken(raft: Raft, what: str) -> None:
-    raise InvariantViolated(f"member {raft.id:x}: {what}, but it does not hold: {View(raft)!r}")
+    raise InvariantViolated(f"member {raft.id:x}: {what}, but it does not hold: {CoreState(raft)!r}")
 
 
-def _broken_step(before: View, after: View, what: str) -> None:
+def _broken_step(before: CoreState, after: CoreState, what: str) -> None:
     raise InvariantViolated(f"member {after.id:x}: {what}, but it does not hold: {before!r} became {after!r}")

@@ -39,7 +39,7 @@ class VersionedMachine(Protocol):
     def code_version(self) -> int: ...
 
 
-class Announcement(msgspec.Struct, frozen=True, tag="version"):
+class VersionReport(msgspec.Struct, frozen=True, tag="version"):
     """The out-of-band message in which a member announces the version of its code."""
 
     version: int
@@ -51,7 +51,7 @@ class Announcement(msgspec.Struct, frozen=True, tag="version"):
     halted: bool
 
 
-_decode = msgspec.msgpack.Decoder(Announcement).decode
+_decode = msgspec.msgpack.Decoder(VersionReport).decode
 
 
 class Rollout:
@@ -66,7 +66,7 @@ class Rollout:
         self._machine = machine
         self._automatic = automatic
         self._clock = asyncio.get_running_loop().time
-        self._announcements: dict[NodeId, tuple[Announcement, float]] = {}
+        self._announcements: dict[NodeId, tuple[VersionReport, float]] = {}
         self._logged: tuple[Term, int] = (0, 0)
         """The term and version of the last switch that this member proposed."""
         runtime.out_of_band.listeners.append(self._on_announcement)
@@ -149,14 +149,14 @@ class Rollout:
         ]
         return min(versions, default=0)
 
-    def _announced(self) -> dict[NodeId, Announcement | None]:
+    def _announced(self) -> dict[NodeId, VersionReport | None]:
         heard = {member: said for member, (said, _) in self._announcements.items()}
         heard[self._runtime.node_id] = self._own()
         return {member: heard.get(member) for member in self._runtime.configuration.ids}
 
-    def _own(self) -> Announcement:
+    def _own(self) -> VersionReport:
         index, halted = self._runtime.raft.configuration_index, self._runtime.halted is not None
-        return Announcement(self._machine.code_version, index, self._automatic, halted)
+        return VersionReport(self._machine.code_version, index, self._automatic, halted)
 
     def _on_announcement(self, sender: NodeId, payload: bytes) -> None:
         with suppress(*DECODE_ERRORS):  # a message of another kind

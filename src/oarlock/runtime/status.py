@@ -267,7 +267,7 @@ HISTORY_CONFLICT_ADVICE = (
 """The advice for a `Conflict`."""
 
 
-class Quarantined(msgspec.Struct, frozen=True, kw_only=True):
+class QuarantineStatus(msgspec.Struct, frozen=True, kw_only=True):
     """A member's old data, which was quarantined when the member was replaced."""
 
     path: str
@@ -341,7 +341,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """Why the member does not participate in its cluster, and what it waits for; "" if it does."""
     history: HistoryStatus | None = None
     conflicts: tuple[Conflict, ...] = ()
-    quarantined: tuple[Quarantined, ...] = ()
+    quarantined: tuple[QuarantineStatus, ...] = ()
 
 
 def hexadecimal(node_id: int) -> str:

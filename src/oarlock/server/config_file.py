@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from oarlock.errors import UsageError
 from oarlock.host import read_text
 from oarlock.host.text_files import odd_character
-from oarlock.server import flag_table, values
+from oarlock.server import flag_table, value_parsers
 
 if TYPE_CHECKING:
     from yaml import Node
@@ -40,7 +40,8 @@ _RENAMED = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-cat
 _DURATIONS = frozenset(
     option.flag
     for option in flag_table.SUPPORTED
-    if option.parse in (values.period, values.duration_or_never, values.progress_interval)
+    if option.parse
+    in (value_parsers.period, value_parsers.duration_or_never, value_parsers.progress_interval)
 )
 _NUMBERS = frozenset(
     option.flag for option in flag_table.SUPPORTED if option.default.isdigit() or option.metavar == "N"

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from oarlock.raft.membership import PRIORITY_MAX
-from oarlock.server import etcd_flags, values
+from oarlock.server import etcd_flags, value_parsers
 from oarlock.server.flag_syntax import parse_bool
 from oarlock.tls.contexts import VERSIONS
 
@@ -30,7 +30,7 @@ class Option(msgspec.Struct, frozen=True):
     flag: str
     help: str
     default: str = ""
-    parse: values.Parser = values.text
+    parse: value_parsers.Parser = value_parsers.text
     metavar: str = ""
     zero_is_default: bool = False
 
@@ -61,41 +61,44 @@ def environment_names(flag: str) -> tuple[str, str]:
 
 
 SUPPORTED: tuple[Option, ...] = (
-    Option("name", "Name of this member.", "default", values.member_name),
+    Option("name", "Name of this member.", "default", value_parsers.member_name),
     Option("data-dir", "Data directory. Default: <name>.oarlock.", metavar="PATH"),
     Option(
         "listen-client-urls",
         "Addresses to listen on for clients: URLs, or unix:///PATH for a Unix socket.",
         "http://localhost:2379",
-        values.at_least_one(values.client_urls),
+        value_parsers.at_least_one(value_parsers.client_urls),
     ),
     Option(
         "advertise-client-urls",
         "Client addresses to advertise. Default: the listen addresses, with this machine's address for "
         "0.0.0.0.",
         "",
-        values.client_urls,
+        value_parsers.client_urls,
     ),
     Option(
         "listen-peer-urls",
         "Addresses to listen on for peers.",
         "http://localhost:2380",
-        values.at_least_one(values.urls),
+        value_parsers.at_least_one(value_parsers.urls),
     ),
     Option(
         "initial-advertise-peer-urls",
         "Peer addresses to advertise. Default: this member's in --initial-cluster, or the listen addresses.",
         "",
-        values.urls,
+        value_parsers.urls,
     ),
     Option(
-        "initial-cluster", "All members, as NAME=PEER-URL,… Default: only this member.", "", values.members
+        "initial-cluster",
+        "All members, as NAME=PEER-URL,… Default: only this member.",
+        "",
+        value_parsers.members,
     ),
     Option(
         "initial-cluster-state",
         "new: bootstrap the cluster; existing: join it, after `oarlock member add`.",
         "new",
-        values.one_of("new", "existing"),
+        value_parsers.one_of("new", "existing"),
         metavar="STATE",
     ),
     Option(
@@ -114,7 +117,7 @@ SUPPORTED: tuple[Option, ...] = (
         "Join the cluster of these members, after `oarlock member add`. The peer address of one member is "
         "enough, and --initial-cluster is not needed.",
         "",
-        values.urls,
+        value_parsers.urls,
         metavar="URL,…",
     ),
     Option(
@@ -124,20 +127,20 @@ SUPPORTED: tuple[Option, ...] = (
         "heartbeat-interval",
         "Milliseconds between a leader's heartbeats.",
         "100",
-        values.milliseconds(1, 10000),
+        value_parsers.milliseconds(1, 10000),
     ),
     Option(
         "election-timeout",
         "Milliseconds without a leader before a member starts an election.",
         "1000",
-        values.milliseconds(5, 50000),
+        value_parsers.milliseconds(5, 50000),
     ),
     Option(
         "snapshot-count",
         "Write a snapshot after this number of log entries, or after 64 MiB of log, but not before the log "
         "is four times as large as the last snapshot.",
         "100000",
-        values.whole_number(),
+        value_parsers.whole_number(),
         zero_is_default=True,
     ),
     Option(
@@ -146,7 +149,7 @@ SUPPORTED: tuple[Option, ...] = (
         "up-to-date voter with a higher priority. Default: unchanged, so 0 or the value that `oarlock "
         "member update --priority` has set.",
         "",
-        values.optional(values.whole_number(0, PRIORITY_MAX)),
+        value_parsers.optional(value_parsers.whole_number(0, PRIORITY_MAX)),
         metavar="N",
     ),
     switch(
@@ -158,7 +161,7 @@ SUPPORTED: tuple[Option, ...] = (
         "max-learners",
         "Maximum number of learners. Every new member starts as a learner.",
         "5",
-        values.whole_number(),
+        value_parsers.whole_number(),
     ),
     switch(
         "lease-reads",
@@ -176,13 +179,13 @@ SUPPORTED: tuple[Option, ...] = (
         "quota-backend-bytes",
         "Store size in bytes at which new data is rejected. 0: 2 GiB; negative: no limit.",
         "0",
-        values.quota,
+        value_parsers.quota,
     ),
     Option(
         "auto-compaction-mode",
         "Unit of --auto-compaction-retention: periodic for time, revision for revisions.",
         "periodic",
-        values.one_of("periodic", "revision"),
+        value_parsers.one_of("periodic", "revision"),
         metavar="MODE",
     ),
     Option(
@@ -218,59 +221,59 @@ SUPPORTED: tuple[Option, ...] = (
         "max-request-bytes",
         "Maximum size of a client request in bytes.",
         "1572864",
-        values.whole_number(1, REQUEST_BYTES_MAX),
+        value_parsers.whole_number(1, REQUEST_BYTES_MAX),
     ),
     Option(
         "max-txn-ops",
         "Maximum number of operations in each list of a transaction.",
         "128",
-        values.whole_number(),
+        value_parsers.whole_number(),
     ),
     Option(
         "auth-token",
         "Auth token type: simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m.",
         "simple",
-        values.token_kind,
+        value_parsers.token_kind,
         metavar="KIND",
     ),
     Option(
         "auth-token-ttl",
         "Seconds after which an unused simple token expires.",
         "300",
-        values.whole_number(),
+        value_parsers.whole_number(),
         zero_is_default=True,
     ),
     Option(
         "bcrypt-cost",
         "Cost of hashing a password. Each increment doubles the work.",
         "10",
-        values.whole_number(4, 31),
+        value_parsers.whole_number(4, 31),
     ),
     Option(
         "listen-metrics-urls",
         "Additional addresses for /metrics and the health endpoints, without the API.",
         "",
-        values.client_urls,
+        value_parsers.client_urls,
     ),
     Option(
         "listen-client-http-urls",
         "Additional client addresses, which are not advertised. All client addresses serve HTTP and gRPC.",
         "",
-        values.client_urls,
+        value_parsers.client_urls,
     ),
     switch("enable-grpc-gateway", "Also serve the API as JSON over HTTP, under /v3/.", "true"),
     Option(
         "cors",
         "Origins of web pages that may use the API from a browser.",
         "*",
-        values.items,
+        value_parsers.items,
         metavar="ORIGIN,…",
     ),
     Option(
         "host-whitelist",
         "Host names that HTTP requests without TLS may use for this server. Protects against DNS rebinding.",
         "*",
-        values.items,
+        value_parsers.items,
         metavar="HOST,…",
     ),
     file("cert-file", "Server certificate for https client addresses."),
@@ -315,28 +318,28 @@ SUPPORTED: tuple[Option, ...] = (
         "cipher-suites",
         "Ciphers to accept with TLS 1.2, in order of preference. Default: Python's defaults.",
         "",
-        values.ciphers,
+        value_parsers.ciphers,
         metavar="NAME,…",
     ),
     Option(
         "tls-min-version",
         "Oldest TLS version to accept.",
         "TLS1.2",
-        values.one_of(*VERSIONS),
+        value_parsers.one_of(*VERSIONS),
         metavar="TLS1.2|TLS1.3",
     ),
     Option(
         "tls-max-version",
         "Newest TLS version to accept. Default: the newest supported.",
         "",
-        values.one_of("", *VERSIONS),
+        value_parsers.one_of("", *VERSIONS),
         metavar="TLS1.2|TLS1.3",
     ),
     Option(
         "self-signed-cert-validity",
         "Years for which self-signed certificates are valid.",
         "1",
-        values.whole_number(),
+        value_parsers.whole_number(),
         zero_is_default=True,
     ),
     Option(
@@ -344,7 +347,7 @@ SUPPORTED: tuple[Option, ...] = (
         "Interval of the full corruption check, which hashes the whole history. 0s: never. The "
         "incremental check always runs.",
         "0s",
-        values.period,
+        value_parsers.period,
     ),
     switch(
         "experimental-initial-corrupt-check",
@@ -355,32 +358,32 @@ SUPPORTED: tuple[Option, ...] = (
         "watch-progress-notify-interval",
         "Interval of progress notifications to idle watches that request them; at least 100ms.",
         "10m",
-        values.progress_interval,
+        value_parsers.progress_interval,
         zero_is_default=True,
     ),
     Option(
         "max-concurrent-streams",
         "Maximum number of concurrent requests and watches on one connection, up to 65536. 0: 16384.",
         "0",
-        values.streams,
+        value_parsers.streams,
     ),
     Option(
         "grpc-keepalive-interval",
         "Idle time after which the server pings a client. 0s: never.",
         "30s",
-        values.duration_or_never,
+        value_parsers.duration_or_never,
     ),
     Option(
         "grpc-keepalive-timeout",
         "Time to wait for a ping response before closing the connection. 0s: no limit.",
         "15s",
-        values.duration_or_never,
+        value_parsers.duration_or_never,
     ),
     Option(
         "log-level",
         "Lowest level to log: debug, info, warn, error or panic.",
         "info",
-        values.log_level,
+        value_parsers.log_level,
         metavar="LEVEL",
     ),
 )

@@ -54,7 +54,7 @@ from oarlock.server.metrics import CALL_BOUNDS, Metrics
 from oarlock.server.operation_counters import InstrumentedStore
 from oarlock.server.settings import Settings
 from oarlock.server.startup_listener import StartupListener
-from oarlock.server.values import Address
+from oarlock.server.value_parsers import Address
 from oarlock.storage import DataDir, DiskStorage, Files, RealFiles, UnsyncedFiles
 from oarlock.storage.dirty_marker import STORE_FILE
 from oarlock.storage.write_back import WriteBack

@@ -20,13 +20,13 @@ from typing import Any
 import msgspec
 
 from oarlock.errors import UsageError
-from oarlock.server import flag_table, values
+from oarlock.server import flag_table, value_parsers
 from oarlock.server.advertise_urls import reachable, unspecified
 from oarlock.server.config_file import read_config_file
 from oarlock.server.environment import read_environment, unknown_variables
 from oarlock.server.etcd_flags import IGNORED, REJECTED, RENAMED
 from oarlock.server.flag_syntax import parse_bool, parse_flags
-from oarlock.server.values import Address
+from oarlock.server.value_parsers import Address
 from oarlock.tls import Certificates
 
 Cluster = tuple[tuple[str, tuple[str, ...]], ...]
@@ -218,7 +218,7 @@ def _retention(mode: str, text: str) -> tuple[float, int]:
         return (int(text) * 3600.0, 0) if mode == "periodic" else (0.0, int(text))
     if mode == "revision":
         raise UsageError(f"--auto-compaction-retention: must be a number of revisions, not {text!r}")
-    return values.period("auto-compaction-retention", text), 0
+    return value_parsers.period("auto-compaction-retention", text), 0
 
 
 def _texts(addresses: Sequence[Address]) -> tuple[str, ...]:

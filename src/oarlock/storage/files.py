@@ -70,7 +70,7 @@ class Lock(Protocol):
         """Unlock the file."""
 
 
-class Space(NamedTuple):
+class DiskUsage(NamedTuple):
     """The total and free size of a file system, in bytes."""
 
     total: int
@@ -101,7 +101,7 @@ class Files(Protocol):
     def sync_dir(self, path: Path) -> None:
         """Make the names in a directory durable."""
 
-    def space(self, path: Path) -> Space:
+    def space(self, path: Path) -> DiskUsage:
         """Return the size of the file system that contains an existing directory."""
 
     def lock(self, path: Path) -> Lock:
@@ -283,9 +283,9 @@ class RealFiles:
         finally:
             os.close(fd)
 
-    def space(self, path: Path) -> Space:
+    def space(self, path: Path) -> DiskUsage:
         found = os.statvfs(path)
-        return Space(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
+        return DiskUsage(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
 
     def lock(self, path: Path) -> RealLock:
         fd = _open(path, os.O_RDWR | os.O_CREAT)

@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-from oarlock.storage.files import Space
+from oarlock.storage.files import DiskUsage
 
 SECTOR_BYTES = 512
 _UNLIMITED = 1 << 50
@@ -233,9 +233,9 @@ class MemoryFiles:
                 change.apply(disk.durable)
         disk.unsynced = [change for change in disk.unsynced if change.directory != path]
 
-    def space(self, path: Path) -> Space:
+    def space(self, path: Path) -> DiskUsage:
         disk = self._disk
-        return Space(disk.total, max(disk.total - disk.used, 0))
+        return DiskUsage(disk.total, max(disk.total - disk.used, 0))
 
     def set_capacity(self, capacity: int) -> None:
         """Set the size of the disk in bytes, for all processes; 0 for an unlimited disk."""

@@ -72,7 +72,7 @@ class Log:
 
 
 @dataclass
-class Tail:
+class LogTail:
     """The end of a stored log: its last segment, open for writing, and the offset of the next record."""
 
     file: File
@@ -102,7 +102,7 @@ def recover(
     entries_kept: int = ENTRIES_KEPT,
     *,
     repair: bool = True,
-) -> tuple[Log, Tail | None]:
+) -> tuple[Log, LogTail | None]:
     """Read all segments, remove a torn write, and return what is stored. The tail is None without segments.
 
     Args:
@@ -127,7 +127,7 @@ def recover(
         durable_index = 0
     if not paths and (durable_index or snapshot_index):
         raise CorruptLog(directory / segment_name(1), 0, "the file is missing, and so are all later ones")
-    tail: Tail | None = None
+    tail: LogTail | None = None
     broken = ""
     """Why reading the previous segment stopped."""
     for path in paths:
@@ -151,7 +151,7 @@ def recover(
         finally:
             if tail is not None:
                 tail.file.close()
-        tail = Tail(file, path, segment.header, offset)
+        tail = LogTail(file, path, segment.header, offset)
         del segment  # frees the memory for the next one
     for name in names:
         number = segment_number(name)
@@ -227,7 +227,7 @@ def _load(file: File, path: Path) -> _Segment:
     return _Segment(decode_segment_header(data, path), data)
 
 
-def _check_continuity(segment: _Segment, path: Path, log: Log, before: Tail | None, broken: str) -> None:
+def _check_continuity(segment: _Segment, path: Path, log: Log, before: LogTail | None, broken: str) -> None:
     """Raise `CorruptLog` unless this segment is complete and continues the log.
 
     Args:

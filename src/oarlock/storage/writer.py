@@ -17,7 +17,7 @@ from oarlock.raft.types import CompactedPrefix, Entry, HardState, Index
 from oarlock.storage.files import FULL, File, Files, write_zeros
 from oarlock.storage.log_state import SUMMARY_BYTES, encode_base, encode_summary
 from oarlock.storage.record import PAYLOAD_BYTES_MAX, RecordKind, encode_record, record_bytes
-from oarlock.storage.recovery import Log, Tail
+from oarlock.storage.recovery import Log, LogTail
 from oarlock.storage.segment import (
     SEGMENT_HEADER_BYTES,
     ZEROS_AHEAD,
@@ -51,7 +51,7 @@ class LogWriter:
         directory: Path,
         segment_bytes: int,
         log: Log,
-        tail: Tail | None,
+        tail: LogTail | None,
         random: Random,
         space: DiskSpace | None = None,
     ) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from oarlock.storage.files import File, Files, Lock, Space
+from oarlock.storage.files import DiskUsage, File, Files, Lock
 
 POLL_SECONDS = 0.005
 
@@ -51,7 +51,7 @@ class HangingFiles:
     def sync_dir(self, path: Path) -> None:
         self._inner.sync_dir(path)
 
-    def space(self, path: Path) -> Space:
+    def space(self, path: Path) -> DiskUsage:
         return self._inner.space(path)
 
     def lock(self, path: Path) -> Lock:

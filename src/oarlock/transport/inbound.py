@@ -48,7 +48,7 @@ PEERS_MAX = 256
 """Maximum connections from identified peers: far more than a Raft group has members."""
 
 
-class Inbound:
+class InboundHandler:
     """All inbound peer connections of this member."""
 
     def __init__(self, owner: TcpTransport) -> None:
@@ -170,7 +170,7 @@ class Inbound:
 class InboundConnection(asyncio.Protocol):
     """One inbound peer connection."""
 
-    def __init__(self, inbound: Inbound) -> None:
+    def __init__(self, inbound: InboundHandler) -> None:
         self.sender = 0
         """The peer whose messages arrive on this connection; 0 before the handshake."""
         self.sending: SnapshotSender | None = None

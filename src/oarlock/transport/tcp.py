@@ -25,7 +25,7 @@ from oarlock.transport.addresses import Address, format_host, parse_peer_url
 from oarlock.transport.base import BaseTransport
 from oarlock.transport.dialing import HANDSHAKE_SECONDS_MAX
 from oarlock.transport.handshake import Handshaker
-from oarlock.transport.inbound import Inbound
+from oarlock.transport.inbound import InboundHandler
 from oarlock.transport.joining import STARTING
 from oarlock.transport.outbound import Link, LinkSettings
 from oarlock.transport.snapshot_transfer import fetch
@@ -108,7 +108,7 @@ class TcpTransport(BaseTransport[_Addresses]):
         self._link_settings = LinkSettings(
             self.handshaker, lambda: self._own_urls, ssl_client, random, queue_bytes_max, silence_max
         )
-        self._inbound = Inbound(self)
+        self._inbound = InboundHandler(self)
         self._servers: list[asyncio.Server] = []
         self._acceptors: list[Acceptor] = []
         self._running = False

@@ -10,7 +10,7 @@ import pytest
 
 import oarlock.cli.loadgen.load as load_module
 from oarlock.cli.loadgen import Load, Operation, run_load
-from oarlock.cli.loadgen.clients import GRANT, KEEP_ALIVE, Run
+from oarlock.cli.loadgen.clients import GRANT, KEEP_ALIVE, BenchmarkState
 from oarlock.cli.loadgen.failover import STATUS, leader_endpoint, measure_failover, measure_leader_transfer
 from oarlock.cli.loadgen.requests import PUT, RANGE, TXN
 from oarlock.errors import OarlockError, UsageError
@@ -112,8 +112,8 @@ async def test_a_load_ends_after_its_duration(fake: Fake) -> None:
 
 
 async def test_a_cancelled_load_ends(fake: Fake, monkeypatch: pytest.MonkeyPatch) -> None:
-    runs: list[Run] = []
-    monkeypatch.setattr(load_module, "Run", lambda *args: runs.append(Run(*args)) or runs[-1])
+    runs: list[BenchmarkState] = []
+    monkeypatch.setattr(load_module, "Run", lambda *args: runs.append(BenchmarkState(*args)) or runs[-1])
     load = Load(operation=Operation.PUT, endpoints=(fake.endpoint,), clients=5, seconds=60)
     running = asyncio.create_task(run_load(load))
     while len(fake.requests) < 20:  # noqa: ASYNC110

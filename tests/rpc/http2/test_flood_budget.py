@@ -7,8 +7,8 @@ from collections.abc import Callable
 import pytest
 
 from oarlock.rpc.http2 import frames
-from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault
-from oarlock.rpc.http2.flood_budget import FloodBudget
+from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError, Http2StreamError
+from oarlock.rpc.http2.flood_budget import FrameRateLimiter
 from oarlock.rpc.http2.frames import FrameTemplate
 from oarlock.rpc.http2.hpack import encode_stateless
 from oarlock.rpc.http2.limits import Limits
@@ -25,15 +25,15 @@ from tests.rpc.http2.pump import (
 OK = FrameTemplate(encode_stateless([(b":status", b"200")]), encode_stateless([(b"grpc-status", b"0")]))
 
 
-def budget() -> FloodBudget:
-    return FloodBudget("things", limit=10, per_second=5, per_unit=2)
+def budget() -> FrameRateLimiter:
+    return FrameRateLimiter("things", limit=10, per_second=5, per_unit=2)
 
 
 def test_only_a_burst_above_the_limit_is_refused() -> None:
     account = budget()
     for _ in range(10):
         account.strike(0)
-    with pytest.raises(ConnectionFault, match="too many things") as caught:
+    with pytest.raises(Http2ConnectionError, match="too many things") as caught:
         account.strike(0)
     assert caught.value.code is ErrorCode.ENHANCE_YOUR_CALM
 
@@ -52,7 +52,7 @@ def test_each_unit_of_work_pays_off_strikes_only_once() -> None:
         account.strike(0)
     account.strike(1)  # one unit of work pays off two strikes
     account.strike(1)
-    with pytest.raises(ConnectionFault):
+    with pytest.raises(Http2ConnectionError):
         account.strike(1)
 
 
@@ -100,7 +100,7 @@ def test_rapid_reset_ends_the_connection(cancel: Callable[[int], bytes]) -> None
 def test_requests_refused_for_lack_of_room_do_not_count_as_cancelled() -> None:
     class Full(Recorder):
         def on_data(self, data: bytes, end: bool) -> None:
-            raise StreamFault(ErrorCode.REFUSED_STREAM, "no room")
+            raise Http2StreamError(ErrorCode.REFUSED_STREAM, "no room")
 
     server = OurServer(Limits(max_resets=100), Full)
     server.greet()

@@ -8,7 +8,7 @@ from hpack import Encoder as LibraryEncoder
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode
+from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError
 from oarlock.rpc.http2.hpack import TABLE_SIZE_ZERO, Decoder, Encoder, encode_stateless
 from oarlock.rpc.http2.limits import Limits
 
@@ -49,7 +49,7 @@ def test_random_bytes_raise_only_compression_errors(data: bytes) -> None:
     code = ErrorCode.COMPRESSION_ERROR
     try:
         Decoder(Limits()).decode(data)
-    except ConnectionFault as fault:
+    except Http2ConnectionError as fault:
         code = fault.code
     assert code is ErrorCode.COMPRESSION_ERROR
 
@@ -86,7 +86,7 @@ def test_cache_limits_the_number_and_size_of_its_blocks() -> None:
 
 
 def test_integer_of_many_bytes_is_refused() -> None:
-    with pytest.raises(ConnectionFault, match="35 bits"):
+    with pytest.raises(Http2ConnectionError, match="35 bits"):
         Decoder(Limits()).decode(b"\xff" + b"\x80" * 10_000 + b"\x01")
 
 
@@ -106,9 +106,9 @@ def test_header_bomb_stores_no_more_than_the_limit() -> None:
 
 
 def test_table_size_update_above_our_setting_is_refused() -> None:
-    with pytest.raises(ConnectionFault, match="table size"):
+    with pytest.raises(Http2ConnectionError, match="table size"):
         Decoder(Limits()).decode(b"\x3f\xe2\x1f")  # 4097
-    with pytest.raises(ConnectionFault, match="after a field"):
+    with pytest.raises(Http2ConnectionError, match="after a field"):
         Decoder(Limits()).decode(b"\x82\x20")
 
 

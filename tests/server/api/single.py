@@ -36,7 +36,7 @@ def auth_with(tokens: str = "simple", token_seconds: float = 300) -> AuthSetting
 
 
 class LocalReplica:
-    """Implements `oarlock.server.api.ports.ReplicaPort`. If `failure` is set, every request fails with it."""
+    """Implements `ReplicaInterface`. If `failure` is set, every request fails with it."""
 
     def __init__(self, store: Store) -> None:
         urls = ("http://127.0.0.1:2380",)

@@ -15,7 +15,7 @@ from oarlock.machine import CaptureFailed, TakesLong
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.kv import DELETE_RANGE, TXN, DeleteResult, LeaseResult, Store, TxnResult
 from oarlock.server.kv.apply.writer import Writer
-from oarlock.server.kv.file import environment
+from oarlock.server.kv.file import lmdb_env
 from oarlock.server.kv.file.defragmentation import ResumePoint
 from oarlock.server.kv.history import ChangeRecords
 from oarlock.server.kv.records import SHORT_KEY
@@ -193,7 +193,7 @@ def test_a_deletion_is_attempted_even_if_its_estimated_space_is_not_available(
     def no_room(path: Path, size: int) -> int:
         raise DiskFull("no space left")
 
-    monkeypatch.setattr(environment, "reserve", no_room)
+    monkeypatch.setattr(lmdb_env, "reserve", no_room)
     monkeypatch.setattr("oarlock.server.kv.apply.writer._DELETION_BYTES", 1 << 20)
     assert kv.delete(b"0", b"1").deleted == 2000
     kv.store.close()

@@ -10,7 +10,7 @@ from pathlib import Path
 PROGRAM = """
 import sys
 from pathlib import Path
-from oarlock.server.kv.file.environment import open_at
+from oarlock.server.kv.file.lmdb_env import open_at
 
 print(open_at(Path(sys.argv[1])).lib_version()[:2])
 """

@@ -31,7 +31,7 @@ from oarlock.server.kv import (
     ranges,
     state,
 )
-from oarlock.server.kv.file import environment, mapped_file
+from oarlock.server.kv.file import lmdb_env, mapped_file
 from oarlock.server.kv.requests import Put
 from tests.server.kv.conftest import Feeder, pairs, put_command
 
@@ -210,7 +210,7 @@ def test_reads_beyond_the_known_revisions_are_refused(kv: Feeder) -> None:
 
 
 def test_the_file_grows_as_much_as_necessary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(environment, "INITIAL_MAP_BYTES", 1 << 18)
+    monkeypatch.setattr(lmdb_env, "INITIAL_MAP_BYTES", 1 << 18)
     opened = Store.open(tmp_path)
     feeder = Feeder(opened)
     feeder.put(b"first", b"1")
@@ -231,10 +231,10 @@ def test_a_full_disk_is_noticed_early_changes_nothing_and_can_be_recovered_from(
         from oarlock.errors import DiskFull
         from oarlock.rpc.etcd_pb import rpc_pb2
         from oarlock.server.kv import PUT, Store
-        from oarlock.server.kv.file import environment
+        from oarlock.server.kv.file import lmdb_env
         from oarlock.machine.ports import Command
         signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
-        environment.INITIAL_MAP_BYTES = 1 << 18
+        lmdb_env.INITIAL_MAP_BYTES = 1 << 18
         store = Store.open(sys.argv[1])
         resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 19, resource.RLIM_INFINITY))
         value = bytes(20_000)
@@ -284,7 +284,7 @@ def test_on_a_full_disk_compaction_frees_space_for_new_pairs(
             feeder.put(b"k%d" % number, bytes(5_000))
         raise AssertionError("it is never full")
 
-    monkeypatch.setattr(environment, "reserve", no_room)
+    monkeypatch.setattr(lmdb_env, "reserve", no_room)
     first = fill()
     assert not opened.try_to_grow()
     feeder.delete(b"k", b"l")
@@ -301,20 +301,20 @@ def test_a_large_transaction_is_not_repeated_for_each_growth_step(
     monkeypatch.setattr(mapped_file, "LARGEST_GROWTH_BYTES", 1 << 20)
     opened = Store.open(tmp_path, map_bytes=1 << 20)
     sizes: list[int] = []
-    reserve = environment.reserve
+    reserve = lmdb_env.reserve
 
     def noted(path: Path, size: int) -> int:
         sizes.append(size)
         return reserve(path, size)
 
-    monkeypatch.setattr(environment, "reserve", noted)
+    monkeypatch.setattr(lmdb_env, "reserve", noted)
     Feeder(opened).apply(*(put_command(b"k%d" % number, bytes(1_000_000)) for number in range(30)))
     assert len(sizes) <= 6
     opened.close()
 
 
 def test_hashing_in_a_thread_does_not_disturb_growth(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(environment, "INITIAL_MAP_BYTES", 1 << 18)
+    monkeypatch.setattr(lmdb_env, "INITIAL_MAP_BYTES", 1 << 18)
     opened = Store.open(tmp_path)
     feeder = Feeder(opened)
     feeder.apply(*(put_command(b"k%d" % n, bytes(100)) for n in range(500)))
@@ -410,7 +410,7 @@ def test_a_store_reserves_its_space_even_without_posix_fallocate(
     Feeder(opened).put(b"k", b"v")
     for _ in range(2):
         held = (tmp_path / "kv" / "data.mdb").stat()
-        assert held.st_blocks * 512 >= held.st_size >= environment.INITIAL_MAP_BYTES
+        assert held.st_blocks * 512 >= held.st_size >= lmdb_env.INITIAL_MAP_BYTES
         opened._grow()
     assert opened.get(b"k") is not None
     opened.close()

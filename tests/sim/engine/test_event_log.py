@@ -2,14 +2,14 @@ from __future__ import annotations
 
 import pytest
 
-from oarlock.sim.engine.event_log import CHATTY, LEGEND, EventLog, Line, legend
+from oarlock.sim.engine.event_log import CHATTY, LEGEND, EventLine, EventLog, legend
 
 
 def test_a_line_can_be_parsed() -> None:
     log = EventLog()
     log.add(1.25, "n2", "role", "leader of term 3: elected")
     log.add(100000.5, "c1.12", "call", "")
-    first, second = map(Line.parse, log.lines())
+    first, second = map(EventLine.parse, log.lines())
     assert first == (1.25, "n2", "role", "leader of term 3: elected")
     assert second == (100000.5, "c1.12", "call", "")
 
@@ -77,4 +77,4 @@ def test_the_legend_explains_every_kind_of_line() -> None:
     ],
 )
 def test_a_line_concerns_the_members_and_clients_that_it_names(line: str, expected: bool) -> None:
-    assert Line.parse(line).concerns(["n2"]) is expected
+    assert EventLine.parse(line).concerns(["n2"]) is expected

@@ -7,9 +7,9 @@ import pytest
 
 from oarlock.raft import Role
 from oarlock.sim.figures import election
-from oarlock.sim.figures.election import Election, NoLeader, Outcome, ScaledRandom, Setup
+from oarlock.sim.figures.election import Election, ElectionSetup, NoLeader, Outcome, ScaledRandom
 
-EQUAL = Setup(servers=5, down=1, timeout_min=1.0, timeout_max=2.0, latency_min=0.05, latency_max=0.05)
+EQUAL = ElectionSetup(servers=5, down=1, timeout_min=1.0, timeout_max=2.0, latency_min=0.05, latency_max=0.05)
 SEEDS = [f"seed {number}" for number in range(40)]
 
 

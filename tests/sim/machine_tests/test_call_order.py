@@ -9,12 +9,12 @@ import pytest
 
 from oarlock.machine import Command, encode_call, encode_open
 from oarlock.sim.machine_tests.call_order import Request, Response, check_order
-from oarlock.sim.machine_tests.ledger import CommandLedger, Finding
+from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest
 from tests.sim.storm_machines import Counter
 
 
-def trial(ledger: CommandLedger | None = None) -> ReplicaUnderTest:
+def trial(ledger: ExecutionHistory | None = None) -> ReplicaUnderTest:
     return ReplicaUnderTest(Counter, replica="n1", number=1, modules=(), ledger=ledger)
 
 
@@ -22,7 +22,7 @@ class Run:
     """A log of additions, at the indexes 2, 4, 6 … with the tags 1, 2, 3 …"""
 
     def __init__(self, *amounts: int) -> None:
-        self.ledger = CommandLedger("Counter")
+        self.ledger = ExecutionHistory("Counter")
         machine = trial(self.ledger)
         for tag, amount in enumerate(amounts, 1):
             data = encode_call(Counter.add, (amount,), {})
@@ -111,7 +111,7 @@ def test_an_error_is_an_answer_like_any_other() -> None:
 
 
 def test_in_a_session_the_first_of_two_equal_entries_is_the_one_that_was_executed() -> None:
-    ledger = CommandLedger("Counter")
+    ledger = ExecutionHistory("Counter")
     machine = trial(ledger)
     machine.apply([Command(1, 1, encode_open(60_000), 1)], 1)
     data = encode_call(Counter.add, (5,), {}, session=1, serial=1, lowest=1)

@@ -9,14 +9,14 @@ import pytest
 
 from oarlock import UsageError
 from oarlock.machine import Command, encode_call
-from oarlock.sim.machine_tests.ledger import CommandLedger, Finding
+from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.replay import ImportPath, _mismatches, elsewhere, origin_of, restoring, step_of
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest, modules_of
 from tests.sim.storm_machines import Counter, Forgetful, HashOfAText
 
 
-def executed(machine: type, *calls: tuple[object, ...]) -> CommandLedger:
-    ledger = CommandLedger(machine.__name__)
+def executed(machine: type, *calls: tuple[object, ...]) -> ExecutionHistory:
+    ledger = ExecutionHistory(machine.__name__)
     trial = ReplicaUnderTest(machine, replica="n1", number=1, modules=modules_of(machine), ledger=ledger)
     for index, (method, *arguments) in enumerate(calls, 1):
         data = encode_call(method, tuple(arguments), {})  # type: ignore[arg-type]

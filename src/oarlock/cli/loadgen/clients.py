@@ -34,7 +34,7 @@ TIME_BYTES = 20
 """Length of the send time at the start of each value."""
 
 
-class Run:
+class BenchmarkState:
     """The state that all clients of one benchmark share."""
 
     def __init__(
@@ -99,7 +99,7 @@ class UnaryClient:
 
     __slots__ = ("call", "run", "started")
 
-    def __init__(self, run: Run, channel: Channel) -> None:
+    def __init__(self, run: BenchmarkState, channel: Channel) -> None:
         self.run = run
         self.call = channel.call
         self.started = 0.0
@@ -169,7 +169,7 @@ class KeepAliveClient:
     bottleneck.
     """
 
-    def __init__(self, run: Run, channel: Channel) -> None:
+    def __init__(self, run: BenchmarkState, channel: Channel) -> None:
         self._run = run
         self._channel = channel
         self._started: float | None = None
@@ -223,7 +223,7 @@ class KeepAliveClient:
 class WatchClient:
     """A benchmark client that watches all keys, and measures how long each put takes to reach it."""
 
-    def __init__(self, run: Run, channel: Channel) -> None:
+    def __init__(self, run: BenchmarkState, channel: Channel) -> None:
         self._run = run
         self._channel = channel
 
@@ -253,7 +253,7 @@ async def writing(channel: Channel, load_keys: int, key_size: int, value_size: i
         value = (b"%0*.6f" % (TIME_BYTES, time.perf_counter())).ljust(value_size, b"v")
         return rpc_pb2.PutRequest(key=key_of(next(keys), key_size), value=value).SerializeToString()
 
-    run = Run(PUT, make)
+    run = BenchmarkState(PUT, make)
     for _ in range(WRITERS):
         UnaryClient(run, channel).start()
     try:

@@ -13,7 +13,7 @@ from ssl import SSLContext
 import msgspec
 
 from oarlock.cli.loadgen import clients, requests
-from oarlock.cli.loadgen.clients import Run
+from oarlock.cli.loadgen.clients import BenchmarkState
 from oarlock.cli.loadgen.latency import Percentiles
 from oarlock.client.endpoints import Address
 from oarlock.errors import OarlockError, UsageError
@@ -142,7 +142,7 @@ async def run_load(load: Load, progress: Callable[[int], None] | None = None) ->
             await channel.close()
 
 
-def _run_of(load: Load) -> Run:
+def _run_of(load: Load) -> BenchmarkState:
     """Create the clients' shared state, including the factory for unary requests."""
     random, keys, key_size, value_size = Random(load.seed), load.keys, load.key_size, load.value_size
     warmup = load.warmup_seconds > 0
@@ -160,7 +160,7 @@ def _run_of(load: Load) -> Run:
             make, method = requests.stm_reads(random, keys, key_size), requests.TXN
         case _:
             make, method = bytes, ""
-    return Run(method, make, load.total, warmup, load.rate, b"v" * value_size)
+    return BenchmarkState(method, make, load.total, warmup, load.rate, b"v" * value_size)
 
 
 _CLIENTS: dict[Operation, type[clients.StmClient | clients.KeepAliveClient | clients.WatchClient]] = {
@@ -172,7 +172,7 @@ _CLIENTS: dict[Operation, type[clients.StmClient | clients.KeepAliveClient | cli
 
 
 async def _drive(
-    load: Load, run: Run, channels: Sequence[Channel], progress: Callable[[int], None] | None
+    load: Load, run: BenchmarkState, channels: Sequence[Channel], progress: Callable[[int], None] | None
 ) -> Report:
     client: type[clients.UnaryClient | clients.KeepAliveClient | clients.WatchClient] = _CLIENTS.get(
         load.operation, clients.UnaryClient

@@ -20,7 +20,7 @@ from oarlock.rpc.grpc.metadata import decode_metadata, encode_message
 from oarlock.rpc.grpc.status import RpcError, StatusCode
 from oarlock.rpc.grpc.stream_io import StreamBase
 from oarlock.rpc.http2.connection import Connection
-from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault
+from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError, Http2StreamError
 from oarlock.rpc.http2.frames import FrameTemplate
 from oarlock.rpc.http2.hpack import HeaderBlock, encode_stateless
 from oarlock.rpc.http2.stream import Stream
@@ -166,7 +166,9 @@ class UnaryCall(GrpcCall):
         output = self.connection.output
         output.message(self, _OK, PREFIX.pack(0, len(message)), message)
         if output.queued and output.overflowing:  # check now: one iteration may complete thousands of calls
-            self.connection.fail(ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read"))
+            self.connection.fail(
+                Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read")
+            )
 
     async def reply_in_parts(self, size: int, parts: Iterable[bytes], held: int) -> None:
         """Send one response of `size` bytes, pulling each part only as the client drains the queue.
@@ -246,7 +248,7 @@ class UnaryCall(GrpcCall):
         self._kept = len(message)
         self.connection.kept += self._kept
         if self.connection.kept > self.connection.limits.max_receive_buffer:
-            raise StreamFault(ErrorCode.REFUSED_STREAM, "too many large requests on one connection")
+            raise Http2StreamError(ErrorCode.REFUSED_STREAM, "too many large requests on one connection")
         try:
             route.handler(self, message)
         except Exception as error:

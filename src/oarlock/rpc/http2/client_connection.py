@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.connection import Connection
-from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault, code_name
+from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError, Http2StreamError, code_name
 from oarlock.rpc.http2.exchange import noop
 from oarlock.rpc.http2.headers import RESPONSE, TRAILERS, validate
 from oarlock.rpc.http2.hpack import Encoder, HeaderBlock
@@ -62,16 +62,16 @@ class ClientConnection(Connection):
         stream = self.streams.get(stream_id)
         if stream is None:
             if self.is_idle(stream_id):
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"HEADERS on idle stream {stream_id}")
+                raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"HEADERS on idle stream {stream_id}")
             self.strike()
             return
         if stream.remote_closed:
-            raise StreamFault(ErrorCode.STREAM_CLOSED, "HEADERS after END_STREAM")
+            raise Http2StreamError(ErrorCode.STREAM_CLOSED, "HEADERS after END_STREAM")
         if stream.responded:
             if block.role != TRAILERS:
                 validate(block, TRAILERS)
             if not end:
-                raise StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
+                raise Http2StreamError(ErrorCode.PROTOCOL_ERROR, "trailers without END_STREAM")
             if stream.length_left:
                 stream.count_length(0, True)
         else:
@@ -90,7 +90,7 @@ class ClientConnection(Connection):
         """Handle response headers. Return False for interim ones (1xx), which gRPC does not need."""
         if block.fields[0][1][:1] == b"1":
             if end:
-                raise StreamFault(ErrorCode.PROTOCOL_ERROR, "interim response with END_STREAM")
+                raise Http2StreamError(ErrorCode.PROTOCOL_ERROR, "interim response with END_STREAM")
             self.strike()
             return False
         stream.responded = True

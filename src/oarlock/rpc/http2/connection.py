@@ -8,8 +8,8 @@ closes.
 DATA frames without padding. `receive_data` handles these two kinds inline, without an object per frame. All
 other cases go through one method per frame type.
 
-**Errors.** Protocol violations raise `ConnectionFault` or `StreamFault` internally. `receive_data` catches
-both."""
+**Errors.** Protocol violations raise `Http2ConnectionError` or `Http2StreamError` internally. `receive_data`
+catches both."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from collections.abc import Callable
 from typing import Final
 
 from oarlock.rpc.http2 import frames
-from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault, code_name
-from oarlock.rpc.http2.flood_budget import FloodBudget
+from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError, Http2StreamError, code_name
+from oarlock.rpc.http2.flood_budget import FrameRateLimiter
 from oarlock.rpc.http2.flow_control import FrameSender
 from oarlock.rpc.http2.frames import HEAD_SIZE, MAX_STREAM_ID, MAX_WINDOW
 from oarlock.rpc.http2.header_blocks import HeaderBlockAssembler, check_dependency, unpad
@@ -56,7 +56,7 @@ class Connection:
         self.output = FrameSender(limits, self._local_end, end_matters=self.is_server)
         self.decoder = Decoder(limits)
         self.closed = self.draining = self.notify_closed = self.encrypted = False
-        self.fault: ConnectionFault | None = None
+        self.fault: Http2ConnectionError | None = None
         self.peer = self.certificate_name = ""
         self.stream_window = max(limits.stream_window, 0 if self.is_server else limits.response_window)
         self.window_batch = self.stream_window // 2
@@ -68,10 +68,10 @@ class Connection:
         self.ready = False
         """Whether the peer's preface and the start of its first SETTINGS have arrived."""
         self.keepalive = Keepalive(limits)
-        self._strikes = FloodBudget(
+        self._strikes = FrameRateLimiter(
             "useless frames", limits.max_strikes, limits.strikes_per_second, limits.strikes_per_stream
         )
-        self._resets = FloodBudget("cancelled streams", limits.max_resets, limits.resets_per_second, 1)
+        self._resets = FrameRateLimiter("cancelled streams", limits.max_resets, limits.resets_per_second, 1)
         self._settled = self._newest = 0  # highest stream ID two ticks ago and one tick ago
         self._tail = b""
         self._block = HeaderBlockAssembler(limits)
@@ -120,8 +120,8 @@ class Connection:
             if self._received:
                 self._replenish_connection()
             if self.is_server and self.output.overflowing:  # a client may queue any amount
-                raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read")
-        except ConnectionFault as fault:
+                raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read")
+        except Http2ConnectionError as fault:
             self.fail(fault)
             pos = len(data)
         self._tail = data[pos:]
@@ -140,7 +140,7 @@ class Connection:
             high, low, kind, flags, stream_id = unpack(data, pos)
             length = high << 8 | low
             if length > frames.DEFAULT_FRAME_SIZE:  # we never announce another SETTINGS_MAX_FRAME_SIZE
-                raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"frame of {length} bytes")
+                raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, f"frame of {length} bytes")
             pos += HEAD_SIZE
             end = pos + length
             if end > size:
@@ -158,7 +158,9 @@ class Connection:
                     else:
                         used = stream.recv_used + length
                         if used > window:
-                            raise StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the stream window")
+                            raise Http2StreamError(
+                                ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the stream window"
+                            )
                         self._received += length
                         if flags:
                             stream.fast_data = False
@@ -174,7 +176,7 @@ class Connection:
                     block = cache.get(raw)
                     if block is None:
                         if not stream_id:
-                            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "HEADERS on stream 0")
+                            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "HEADERS on stream 0")
                         block = self.decoder.decode(raw)
                     self.headers_received(stream_id, block, bool(flags & frames.END_STREAM))
                 else:
@@ -183,7 +185,7 @@ class Connection:
                         self.strike()  # unknown types are ignored (5.5)
                     else:
                         handler(flags, stream_id, data[pos:end])
-            except StreamFault as fault:
+            except Http2StreamError as fault:
                 self._stream_fault(stream_id, fault)
             if self.closed:
                 return size
@@ -198,15 +200,15 @@ class Connection:
         """Check the peer's preface, and set `ready` once SETTINGS starts. Return that frame's offset."""
         start = len(frames.PREFACE) if self.is_server else 0
         if data[:start] != frames.PREFACE[: min(start, len(data))]:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "not an HTTP/2 connection preface")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "not an HTTP/2 connection preface")
         if len(data) < start + HEAD_SIZE:
             return 0
         kind, flags = data[start + 3], data[start + 4]
         if not self.is_server and data.startswith(b"HTTP/1."):
             text = "the server responded in HTTP/1: it may require https://, or not be a gRPC server"
-            raise ConnectionFault(ErrorCode.HTTP_1_1_REQUIRED, text)
+            raise Http2ConnectionError(ErrorCode.HTTP_1_1_REQUIRED, text)
         if kind != frames.SETTINGS or flags & frames.ACK:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
         self.ready = True
         return start
 
@@ -214,7 +216,7 @@ class Connection:
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
         if not stream_id:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "DATA on stream 0")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "DATA on stream 0")
         size = len(payload)
         self._received += size
         data = unpad(payload) if flags & frames.PADDED else payload
@@ -223,12 +225,12 @@ class Connection:
             self._on_closed_stream(stream_id)
             return
         if stream.remote_closed:
-            raise StreamFault(ErrorCode.STREAM_CLOSED, "DATA after END_STREAM")
+            raise Http2StreamError(ErrorCode.STREAM_CLOSED, "DATA after END_STREAM")
         end = bool(flags & frames.END_STREAM)
         if not data and not end:
             self.strike()
         if stream.recv_used + size > self.stream_window:
-            raise StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the stream window")
+            raise Http2StreamError(ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the stream window")
         stream.recv_used += size
         stream.count_length(len(data), end)
         if end:
@@ -250,7 +252,7 @@ class Connection:
     def _on_closed_stream(self, stream_id: int) -> None:
         """Handle DATA on a closed or idle stream (RFC 9113, 5.1). Streams that we reset ignore DATA."""
         if self.is_idle(stream_id):
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"frame on idle stream {stream_id}")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"frame on idle stream {stream_id}")
         self.strike()
         if stream_id not in self._our_resets:
             self._send_reset(stream_id, ErrorCode.STREAM_CLOSED)
@@ -263,7 +265,7 @@ class Connection:
 
     def _on_headers(self, flags: int, stream_id: int, payload: bytes) -> None:
         if not stream_id:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "HEADERS on stream 0")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "HEADERS on stream 0")
         self._block_received(stream_id, self._block.begin(flags, stream_id, payload))
 
     def _block_received(self, stream_id: int, raw: bytes | None) -> None:
@@ -274,22 +276,22 @@ class Connection:
     def _on_priority(self, flags: int, stream_id: int, payload: bytes) -> None:
         """Validate the frame and ignore it, because priorities are deprecated (RFC 9113, 5.3)."""
         if not stream_id:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
         self.strike()
         if len(payload) != 5:
-            raise StreamFault(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY is not five bytes")
+            raise Http2StreamError(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY is not five bytes")
         check_dependency(stream_id, payload)
 
     def _on_unexpected(self, flags: int, stream_id: int, payload: bytes) -> None:
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS, or PUSH_PROMISE")
+        raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS, or PUSH_PROMISE")
 
     # ---- Control frames
 
     def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM is not four bytes")
+            raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "RST_STREAM is not four bytes")
         if not stream_id or self.is_idle(stream_id):
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"RST_STREAM on idle stream {stream_id}")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"RST_STREAM on idle stream {stream_id}")
         stream = self.streams.get(stream_id)
         if stream is None:
             self.strike()
@@ -303,9 +305,9 @@ class Connection:
 
     def _on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
         if stream_id:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "SETTINGS on a stream")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "SETTINGS on a stream")
         if len(payload) % 6 or (flags & frames.ACK and payload):
-            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS of a wrong size")
+            raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS of a wrong size")
         self.strike()
         if flags & frames.ACK:
             return
@@ -321,14 +323,14 @@ class Connection:
             self.output.set_initial_window(value, self.streams)
         elif key == frames.SETTINGS_MAX_FRAME_SIZE:
             if not frames.DEFAULT_FRAME_SIZE <= value <= frames.MAX_FRAME_SIZE:
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"SETTINGS_MAX_FRAME_SIZE {value}")
+                raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"SETTINGS_MAX_FRAME_SIZE {value}")
             # We keep the default size: larger frames would save little.
         elif key == frames.SETTINGS_HEADER_TABLE_SIZE:
             self.header_table_setting(value)
         elif key == frames.SETTINGS_MAX_CONCURRENT_STREAMS:
             self.max_streams_setting(value)
         elif key == frames.SETTINGS_ENABLE_PUSH and (value > 1 or (value and not self.is_server)):
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"SETTINGS_ENABLE_PUSH {value}")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"SETTINGS_ENABLE_PUSH {value}")
 
     def header_table_setting(self, size: int) -> None:
         """Handle SETTINGS_HEADER_TABLE_SIZE by announcing an empty dynamic table (RFC 7541, 4.2)."""
@@ -340,9 +342,9 @@ class Connection:
 
     def _on_ping(self, flags: int, stream_id: int, payload: bytes) -> None:
         if stream_id:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "PING on a stream")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "PING on a stream")
         if len(payload) != 8:
-            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "PING is not eight bytes")
+            raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "PING is not eight bytes")
         self.strike()
         if flags & frames.ACK:
             self.ping_acked(payload)
@@ -354,9 +356,9 @@ class Connection:
 
     def _on_goaway(self, flags: int, stream_id: int, payload: bytes) -> None:
         if stream_id:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "GOAWAY on a stream")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "GOAWAY on a stream")
         if len(payload) < 8:
-            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "GOAWAY too short")
+            raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "GOAWAY too short")
         self.strike()
         self.goaway_received(*frames.parse_goaway(payload))
 
@@ -365,21 +367,23 @@ class Connection:
 
     def _on_window_update(self, flags: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE is not four bytes")
+            raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE is not four bytes")
         self.strike()
         increment = int.from_bytes(payload, "big") & MAX_WINDOW
         if not stream_id:
             if not increment:
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0")
+                raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0")
             self.output.grant_connection(increment)
             return
         stream = self.streams.get(stream_id)
         if stream is None:
             if self.is_idle(stream_id):
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"WINDOW_UPDATE on idle stream {stream_id}")
+                raise Http2ConnectionError(
+                    ErrorCode.PROTOCOL_ERROR, f"WINDOW_UPDATE on idle stream {stream_id}"
+                )
             return
         if not increment:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0")
+            raise Http2StreamError(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0")
         self.output.grant_stream(stream, increment)
 
     # ---- Receive windows
@@ -387,7 +391,7 @@ class Connection:
     def _replenish_connection(self) -> None:
         """Send WINDOW_UPDATE once half the window is used: see `Limits.connection_window`."""
         if self._received > self.limits.connection_window:
-            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the connection window")
+            raise Http2ConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "DATA beyond the connection window")
         if self._received * 2 >= self.limits.connection_window:
             self.output.write(frames.window_update(0, self._received))
             self._received = 0
@@ -407,7 +411,7 @@ class Connection:
         """
         self.receive_buffered += change
         if change > 0 and self.receive_buffered > self.limits.max_receive_buffer:
-            raise StreamFault(code, "too many unfinished messages on one connection")
+            raise Http2StreamError(code, "too many unfinished messages on one connection")
 
     @property
     def held(self) -> int:
@@ -454,7 +458,7 @@ class Connection:
         if len(self._our_resets) > self.limits.tracked_resets:
             del self._our_resets[next(iter(self._our_resets))]
 
-    def _stream_fault(self, stream_id: int, fault: StreamFault) -> None:
+    def _stream_fault(self, stream_id: int, fault: Http2StreamError) -> None:
         """Reset a stream after a stream error, or because the connection is at capacity.
 
         A client can provoke errors to cancel requests, so errors count as resets ("MadeYouReset",
@@ -469,7 +473,7 @@ class Connection:
             self.strike()
             if stream is not None and self.is_server and fault.code != ErrorCode.REFUSED_STREAM:
                 self._resets.strike(self.output.whole_messages)
-        except ConnectionFault as end:
+        except Http2ConnectionError as end:
             self.fail(end)
 
     def strike(self, weight: int = 1) -> None:
@@ -482,7 +486,7 @@ class Connection:
 
     # ---- Closing the connection
 
-    def fail(self, fault: ConnectionFault) -> None:
+    def fail(self, fault: Http2ConnectionError) -> None:
         """Send GOAWAY and stop (RFC 9113, 5.4.1). The driver then flushes and closes the transport."""
         if self.closed:
             return
@@ -513,7 +517,7 @@ class Connection:
         self._resets.forgive(elapsed)
         try:
             if self.is_server and self.output.overflowing:  # a client may queue any amount
-                raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read")
+                raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read")
             self.keepalive.check(self, now, partial=bool(self._tail or self._block.stream_id))
-        except ConnectionFault as fault:
+        except Http2ConnectionError as fault:
             self.fail(fault)

@@ -50,9 +50,9 @@ class Http2Error(OarlockError):
         super().__init__(f"{code.name}: {reason}")
 
 
-class ConnectionFault(Http2Error):
+class Http2ConnectionError(Http2Error):
     """An error that closes the HTTP/2 connection with GOAWAY (RFC 9113, section 5.4.1)."""
 
 
-class StreamFault(Http2Error):
+class Http2StreamError(Http2Error):
     """An error that resets one HTTP/2 stream with RST_STREAM (RFC 9113, section 5.4.2)."""

@@ -8,10 +8,10 @@ DATA frames sent. Exhausting the budget closes the connection with ENHANCE_YOUR_
 
 from __future__ import annotations
 
-from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode
+from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError
 
 
-class FloodBudget:
+class FrameRateLimiter:
     """A leaky bucket that useless frames fill, and that time and useful work drain.
 
     Invariant: `debt` is between 0 and the limit after every call that does not raise.
@@ -39,7 +39,7 @@ class FloodBudget:
         self.debt = max(0, self.debt - (work_done - self._paid) * self._per_unit)
         self._paid = work_done
         if self.debt > self._limit:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"too many {self._what}")
+            raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, f"too many {self._what}")
 
     def forgive(self, seconds: float) -> None:
         """Drain the bucket for the elapsed time."""

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from oarlock.errors import invariant
 from oarlock.rpc.http2 import frames
-from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault
+from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError, Http2StreamError
 from oarlock.rpc.http2.exchange import noop
 from oarlock.rpc.http2.frames import DEFAULT_FRAME_SIZE, DEFAULT_WINDOW, MAX_WINDOW, FrameTemplate
 from oarlock.rpc.http2.limits import Limits
@@ -287,7 +287,7 @@ class FrameSender:
         """
         self.window += increment
         if self.window > MAX_WINDOW:
-            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "connection window above 2^31-1")
+            raise Http2ConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "connection window above 2^31-1")
         self.drain()
 
     def grant_stream(self, stream: Stream, increment: int) -> None:
@@ -298,7 +298,7 @@ class FrameSender:
         """
         stream.window_delta += increment
         if self.initial_window + stream.window_delta > MAX_WINDOW:
-            raise StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "stream window above 2^31-1")
+            raise Http2StreamError(ErrorCode.FLOW_CONTROL_ERROR, "stream window above 2^31-1")
         if stream.queued:
             self._ready[stream.id] = stream
             self.drain()
@@ -313,11 +313,13 @@ class FrameSender:
             ConnectionFault: a window would exceed 2^31-1.
         """
         if size > MAX_WINDOW:
-            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "SETTINGS_INITIAL_WINDOW_SIZE above 2^31-1")
+            raise Http2ConnectionError(
+                ErrorCode.FLOW_CONTROL_ERROR, "SETTINGS_INITIAL_WINDOW_SIZE above 2^31-1"
+            )
         self.initial_window = size
         for stream in streams.values():
             if size + stream.window_delta > MAX_WINDOW:
-                raise ConnectionFault(
+                raise Http2ConnectionError(
                     ErrorCode.FLOW_CONTROL_ERROR, "SETTINGS move a stream window above 2^31-1"
                 )
             if stream.queued:

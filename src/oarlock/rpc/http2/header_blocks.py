@@ -8,7 +8,7 @@ into one frame: `Connection` handles those without this module.
 from __future__ import annotations
 
 from oarlock.rpc.http2 import frames
-from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode
+from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError
 from oarlock.rpc.http2.limits import Limits
 
 
@@ -30,12 +30,12 @@ class HeaderBlockAssembler:
         self.stream_id = 0
 
     def begin(self, flags: int, stream_id: int, payload: bytes) -> bytes | None:
-        """Handle a HEADERS frame. Return the block if it is complete. Raises `ConnectionFault`."""
+        """Handle a HEADERS frame. Return the block if it is complete. Raises `Http2ConnectionError`."""
         if flags & frames.PADDED:
             payload = unpad(payload)
         if flags & frames.HAS_PRIORITY:
             if len(payload) < 5:
-                raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "HEADERS too short for its priority")
+                raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "HEADERS too short for its priority")
             check_dependency(stream_id, payload)
             payload = payload[5:]
         self.ends_stream = bool(flags & frames.END_STREAM)
@@ -54,12 +54,14 @@ class HeaderBlockAssembler:
                 `Limits.max_header_block` or `Limits.max_header_frames`.
         """
         if kind != frames.CONTINUATION or stream_id != self.stream_id:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "header block interrupted")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "header block interrupted")
         self._pieces.append(payload)
         self._size += len(payload)
         limits = self._limits
         if self._size > limits.max_header_block or len(self._pieces) > limits.max_header_frames:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "header block is too large or too fragmented")
+            raise Http2ConnectionError(
+                ErrorCode.ENHANCE_YOUR_CALM, "header block is too large or too fragmented"
+            )
         if not flags & frames.END_HEADERS:
             return None
         whole = b"".join(self._pieces)
@@ -73,12 +75,12 @@ class HeaderBlockAssembler:
 
 
 def unpad(payload: bytes) -> bytes:
-    """Return the payload of a HEADERS or DATA frame without its padding. Raises `ConnectionFault`."""
+    """Return the payload of a HEADERS or DATA frame without its padding. Raises `Http2ConnectionError`."""
     if not payload:
-        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "padded frame without a pad length")
+        raise Http2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "padded frame without a pad length")
     pad = payload[0]
     if pad >= len(payload):
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "more padding than payload")
+        raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "more padding than payload")
     return payload[1 : len(payload) - pad]
 
 
@@ -86,4 +88,4 @@ def check_dependency(stream_id: int, priority: bytes) -> None:
     """Reject a stream that depends on itself. Priorities are otherwise ignored (RFC 9113, 5.3)."""
     if int.from_bytes(priority[:4], "big") & frames.MAX_STREAM_ID == stream_id:
         # A stream error according to the RFC, but the following block would still have to be decoded.
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} depends on itself")
+        raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} depends on itself")

@@ -10,7 +10,7 @@ import functools
 import re
 from typing import Final
 
-from oarlock.rpc.http2.errors import ErrorCode, StreamFault
+from oarlock.rpc.http2.errors import ErrorCode, Http2StreamError
 from oarlock.rpc.http2.hpack import HeaderBlock
 
 REQUEST: Final = "request"
@@ -38,7 +38,7 @@ def validate(block: HeaderBlock, role: str) -> None:
         StreamFault: PROTOCOL_ERROR, with the reason.
     """
     if block.oversize:
-        raise StreamFault(ErrorCode.ENHANCE_YOUR_CALM, f"header list of a {role} is longer than allowed")
+        raise Http2StreamError(ErrorCode.ENHANCE_YOUR_CALM, f"header list of a {role} is longer than allowed")
     pseudo = _check_fields(block, role)
     if role == REQUEST:
         _check_request(pseudo)
@@ -101,8 +101,8 @@ def _check_request(pseudo: dict[bytes, bytes]) -> None:
             raise _malformed(f"a request needs {_show(name)}")
 
 
-def _malformed(reason: str) -> StreamFault:
-    return StreamFault(ErrorCode.PROTOCOL_ERROR, reason)
+def _malformed(reason: str) -> Http2StreamError:
+    return Http2StreamError(ErrorCode.PROTOCOL_ERROR, reason)
 
 
 def _show(name: bytes) -> str:

@@ -21,7 +21,7 @@ from hpack.huffman_table import decode_huffman
 from hpack.struct import HeaderTuple
 from hpack.table import HeaderTable
 
-from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode
+from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError
 from oarlock.rpc.http2.limits import Limits
 
 Headers = Sequence[tuple[bytes, bytes]]
@@ -112,7 +112,7 @@ class Decoder:
             reason = (
                 str(error) if isinstance(error, HPACKError) else "header block ends in the middle of a field"
             )
-            raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, reason) from None
+            raise Http2ConnectionError(ErrorCode.COMPRESSION_ERROR, reason) from None
         if self._table.version != version:
             self.cache.clear()
         elif len(data) <= self._longest:
@@ -133,10 +133,10 @@ class Decoder:
                 field = self._entry(index)
             elif first & 0xE0 == 0x20:  # 6.3: dynamic table size update
                 if total:
-                    raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, "table size update after a field")
+                    raise Http2ConnectionError(ErrorCode.COMPRESSION_ERROR, "table size update after a field")
                 size, pos = _integer(data, pos, 0x1F)
                 if size > self._table_limit:
-                    raise ConnectionFault(
+                    raise Http2ConnectionError(
                         ErrorCode.COMPRESSION_ERROR, f"table size {size} over {self._table_limit}"
                     )
                 self._table.resize(size)
@@ -162,7 +162,7 @@ class Decoder:
             return _STATIC[index - 1]
         dynamic = self._table.dynamic_entries
         if not _STATIC_SIZE < index <= _STATIC_SIZE + len(dynamic):
-            raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, f"no table entry {index}")
+            raise Http2ConnectionError(ErrorCode.COMPRESSION_ERROR, f"no table entry {index}")
         return dynamic[index - _STATIC_SIZE - 1]
 
 
@@ -178,7 +178,7 @@ def _integer(data: bytes, pos: int, mask: int) -> tuple[int, int]:
         value += (byte & 0x7F) << shift
         if byte < 0x80:
             return value, pos
-    raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, "integer of more than 35 bits")
+    raise Http2ConnectionError(ErrorCode.COMPRESSION_ERROR, "integer of more than 35 bits")
 
 
 def _string(data: bytes, pos: int) -> tuple[bytes, int]:

@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from oarlock.rpc.http2 import frames
-from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode
+from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError
 from oarlock.rpc.http2.limits import Limits
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ class Keepalive:
         if not connection.ready:
             # Clients have their own timeout for connecting.
             if connection.is_server and now - self._opened > limits.handshake_timeout:
-                raise ConnectionFault(ErrorCode.SETTINGS_TIMEOUT, "timed out waiting for the preface")
+                raise Http2ConnectionError(ErrorCode.SETTINGS_TIMEOUT, "timed out waiting for the preface")
             return
         self._check_partial(now, partial)
         self._check_silence(connection, now)
@@ -90,14 +90,14 @@ class Keepalive:
         elif self._partial_since is None:
             self._partial_since = now
         elif now - self._partial_since > self._limits.partial_timeout:
-            raise ConnectionFault(
+            raise Http2ConnectionError(
                 ErrorCode.PROTOCOL_ERROR, "timed out waiting for the rest of a frame or header block"
             )
 
     def _check_silence(self, connection: Connection, now: float) -> None:
         if self._ping_sent is not None:
             if now - self._ping_sent > self._limits.keepalive_timeout:
-                raise ConnectionFault(ErrorCode.NO_ERROR, "keepalive PING timed out")
+                raise Http2ConnectionError(ErrorCode.NO_ERROR, "keepalive PING timed out")
         elif not connection.streams and not connection.is_server:
             # gRPC servers reject PINGs while no stream is open, and no call depends on the connection then.
             self._last_received = now
@@ -111,7 +111,7 @@ class Keepalive:
         elif self._idle_since is None:
             self._idle_since = now
         elif now - self._idle_since > self._limits.idle_timeout:
-            raise ConnectionFault(ErrorCode.NO_ERROR, "idle")
+            raise Http2ConnectionError(ErrorCode.NO_ERROR, "idle")
 
     def _sweep(self, connection: Connection, stream: Stream) -> None:
         """Reset a stream whose reader has stalled or whose unary request has timed out."""

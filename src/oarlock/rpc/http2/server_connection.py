@@ -7,7 +7,7 @@ from typing import Final
 
 from oarlock.rpc.http2 import frames
 from oarlock.rpc.http2.connection import Connection
-from oarlock.rpc.http2.errors import ConnectionFault, ErrorCode, StreamFault
+from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError, Http2StreamError
 from oarlock.rpc.http2.frames import MAX_STREAM_ID
 from oarlock.rpc.http2.headers import REQUEST, TRAILERS, validate
 from oarlock.rpc.http2.hpack import HeaderBlock
@@ -20,7 +20,7 @@ _REFUSAL_STRIKES: Final = 3
 """Extra charge to the flood budget for opening a stream beyond the advertised limit."""
 
 Accept = Callable[["ServerConnection", int, HeaderBlock], Stream]
-"""Creates the stream object for a request with valid headers. The callback may raise `StreamFault` to reject
+"""Creates the stream object for a request with valid headers. It may raise `Http2StreamError` to reject
 the request."""
 
 
@@ -70,27 +70,27 @@ class ServerConnection(Connection):
             stream.length_left = block.content_length
             stream.fast_data = False
             if end and block.content_length:
-                raise StreamFault(ErrorCode.PROTOCOL_ERROR, "content-length without a body")
+                raise Http2StreamError(ErrorCode.PROTOCOL_ERROR, "content-length without a body")
         if end:
             self.end_received(stream)
 
     def _refuse(self, stream_id: int) -> bool:
-        """Return whether to ignore a new stream during shutdown. Raises `StreamFault` under overload."""
+        """Return whether to ignore a new stream during shutdown. Raises `Http2StreamError` under overload."""
         if self._shutdown_phase == "last":  # the final GOAWAY excluded this stream
             self._track_reset(stream_id)
             return True
         if len(self.streams) >= self._max_streams:
             self.strike(_REFUSAL_STRIKES)
-            raise StreamFault(ErrorCode.REFUSED_STREAM, "too many streams")
+            raise Http2StreamError(ErrorCode.REFUSED_STREAM, "too many streams")
         if self.output.overloaded:
-            raise StreamFault(ErrorCode.REFUSED_STREAM, "too much unread output")
+            raise Http2StreamError(ErrorCode.REFUSED_STREAM, "too much unread output")
         return False
 
     def _trailers(self, stream: Stream, block: HeaderBlock, end: bool) -> None:
         if stream.remote_closed:
-            raise StreamFault(ErrorCode.STREAM_CLOSED, "HEADERS after END_STREAM")
+            raise Http2StreamError(ErrorCode.STREAM_CLOSED, "HEADERS after END_STREAM")
         if not end:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "second HEADERS without END_STREAM")
+            raise Http2StreamError(ErrorCode.PROTOCOL_ERROR, "second HEADERS without END_STREAM")
         validate(block, TRAILERS)
         stream.count_length(0, True)
         self.end_received(stream)
@@ -100,8 +100,8 @@ class ServerConnection(Connection):
             self.strike()
             return
         if not stream_id & 1:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"client opened even stream {stream_id}")
-        raise ConnectionFault(ErrorCode.STREAM_CLOSED, f"HEADERS on closed stream {stream_id}")
+            raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"client opened even stream {stream_id}")
+        raise Http2ConnectionError(ErrorCode.STREAM_CLOSED, f"HEADERS on closed stream {stream_id}")
 
     def is_idle(self, stream_id: int) -> bool:
         return stream_id > self.last_peer_stream or not stream_id & 1

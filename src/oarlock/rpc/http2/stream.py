@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from oarlock.rpc.http2.errors import ErrorCode, StreamFault
+from oarlock.rpc.http2.errors import ErrorCode, Http2StreamError
 from oarlock.rpc.http2.hpack import HeaderBlock
 
 if TYPE_CHECKING:
@@ -87,12 +87,12 @@ class Stream:
         self.recv_used = self.recv_unreported = self.window_delta = self.queued = 0
 
     def count_length(self, size: int, end: bool) -> None:
-        """Check the body against its declared content-length. Raises `StreamFault`."""
+        """Check the body against its declared content-length. Raises `Http2StreamError`."""
         if self.length_left is None:
             return
         self.length_left -= size
         if self.length_left < 0 or (end and self.length_left):
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "body does not have the declared content-length")
+            raise Http2StreamError(ErrorCode.PROTOCOL_ERROR, "body does not have the declared content-length")
 
     # ---- Callbacks
 

@@ -7,7 +7,7 @@ only the byte with the revision's low seven bits has to change.
 from __future__ import annotations
 
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.kv.protobuf import varint
 
 _REVISION_TAG = b"\x18"
@@ -20,7 +20,7 @@ _MORE = [bytes((low | 0x80,)) for low in range(0x80)]
 class HeaderEncoder:
     """Creates the headers of one member's responses in the etcd v3 API."""
 
-    def __init__(self, replica: ReplicaPort) -> None:
+    def __init__(self, replica: ReplicaInterface) -> None:
         self._replica = replica
         # The encoded bytes before and after the revision's low seven bits, and the term and high bits they
         # encode.

@@ -23,7 +23,7 @@ from oarlock.rpc.grpc import Call, RpcError, Server, ServerCall, ServerStream
 from oarlock.server.api.errors import LEASE_TTL_TOO_LARGE, NO_SPACE, failure, status_of
 from oarlock.server.api.handlers import awaited, parsed
 from oarlock.server.api.header import HeaderEncoder
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.api.scheduling.worker import Worker
 from oarlock.server.api.service_base import Service, ServiceContext
 from oarlock.server.api.unlogged_renewals import (
@@ -215,7 +215,7 @@ class RenewalBatcher:
         unlogged: handles the renewals that need not be logged. With None, every renewal is logged.
     """
 
-    def __init__(self, store: Store, replica: ReplicaPort, unlogged: UnloggedRenewals | None) -> None:
+    def __init__(self, store: Store, replica: ReplicaInterface, unlogged: UnloggedRenewals | None) -> None:
         self._store = store
         self._replica = replica
         self._unlogged = unlogged

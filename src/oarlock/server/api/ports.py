@@ -32,7 +32,7 @@ class Disk(Protocol):
         """Whether a snapshot of `size` bytes would not fit, which would prevent log compaction."""
 
 
-class ReplicaPort(Protocol):
+class ReplicaInterface(Protocol):
     """One member's replica, as the etcd services use it: to replicate commands and to read."""
 
     def propose(

@@ -8,7 +8,7 @@ from oarlock.server.api.access.authorizer import Authorizer
 from oarlock.server.api.background.quota import Quota
 from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.api.limits import Limits
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.kv import Store
 
 
@@ -16,7 +16,7 @@ class ServiceContext(NamedTuple):
     """The components of a member that all its etcd services share, such as the store and the replica."""
 
     store: Store
-    replica: ReplicaPort
+    replica: ReplicaInterface
     headers: HeaderEncoder
     limits: Limits
     quota: Quota

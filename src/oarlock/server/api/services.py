@@ -29,7 +29,7 @@ from oarlock.server.api.lease import LeaseService
 from oarlock.server.api.limits import Limits
 from oarlock.server.api.lock import LockService, WaitQueues
 from oarlock.server.api.maintenance import MaintenanceService
-from oarlock.server.api.ports import Disk, ReplicaPort
+from oarlock.server.api.ports import Disk, ReplicaInterface
 from oarlock.server.api.service_base import ServiceContext
 from oarlock.server.api.watch import WatchService
 from oarlock.server.api.watching.hub import WatchHub
@@ -53,7 +53,7 @@ class AuthSettings(msgspec.Struct, frozen=True):
 def register_services(
     server: Server,
     store: Store,
-    replica: ReplicaPort,
+    replica: ReplicaInterface,
     limits: Limits,
     auth: AuthSettings,
     log: Disk | None = None,
@@ -124,7 +124,7 @@ def register_services(
     return background
 
 
-def _tokens(auth: AuthSettings, store: Store, replica: ReplicaPort, limits: Limits) -> TokenProvider:
+def _tokens(auth: AuthSettings, store: Store, replica: ReplicaInterface, limits: Limits) -> TokenProvider:
     kind, _, options = auth.tokens.partition(",")
     if kind == "jwt":
         from oarlock.server.api.access.jwt_tokens import JwtTokens  # slow to import, and rarely needed

@@ -29,7 +29,7 @@ from heapq import heappop, heappush
 import msgspec
 
 from oarlock.errors import RequestError
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.kv import LEASE_EXPIRE, LEASE_KEEP_ALIVE, Expire, KeepAlive, LeaseResult, Store
 from oarlock.server.kv.lease_table import BEGINNING, Lease
 
@@ -60,7 +60,7 @@ class UnloggedRenewals:
         timeout: seconds until a command times out.
     """
 
-    def __init__(self, store: Store, replica: ReplicaPort, timeout: float) -> None:
+    def __init__(self, store: Store, replica: ReplicaInterface, timeout: float) -> None:
         self._store = store
         self._replica = replica
         self._timeout = timeout

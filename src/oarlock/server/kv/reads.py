@@ -21,7 +21,7 @@ from oarlock.server.kv import ranges, state
 from oarlock.server.kv.apply import compaction, write_cost
 from oarlock.server.kv.apply import txn as txns
 from oarlock.server.kv.auth.permissions import AccessChecker, Auth, Caller
-from oarlock.server.kv.auth.tables import Accounts
+from oarlock.server.kv.auth.tables import AuthTables
 from oarlock.server.kv.auth.tokens import Tokens
 from oarlock.server.kv.corruption import DAMAGE
 from oarlock.server.kv.errors import Compacted, FutureRevision, StoreDamaged
@@ -215,9 +215,9 @@ class StoreReader(MappedFile):
             )
 
     @property
-    def accounts(self) -> Accounts:
+    def accounts(self) -> AuthTables:
         """The current users and roles. Do not keep the object."""
-        return Accounts(self._current_view().txn, self._tables.auth)
+        return AuthTables(self._current_view().txn, self._tables.auth)
 
     @property
     def tokens(self) -> Tokens:

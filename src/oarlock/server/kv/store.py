@@ -30,13 +30,13 @@ from oarlock.server.kv.apply import compaction
 from oarlock.server.kv.apply.dispatch import execute
 from oarlock.server.kv.apply.writer import Writer
 from oarlock.server.kv.auth.permissions import Auth
-from oarlock.server.kv.auth.tables import Accounts
+from oarlock.server.kv.auth.tables import AuthTables
 from oarlock.server.kv.auth.tokens import Tokens
 from oarlock.server.kv.corruption import DAMAGE
 from oarlock.server.kv.errors import StoreDamaged
-from oarlock.server.kv.file import environment
+from oarlock.server.kv.file import lmdb_env
 from oarlock.server.kv.file.defragmentation import ResumePoint, defragment
-from oarlock.server.kv.file.environment import DATA_FILE, INITIAL_MAP_BYTES, LOCK_FILE
+from oarlock.server.kv.file.lmdb_env import DATA_FILE, INITIAL_MAP_BYTES, LOCK_FILE
 from oarlock.server.kv.file.shrinking import SIZE_FACTOR, StoreRewriter, shrink
 from oarlock.server.kv.file.snapshot import StagedStore, prepare, staging_directory
 from oarlock.server.kv.history import Observer
@@ -110,12 +110,12 @@ class Store(StoreReader):
         try:
             old_staging = path.with_name(f"{path.name}.new")  # compat: 0.1
             for unfinished in (staging_directory(path), path / _REWRITTEN, old_staging):
-                environment.clear(unfinished)
+                lmdb_env.clear(unfinished)
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise DataDirError(f"{path}: cannot open the key-value store: {error}") from error
         shrink(path, staging_directory(path), map_bytes, partial(state.applied_index_in, path))
-        env = environment.open_at(path, map_bytes)
+        env = lmdb_env.open_at(path, map_bytes)
         try:
             return cls(path, env, map_bytes)
         except BaseException as error:
@@ -132,7 +132,7 @@ class Store(StoreReader):
         """
         for name in (DATA_FILE, LOCK_FILE):
             (Path(path) / name).unlink(missing_ok=True)
-        environment.clear(staging_directory(Path(path)))
+        lmdb_env.clear(staging_directory(Path(path)))
 
     def close(self) -> None:
         """Fsync and close the store. Idempotent.
@@ -255,7 +255,7 @@ class Store(StoreReader):
             raise StorageError(f"{self.path}: the key-value store is closed")
         try:
             size = max(self._map_bytes, int(self.in_use * SIZE_FACTOR))
-            if environment.free_bytes(self.path) < size + 3 * self._headroom():
+            if lmdb_env.free_bytes(self.path) < size + 3 * self._headroom():
                 raise DiskFull(f"{self.path}: no space for a copy of {size >> 20} MiB")
             self._rewrite = rewrite = StoreRewriter(self._env, self.path / _REWRITTEN, size)
             self._busy = True
@@ -431,6 +431,6 @@ class Store(StoreReader):
         with env.begin() as txn:
             reached = state.load_checked(self.path, txn, self._tables.meta)
             self.applied_index, self.revision, self.compact_revision = reached
-            self.auth = Auth.of(Accounts(txn, self._tables.auth))
+            self.auth = Auth.of(AuthTables(txn, self._tables.auth))
             self.alarms = alarm_table.load(txn, self._tables.meta)
             self.removal_due = compaction.is_due(txn, self._tables, self.compact_revision)

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from oarlock.errors import InvariantViolated
 from oarlock.machine import Command, Machine
 from oarlock.raft import Index, Message, Role, trace
-from oarlock.raft.invariants import View, check, check_step
+from oarlock.raft.invariants import CoreState, check, check_step
 from oarlock.sim.checks.clock import ClockChecker
 from oarlock.sim.checks.durability import DurabilityChecker
 from oarlock.sim.checks.logs import LogChecker
@@ -54,7 +54,7 @@ class Checkers:
         self.machines = MachineChecker(on_violation)
         self.reads = ReadChecker(self.logs, on_violation)
         self.clock = ClockChecker(on_violation)
-        self._views: dict[str, View] = {}
+        self._views: dict[str, CoreState] = {}
         self._changes: Counter[str] = Counter()
         """By member: number of configuration changes since its last check."""
         self._members: dict[str, SimMember] = {}
@@ -110,7 +110,7 @@ class Checkers:
         raft = runtime.raft
         try:
             check(raft)
-            view = View(raft)
+            view = CoreState(raft)
             before, changes = self._views.get(member.label), self._changes.pop(member.label, 0)
             # Some steps go unobserved, so checks of consecutive configurations apply only if no step was
             # missed.

@@ -99,7 +99,7 @@ class EventLog:
         return iter(self._lines)
 
 
-class Line(NamedTuple):
+class EventLine(NamedTuple):
     """A line of a simulation's event log, split into its fields."""
 
     time: float
@@ -108,7 +108,7 @@ class Line(NamedTuple):
     text: str
 
     @classmethod
-    def parse(cls, line: str) -> Line:
+    def parse(cls, line: str) -> EventLine:
         """Parse a line that `EventLog.add` made."""
         time, who, kind, *text = line.split(maxsplit=3)
         return cls(float(time), who, kind, text[0] if text else "")

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import lmdb
 
-from oarlock.server.kv.file import environment
+from oarlock.server.kv.file import lmdb_env
 from oarlock.server.kv.records import Tables, record_key
 
 RECENT = 50
@@ -27,8 +27,8 @@ def tear(directory: Path, rng: random.Random) -> int:
     Returns:
         The number of lost changes: at least one, if there were any.
     """
-    size = (directory / environment.DATA_FILE).stat().st_size
-    env = environment.open_at(directory, size + (1 << 20))
+    size = (directory / lmdb_env.DATA_FILE).stat().st_size
+    env = lmdb_env.open_at(directory, size + (1 << 20))
     try:
         return _undo(env, Tables.of(env), rng)
     finally:

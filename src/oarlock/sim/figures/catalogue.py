@@ -11,7 +11,7 @@ from itertools import product
 import msgspec
 
 from oarlock.sim.figures import formulas, published_results
-from oarlock.sim.figures.election import Setup
+from oarlock.sim.figures.election import ElectionSetup
 from oarlock.sim.figures.published_results import PublishedCurve
 
 MS = 1e-3
@@ -21,8 +21,8 @@ class Series(msgspec.Struct, frozen=True):
     """A curve or point of a figure in the Raft dissertation: its simulation, and the published results."""
 
     label: str
-    setup: Setup
-    """The setup comparable to the dissertation's. The "as shipped" variant adds `Setup.pre_vote`."""
+    setup: ElectionSetup
+    """The setup comparable to the dissertation's. The "as shipped" variant adds `ElectionSetup.pre_vote`."""
     expected: dict[str, float]
     """The published results, or those of the formula, by the names in `summary.MEASURES`."""
     unit: float = MS
@@ -54,7 +54,7 @@ def _fixed_latency_figures() -> Iterator[Figure]:
     splits, times = [], []
     for (servers, down), latency in product(CLUSTERS, LATENCIES):
         label = f"{servers} servers, {down} down, range {1 / latency:g} l"
-        setup = Setup(
+        setup = ElectionSetup(
             servers=servers,
             down=down,
             timeout_min=1.0,
@@ -73,7 +73,7 @@ def _fixed_latency_figures() -> Iterator[Figure]:
     yield Figure("9.7", title, "l", 1_000, tuple(times), "formula")
 
 
-LAN = Setup(
+LAN = ElectionSetup(
     servers=5,
     down=1,
     timeout_min=1.0,
@@ -107,7 +107,7 @@ def _lan(curves: dict[str, PublishedCurve]) -> tuple[Series, ...]:
 def _wan(curves: dict[str, PublishedCurve]) -> tuple[Series, ...]:
     series = []
     for down, (label, curve) in enumerate(curves.items()):
-        setup = Setup(
+        setup = ElectionSetup(
             servers=5,
             down=down,
             timeout_min=300 * MS,

@@ -4,8 +4,8 @@ This reproduces the experiments of the Raft dissertation (chapter 9) on virtual 
 without an event loop or sockets, and each message has a random latency. An election takes about a millisecond
 of real time, so ten thousand are practical.
 
-The dissertation's servers did not use PreVote (9.6). Oarlock's core always uses PreVote, so a `Setup` is
-simulated in two ways. In the variant *as shipped*, PreVote takes a round trip. In the variant *like for
+The dissertation's servers did not use PreVote (9.6). Oarlock's core always uses PreVote, so a `ElectionSetup`
+is simulated in two ways. In the variant *as shipped*, PreVote takes a round trip. In the variant *like for
 like*, PreVote is instantaneous, so the core behaves like Raft without it.
 
 Two differences remain:
@@ -41,7 +41,7 @@ class NoLeader(OarlockError):
     """A simulated election did not end, because of repeated split votes."""
 
 
-class Setup(msgspec.Struct, frozen=True, kw_only=True):
+class ElectionSetup(msgspec.Struct, frozen=True, kw_only=True):
     """The cluster, network and timeouts of a simulated election. All times are in seconds."""
 
     servers: int
@@ -102,7 +102,7 @@ class Election:
         seed: any text, which determines all random numbers.
     """
 
-    def __init__(self, setup: Setup, seed: str) -> None:
+    def __init__(self, setup: ElectionSetup, seed: str) -> None:
         self.setup = setup
         self._rng = random.Random(seed)
         self.timeouts = ScaledRandom(seed + " timeouts")

@@ -14,7 +14,7 @@ from concurrent.futures import ProcessPoolExecutor
 import msgspec
 
 from oarlock.sim.figures.catalogue import Figure, Series
-from oarlock.sim.figures.election import Election, Outcome, Setup
+from oarlock.sim.figures.election import Election, ElectionSetup, Outcome
 from oarlock.sim.figures.summary import Summary
 
 _CHUNK = 100
@@ -32,7 +32,7 @@ class MeasuredSeries(msgspec.Struct, frozen=True):
 class _Experiment(msgspec.Struct, frozen=True):
     """A setup, and how many elections to simulate with it."""
 
-    setup: Setup
+    setup: ElectionSetup
     name: str
     seed: int
     runs: int

@@ -4,7 +4,7 @@
 - `workload` implements the simulated clients. `operations` and `values` generate their commands.
 - `replica_under_test` runs the machine as one replica, with the clock and random numbers that
   `fake_environment` provides.
-- `ledger` compares the replicas with each other. `replay` re-executes their commands in fresh processes.
-  `canonical_form` normalizes values for these comparisons.
+- `execution_history` compares the replicas with each other. `replay` re-executes their commands in fresh
+  processes. `canonical_form` normalizes values for these comparisons.
 - `call_order` checks the clients' responses for linearizability.
 """

@@ -23,7 +23,7 @@ import msgspec
 from oarlock.machine import Command
 from oarlock.sim.checks.history import LoggedOperation, find_reversed
 from oarlock.sim.machine_tests.canonical_form import Canonical, digest, outcome, show
-from oarlock.sim.machine_tests.ledger import CommandLedger, ExecutedCommand, Finding
+from oarlock.sim.machine_tests.execution_history import ExecutedCommand, ExecutionHistory, Finding
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest
 
 
@@ -58,7 +58,10 @@ class Request(msgspec.Struct, eq=False):
 
 
 def check_order(
-    replica: ReplicaUnderTest, ledger: CommandLedger, commands: Sequence[Request], queries: Sequence[Request]
+    replica: ReplicaUnderTest,
+    ledger: ExecutionHistory,
+    commands: Sequence[Request],
+    queries: Sequence[Request],
 ) -> None:
     """Check the completed calls against the log.
 
@@ -83,7 +86,7 @@ def check_order(
 
 
 def _check_commands(
-    ledger: CommandLedger, done: Sequence[ExecutedCommand], commands: Sequence[Request]
+    ledger: ExecutionHistory, done: Sequence[ExecutedCommand], commands: Sequence[Request]
 ) -> None:
     """Check each command's result, and the order of the commands in real time."""
     places = {each.index: number for number, each in enumerate(done, 1)}
@@ -131,7 +134,7 @@ def _ask(replica: ReplicaUnderTest, query: Request) -> Canonical:
 
 
 def _unexplained(
-    replica: ReplicaUnderTest, ledger: CommandLedger, query: Request, done: Sequence[ExecutedCommand]
+    replica: ReplicaUnderTest, ledger: ExecutionHistory, query: Request, done: Sequence[ExecutedCommand]
 ) -> Finding:
     def name(place: int) -> str:
         return f"command {ledger.place(done[place - 1].index)}" if place else "the beginning"

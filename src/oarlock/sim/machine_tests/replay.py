@@ -29,7 +29,14 @@ from oarlock.errors import UsageError
 from oarlock.machine import Command, StateMachine
 from oarlock.machine.bytes_adapter import adapter_for
 from oarlock.sim.machine_tests.canonical_form import Canonical, digest
-from oarlock.sim.machine_tests.ledger import CAUSES, CommandLedger, ExecutedCommand, Finding, compare, hints
+from oarlock.sim.machine_tests.execution_history import (
+    CAUSES,
+    ExecutedCommand,
+    ExecutionHistory,
+    Finding,
+    compare,
+    hints,
+)
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest, modules_of
 
 HASH_SEEDS = (1, 2, 3)
@@ -95,7 +102,9 @@ def step_of(done: ExecutedCommand) -> ReplayStep:
 # ---- In this process
 
 
-def restoring(make: Make, modules: tuple[str, ...], ledger: CommandLedger, seed: int, **options: Any) -> None:
+def restoring(
+    make: Make, modules: tuple[str, ...], ledger: ExecutionHistory, seed: int, **options: Any
+) -> None:
     """Replay a run's commands, with snapshots and restores at random points. Raises `Finding`."""
     found = _restored(make, modules, [step_of(done) for done in ledger.commands()], seed, **options)
     if found is None:
@@ -153,7 +162,7 @@ def _execute(replica: ReplicaUnderTest, step: ReplayStep) -> Mismatch | None:
 # ---- In fresh processes
 
 
-def elsewhere(origin: ImportPath, ledgers: Sequence[CommandLedger]) -> tuple[int, Finding] | None:
+def elsewhere(origin: ImportPath, ledgers: Sequence[ExecutionHistory]) -> tuple[int, Finding] | None:
     """Execute the commands of all runs in fresh processes.
 
     Returns:
@@ -208,7 +217,7 @@ def _answer(process: subprocess.Popen[bytes], origin: ImportPath) -> Mismatch | 
     return msgspec.msgpack.decode(answer, type=Mismatch | None)
 
 
-def _finding(ledger: CommandLedger, found: Mismatch, seed: int) -> Finding:
+def _finding(ledger: ExecutionHistory, found: Mismatch, seed: int) -> Finding:
     done = next(done for done in ledger.commands() if done.index == found.index)
     here, there = ", ".join(sorted(done.replicas)), "fresh process"
     lines = compare(done, here, there, found.result, found.state)

@@ -22,8 +22,15 @@ from oarlock.machine.bytes_adapter import BytesAdapter, adapter_for
 from oarlock.machine.declare import queries_of
 from oarlock.machine.round_trip import changed_type
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical, differences, outcome, show
+from oarlock.sim.machine_tests.execution_history import (
+    CAUSES,
+    ExecutionHistory,
+    Finding,
+    describe,
+    hints,
+    name_of,
+)
 from oarlock.sim.machine_tests.fake_environment import FakeEnvironment
-from oarlock.sim.machine_tests.ledger import CAUSES, CommandLedger, Finding, describe, hints, name_of
 
 if TYPE_CHECKING:
     from oarlock.sim.machine_tests.upgrades import CommonState
@@ -60,7 +67,7 @@ class ReplicaUnderTest:
         number: int,
         modules: tuple[str, ...],
         clock: Callable[[], float] = lambda: 0.0,
-        ledger: CommandLedger | None = None,
+        ledger: ExecutionHistory | None = None,
         check: Check | None = None,
         overlap: CommonState | None = None,
         atomic: bool = False,

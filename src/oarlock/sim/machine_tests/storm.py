@@ -26,7 +26,7 @@ from oarlock.machine import Machine, StateMachine
 from oarlock.machine.bytes_adapter import adapter_for
 from oarlock.sim.engine.event_log import EventLog
 from oarlock.sim.machine_tests.canonical_form import show
-from oarlock.sim.machine_tests.ledger import CommandLedger, Finding
+from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding
 from oarlock.sim.machine_tests.operations import Asked, Draw, Operations
 from oarlock.sim.machine_tests.replay import elsewhere, origin_of
 from oarlock.sim.machine_tests.replica_under_test import Check
@@ -137,7 +137,7 @@ def storm(
     asked = Operations(made, commands, queries, operations, before)
     print(f"storm: {name}, {_name_seeds(chosen)}")
     reports: list[Report] = []
-    ledgers: list[CommandLedger] = []
+    ledgers: list[ExecutionHistory] = []
     for seed in chosen:
         plan = _plan(seed, members, seconds, faults, changes=0 if old is None else _UPGRADE_CHANGES)
         workload = MachineWorkload(

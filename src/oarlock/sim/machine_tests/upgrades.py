@@ -16,7 +16,7 @@ from oarlock.raft import Index, NodeId
 from oarlock.sim.engine.cluster import Cluster
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.machine_tests.canonical_form import Canonical, canonical
-from oarlock.sim.machine_tests.ledger import Finding
+from oarlock.sim.machine_tests.execution_history import Finding
 
 Make = Callable[[], StateMachine]
 

@@ -38,7 +38,7 @@ from oarlock.sim.engine.loop import ProcessLoop
 from oarlock.sim.engine.member import SimMember
 from oarlock.sim.machine_tests.call_order import Request, Response, check_order
 from oarlock.sim.machine_tests.canonical_form import outcome, show
-from oarlock.sim.machine_tests.ledger import CommandLedger, Finding, describe, name_of
+from oarlock.sim.machine_tests.execution_history import ExecutionHistory, Finding, describe, name_of
 from oarlock.sim.machine_tests.operations import Method, Operations, apply
 from oarlock.sim.machine_tests.replay import restoring
 from oarlock.sim.machine_tests.replica_under_test import Check, ReplicaUnderTest, modules_of
@@ -100,7 +100,7 @@ class MachineWorkload:
         self._example = make()
         adapter_for(self._example).close()
         machine = type(self._example)
-        self.ledger = CommandLedger(machine.__name__)
+        self.ledger = ExecutionHistory(machine.__name__)
         self.found: Finding | UsageError | None = None
         self._class = machine
         self._make = make

@@ -6,7 +6,7 @@ import pytest
 
 from oarlock.errors import DiskFull
 from oarlock.machine.ports import Command
-from oarlock.node.ports import Halt, Reopen
+from oarlock.node.ports import HaltRequired, ReopenRequired
 from oarlock.node.rules import LossCause
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.api.background.store_manager import StoreManager
@@ -48,16 +48,16 @@ def raising(error):
 
 async def test_a_contradicted_store_is_rebuilt_once_and_then_replaced(directory):
     keeper, differs = StoreManager(), raising(StoreDamaged("it differs"))
-    assert isinstance(await after(keeper, directory, differs), Reopen)
+    assert isinstance(await after(keeper, directory, differs), ReopenRequired)
     assert (await after(keeper, directory, differs)).suspicion.cause is LossCause.DIVERGED
 
 
 async def test_an_entry_that_fails_twice_halts_the_member(directory, monkeypatch):
     monkeypatch.setattr("oarlock.server.kv.store.execute", lambda *arguments: 1 / 0)
     keeper = StoreManager()
-    assert isinstance(await after(keeper, directory, lambda store: put(store, 5)), Reopen)
+    assert isinstance(await after(keeper, directory, lambda store: put(store, 5)), ReopenRequired)
     halt = await after(keeper, directory, lambda store: put(store, 5))
-    assert isinstance(halt, Halt)
+    assert isinstance(halt, HaltRequired)
     assert "entry 5 cannot be applied" in str(halt)
 
 

@@ -19,7 +19,7 @@ from oarlock.errors import DataDirError, DiskFailure, DiskFull, StorageError
 from oarlock.machine import CaptureFailed
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv import DELETE_RANGE, Store, state
-from oarlock.server.kv.file import environment, snapshot
+from oarlock.server.kv.file import lmdb_env, snapshot
 from oarlock.server.kv.file.snapshot import staging_directory
 from tests.server.kv.conftest import Feeder, put_command
 
@@ -485,7 +485,7 @@ def test_a_copy_has_zeros_for_free_pages_and_can_still_be_installed(kv: Feeder, 
 def test_the_file_is_not_written_through_the_map_where_allocation_guarantees_nothing(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(environment, "kind_of", lambda path: kind)
+    monkeypatch.setattr(lmdb_env, "kind_of", lambda path: kind)
     kv = Feeder(Store.open(tmp_path / "kv", map_bytes=1 << 20))
     assert not kv.store._env.flags()["writemap"]
     for number in range(300):

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 import msgspec
 
 from oarlock.rpc.grpc import ServerCall
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.kv import Store
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
 from oarlock.server.kv.auth.permissions import Auth, Caller
@@ -43,7 +43,7 @@ class SimpleTokens:
         lifetime: seconds for which a token stays valid after its last use.
     """
 
-    def __init__(self, store: Store, replica: ReplicaPort, lifetime: float, timeout: float) -> None:
+    def __init__(self, store: Store, replica: ReplicaInterface, lifetime: float, timeout: float) -> None:
         self._store = store
         self._replica = replica
         self._lifetime = int(lifetime * 1000)

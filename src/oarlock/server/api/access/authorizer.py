@@ -31,7 +31,7 @@ from oarlock.rpc.grpc.call_context import status_of_failure
 from oarlock.server.api.access.authenticator import Authenticator
 from oarlock.server.api.errors import CORRUPT, status_of
 from oarlock.server.api.handlers import OpenStreams, parsed
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.kv import Store
 from oarlock.server.kv.auth.errors import AuthRefused
 from oarlock.server.kv.auth.permissions import AccessChecker
@@ -96,7 +96,9 @@ _CHECKED_BY_SERVICE: dict[str, Rule] = {"/etcdserverpb.Watch/Watch": _named}
 class Authorizer:
     """Authorizes the calls to all services of one member."""
 
-    def __init__(self, store: Store, replica: ReplicaPort, identity: Authenticator, timeout: float) -> None:
+    def __init__(
+        self, store: Store, replica: ReplicaInterface, identity: Authenticator, timeout: float
+    ) -> None:
         self.identity = identity
         self._store = store
         self._replica = replica

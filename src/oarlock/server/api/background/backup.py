@@ -25,9 +25,9 @@ from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import RpcError, Server, ServerStream, StatusCode
 from oarlock.server.api.handlers import parsed
 from oarlock.server.api.maintenance import CLUSTER_VERSION
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.kv import Store
-from oarlock.server.kv.file.environment import DATA_FILE
+from oarlock.server.kv.file.lmdb_env import DATA_FILE
 from oarlock.server.kv.file.to_etcd import export_store
 
 PIECE_BYTES = 256 << 10
@@ -49,7 +49,7 @@ PAUSE_SECONDS = 2.0
 class BackupService:
     """Streams backups of one member's store to clients."""
 
-    def __init__(self, store: Store, replica: ReplicaPort) -> None:
+    def __init__(self, store: Store, replica: ReplicaInterface) -> None:
         self._replica = replica
         self._store = store
         self._sending = 0

@@ -32,7 +32,7 @@ from oarlock.errors import RequestError
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.runtime.divergence import agreed_value
 from oarlock.server.api.background.corruption_handler import DIFFERS, NOBODY, set_alarm
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.kv import FutureRevision, KvError, Store
 from oarlock.server.kv.commands import COMPARE
 from oarlock.server.kv.errors import StoreDamaged
@@ -80,7 +80,7 @@ class CorruptionCheck:
             is raised instead.
     """
 
-    def __init__(self, store: Store, replica: ReplicaPort, interval: float, timeout: float) -> None:
+    def __init__(self, store: Store, replica: ReplicaInterface, interval: float, timeout: float) -> None:
         self.corrupt = False
         self.on_corrupt: list[Callable[[], None]] = []
         self.repair: Callable[[str], None] | None = None

@@ -16,7 +16,7 @@ from collections.abc import Callable
 
 from oarlock.errors import RequestError, StorageError
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.kv import Store
 from oarlock.server.kv.commands import alarm_command
 from oarlock.server.kv.errors import StoreDamaged
@@ -40,7 +40,7 @@ class CorruptionHandler:
     def __init__(
         self,
         store: Store,
-        replica: ReplicaPort,
+        replica: ReplicaInterface,
         leave: Callable[[StorageError], None],
         *,
         after: StorageError | None,
@@ -85,7 +85,7 @@ class CorruptionHandler:
                 await set_alarm(self._replica, member, False, self.timeout)
 
 
-async def set_alarm(replica: ReplicaPort, member: int, active: bool, timeout: float) -> None:
+async def set_alarm(replica: ReplicaInterface, member: int, active: bool, timeout: float) -> None:
     """Raise or disarm the CORRUPT alarm for a member."""
     try:
         await replica.submit(alarm_command(rpc_pb2.CORRUPT, member, active=active), timeout=timeout)

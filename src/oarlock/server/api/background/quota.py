@@ -22,7 +22,7 @@ from contextlib import suppress
 
 from oarlock.errors import RequestError
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.server.api.ports import Disk, ReplicaPort
+from oarlock.server.api.ports import Disk, ReplicaInterface
 from oarlock.server.kv import Store
 from oarlock.server.kv.alarm_table import DISK_FULL
 from oarlock.server.kv.commands import alarm_command
@@ -55,7 +55,7 @@ class Quota:
     """
 
     def __init__(
-        self, store: Store, replica: ReplicaPort, quota_bytes: int, timeout: float, log: Disk
+        self, store: Store, replica: ReplicaInterface, quota_bytes: int, timeout: float, log: Disk
     ) -> None:
         self._store = store
         self._replica = replica

@@ -26,7 +26,7 @@ from oarlock.errors import DECODE_ERRORS, RequestError
 from oarlock.runtime.consistency_checks import CheckParticipant, ConsistencyChecks
 from oarlock.runtime.divergence import Verdict, judge
 from oarlock.server.api.background.corruption_handler import NOBODY, CorruptionHandler, set_alarm
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.kv import Store
 from oarlock.server.kv.corruption import DAMAGE
 from oarlock.server.kv.slices import Slice
@@ -76,7 +76,7 @@ class StoreCheck:
     """
 
     def __init__(
-        self, store: Store, replica: ReplicaPort, member: CheckParticipant, handler: CorruptionHandler
+        self, store: Store, replica: ReplicaInterface, member: CheckParticipant, handler: CorruptionHandler
     ) -> None:
         self._store = store
         self._replica = replica

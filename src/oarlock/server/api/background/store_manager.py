@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from oarlock.errors import LOST_DATA, DataDirError, DiskFailure, DiskFull, Stopped, StorageError, UsageError
 from oarlock.node import rules
-from oarlock.node.ports import Halt, Reopen
+from oarlock.node.ports import HaltRequired, ReopenRequired
 from oarlock.node.rules import LossCause, RecoveryAction
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.runtime import Runtime
@@ -90,7 +90,7 @@ class StoreManager:
         remedy = rules.remedy(rebuilt=rebuilt, damaged=damaged, entry=entry, failed_before=self._failed_entry)
         what = f"entry {entry} cannot be applied: {type(error).__name__}: {error}" if entry else str(error)
         if remedy is RecoveryAction.HALT:
-            return Halt(
+            return HaltRequired(
                 f"{what}. It failed again with a rebuilt store, so this is a bug. This member keeps its "
                 "data, and resumes when started with a release that can apply the entry. Please report "
                 "this. If its peers have applied the entry, see `oarlock member replace --help`"
@@ -100,4 +100,4 @@ class StoreManager:
             self._after = SuspectDataError(SuspectData(reason, cause=LossCause.DIVERGED))
             return self._after
         self._after, self._failed_entry, self._must_rebuild = StoreDamaged(what), entry, True
-        return Reopen(f"{what}. This member rebuilds its store from its snapshot and log")
+        return ReopenRequired(f"{what}. This member rebuilds its store from its snapshot and log")

@@ -120,7 +120,7 @@ def _writer(field: FieldDescriptor) -> tuple[str, Callable[[Any], Any] | None, b
 # ---- Reading
 
 
-class _Number(str):
+class _JsonNumber(str):
     """A number in JSON, kept as text: large numbers must not lose digits, and errors quote them."""
 
     __slots__ = ()
@@ -141,8 +141,8 @@ def _constant(name: str) -> None:
 
 
 _scan = json.JSONDecoder(
-    parse_int=_Number,
-    parse_float=_Number,
+    parse_int=_JsonNumber,
+    parse_float=_JsonNumber,
     parse_constant=_constant,
     strict=False,  # strings may contain newlines: `base64` wraps its lines, and shells keep the breaks
 ).raw_decode
@@ -269,7 +269,7 @@ def _integer(kind: str, low: int, high: int, value: Any) -> int:
             if not value:
                 raise _refused("unexpected end of JSON input")
             raise _unexpected(value, "looking for beginning of value")
-    elif type(value) is not _Number:
+    elif type(value) is not _JsonNumber:
         raise _mismatch(value, kind)
     try:
         number = int(value[: _DIGITS_MAX + 1])
@@ -319,6 +319,6 @@ def _first_wrong(text: str) -> int:
 
 
 def _mismatch(value: Any, wanted: str) -> RpcError:
-    kinds = {bool: "bool", str: "string", _Number: "number", list: "array", dict: "object"}
+    kinds = {bool: "bool", str: "string", _JsonNumber: "number", list: "array", dict: "object"}
     found = kinds.get(type(value), "null")
     return _refused(f"json: cannot unmarshal {found} into Go value of type {wanted}")

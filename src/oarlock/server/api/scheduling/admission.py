@@ -21,7 +21,7 @@ from oarlock.errors import Busy
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.rpc.grpc import Call
 from oarlock.server.api.errors import REQUEST_TOO_LARGE, TIMED_OUT, status_of
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 from oarlock.server.api.scheduling.fair_queue import FairQueue
 from oarlock.server.kv import Store, TooManyKeys
 from oarlock.server.kv.apply.write_cost import Write, is_trivial
@@ -47,7 +47,7 @@ class _QueuedWrite(msgspec.Struct):
     command: bytes
     on_done: OnDone
     decoded: Write | None
-    """The decoded command, for `ReplicaPort.propose`. Writes that have to queue are kept encoded, since
+    """The decoded command, for `ReplicaInterface.propose`. Writes that have to queue are kept encoded, since
     decoding may make them twenty times as large."""
     work: float | None
     """The estimated cost; None until it has been estimated."""
@@ -65,7 +65,7 @@ class AdmissionControl:
             again.
     """
 
-    def __init__(self, store: Store, replica: ReplicaPort, timeout: float) -> None:
+    def __init__(self, store: Store, replica: ReplicaInterface, timeout: float) -> None:
         self._store = store
         self._replica = replica
         self._timeout = timeout
@@ -79,7 +79,7 @@ class AdmissionControl:
     def propose(
         self, call: Call, write: Write, command: bytes, on_done: OnDone, decoded: Write | None
     ) -> None:
-        """Replicate `command`, the encoded `write`, as `ReplicaPort.propose` does, possibly after queuing.
+        """Replicate `command`, the encoded `write`, like `ReplicaInterface.propose`, possibly after queuing.
 
         `call` fails if the write is too expensive, or if the queue is full and this client fills most of it.
         """

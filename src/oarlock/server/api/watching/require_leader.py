@@ -13,7 +13,7 @@ import asyncio
 from oarlock.rpc.grpc import Call, RpcError, Server, ServerStream, StreamHandler, UnaryHandler
 from oarlock.server.api.errors import NO_LEADER
 from oarlock.server.api.handlers import OpenStreams
-from oarlock.server.api.ports import ReplicaPort
+from oarlock.server.api.ports import ReplicaInterface
 
 MISSED_POLLS_MAX = 3
 """Consecutive polls without a leader before streams are closed, so that they survive a short election."""
@@ -28,7 +28,7 @@ class RequireLeaderInterceptor:
         timeout: seconds without a leader before streams are closed.
     """
 
-    def __init__(self, replica: ReplicaPort, timeout: float) -> None:
+    def __init__(self, replica: ReplicaInterface, timeout: float) -> None:
         self._replica = replica
         self._pause = timeout / MISSED_POLLS_MAX
         self._streams = OpenStreams(NO_LEADER)

@@ -17,7 +17,7 @@ import lmdb
 from oarlock.rpc.etcd_pb import kv_pb2, rpc_pb2
 from oarlock.server.kv.alarm_table import Alarms
 from oarlock.server.kv.auth.permissions import Auth
-from oarlock.server.kv.auth.tables import Accounts
+from oarlock.server.kv.auth.tables import AuthTables
 from oarlock.server.kv.auth.tokens import Tokens
 from oarlock.server.kv.errors import KeyNotFound, KeyNotProvided, LeaseProvided, ValueProvided
 from oarlock.server.kv.history import ChangeRecords
@@ -137,8 +137,8 @@ class Writer:
         return self._leases
 
     @property
-    def accounts(self) -> Accounts:
-        return Accounts(self.txn, self.tables.auth)
+    def accounts(self) -> AuthTables:
+        return AuthTables(self.txn, self.tables.auth)
 
     @property
     def tokens(self) -> Tokens:

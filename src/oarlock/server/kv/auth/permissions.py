@@ -16,7 +16,7 @@ import msgspec
 from oarlock.rpc.etcd_pb import auth_pb2, rpc_pb2
 from oarlock.server.kv.auth.errors import AuthReason, AuthRefused
 from oarlock.server.kv.auth.ranges import UNBOUNDED, KeyRangeSet
-from oarlock.server.kv.auth.tables import ROOT, Accounts, has_role
+from oarlock.server.kv.auth.tables import ROOT, AuthTables, has_role
 from oarlock.server.kv.lease_table import pack_id
 from oarlock.server.kv.records import SHORT_KEY, Tables
 from oarlock.server.kv.requests import Put, Transaction
@@ -45,7 +45,7 @@ class Permissions:
 
     __slots__ = ("read", "roles", "root", "write")
 
-    def __init__(self, user: auth_pb2.User, accounts: Accounts) -> None:
+    def __init__(self, user: auth_pb2.User, accounts: AuthTables) -> None:
         self.root = has_role(user, ROOT)
         self.roles = frozenset(user.roles)
         held = [role.keyPermission for name in user.roles if (role := accounts.role(name)) is not None]
@@ -64,12 +64,12 @@ class Auth:
         self._permissions: dict[str, Permissions] = {}
 
     @classmethod
-    def of(cls, accounts: Accounts) -> Auth | None:
+    def of(cls, accounts: AuthTables) -> Auth | None:
         """Load the auth state; None if auth is disabled."""
         enabled, revision = accounts.state()
         return cls(revision) if enabled else None
 
-    def permissions(self, name: str, accounts: Accounts) -> Permissions | None:
+    def permissions(self, name: str, accounts: AuthTables) -> Permissions | None:
         """A user's permissions, or None if the user does not exist."""
         permissions = self._permissions.get(name)
         if permissions is None:
@@ -96,7 +96,7 @@ class AccessChecker:
 
     @property
     def _permissions(self) -> Permissions | None:
-        return self._auth.permissions(self._caller.name, Accounts(self._view.txn, self._tables.auth))
+        return self._auth.permissions(self._caller.name, AuthTables(self._view.txn, self._tables.auth))
 
     def named(self) -> None:
         """Require an authenticated user."""

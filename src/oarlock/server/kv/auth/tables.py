@@ -32,7 +32,7 @@ _OFF = _state.pack(False, FIRST_AUTH_REVISION)
 Record = TypeVar("Record", auth_pb2.User, auth_pb2.Role)
 
 
-class Accounts:
+class AuthTables:
     """Reads and writes users and roles within one LMDB transaction."""
 
     __slots__ = ("_table", "_txn")

@@ -22,9 +22,9 @@ from google.protobuf.message import DecodeError
 from oarlock.errors import StorageError
 from oarlock.rpc.etcd_pb import auth_pb2, kv_pb2, rpc_pb2
 from oarlock.server.kv import state
-from oarlock.server.kv.auth.tables import Accounts
+from oarlock.server.kv.auth.tables import AuthTables
 from oarlock.server.kv.bbolt import Database
-from oarlock.server.kv.file import environment
+from oarlock.server.kv.file import lmdb_env
 from oarlock.server.kv.file.snapshot import HEADROOM_BYTES
 from oarlock.server.kv.file.sorting import ExternalSorter
 from oarlock.server.kv.lease_table import Leases
@@ -89,7 +89,7 @@ def import_database(
                 return _import(work, directory, map_bytes, release)
         except lmdb.MapFullError:
             map_bytes *= 2
-            (directory / environment.DATA_FILE).unlink()
+            (directory / lmdb_env.DATA_FILE).unlink()
         except lmdb.Error as error:
             raise StorageError(f"{directory}: cannot create the key-value store: {error}") from error
 
@@ -98,14 +98,14 @@ def _import(work: _Importer, directory: Path, map_bytes: int, release: Callable[
     """Write the store in chunks, closing it after each one to release the mapped memory."""
     complete, used = False, 0
     while not complete:
-        with environment.open_at(directory, map_bytes) as env:
+        with lmdb_env.open_at(directory, map_bytes) as env:
             tables = Tables.of(env)
             with env.begin(write=True) as txn:
                 complete = work.write(txn, tables)
             used = (int(env.info()["last_pgno"]) + 1) * int(env.stat()["psize"])
         release()
     # LMDB never shrinks its file, so return the unused space to the file system.
-    os.truncate(directory / environment.DATA_FILE, used + min(used // 2, HEADROOM_BYTES))
+    os.truncate(directory / lmdb_env.DATA_FILE, used + min(used // 2, HEADROOM_BYTES))
 
 
 class _Importer:
@@ -194,7 +194,7 @@ class _Importer:
         return entries
 
     def _copy_accounts(self) -> None:
-        accounts = Accounts(self._txn, self._tables.auth)
+        accounts = AuthTables(self._txn, self._tables.auth)
         for _, user in self._source.items(b"authUsers"):
             accounts.put(auth_pb2.User.FromString(user))
         for _, role in self._source.items(b"authRoles"):

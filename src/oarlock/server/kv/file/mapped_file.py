@@ -26,8 +26,8 @@ from oarlock.errors import DiskFailure, DiskFull, invariant
 from oarlock.machine.ports import CaptureFailed, InThread
 from oarlock.server.kv.corruption import DAMAGE
 from oarlock.server.kv.errors import StoreDamaged
-from oarlock.server.kv.file import environment, free_pages
-from oarlock.server.kv.file.environment import DATA_FILE, DirtyMarker, NoDirtyMarker
+from oarlock.server.kv.file import free_pages, lmdb_env
+from oarlock.server.kv.file.lmdb_env import DATA_FILE, DirtyMarker, NoDirtyMarker
 from oarlock.server.kv.file.snapshot import PIECE_BYTES, StoreCapture
 from oarlock.server.kv.records import Tables
 from oarlock.server.kv.scan import Index
@@ -112,9 +112,7 @@ class MappedFile:
         """Prefetch the file from `start` on, including the next unused pages: see `environment.prefetch`."""
         self._prefetched_to = self.size + 2 * _STEP_BYTES
         with suppress(OSError), (self.path / DATA_FILE).open("rb", buffering=0) as file:
-            environment.prefetch(
-                file.fileno(), max(start, self.size - PREFETCH_BYTES_MAX), self._prefetched_to
-            )
+            lmdb_env.prefetch(file.fileno(), max(start, self.size - PREFETCH_BYTES_MAX), self._prefetched_to)
 
     def close(self) -> None:
         """Fsync and close the file. Idempotent.
@@ -130,7 +128,7 @@ class MappedFile:
             self._drop_reader()
             try:
                 self._env.sync(True)
-                environment.sync_directory(self.path)
+                lmdb_env.sync_directory(self.path)
             except (lmdb.Error, OSError) as error:
                 raise DiskFailure(f"{self.path}: cannot sync the key-value store: {error}") from error
             finally:
@@ -266,7 +264,7 @@ class MappedFile:
                 return True
             try:
                 # Space for a copy, and for what may be written before the next check.
-                if environment.free_bytes(self.path) < self.copy_bytes + 3 * self._headroom():
+                if lmdb_env.free_bytes(self.path) < self.copy_bytes + 3 * self._headroom():
                     raise DiskFull(f"{self.path}: there would be no space for a snapshot")
                 self._grow()
             except DiskFull:
@@ -299,9 +297,9 @@ class MappedFile:
         try:
             step = min(self._map_size, LARGEST_GROWTH_BYTES)
             # On a small disk, leave space for the Raft log and snapshots.
-            step = min(step, max(environment.free_bytes(self.path) // FREE_PARTS, self._headroom()))
+            step = min(step, max(lmdb_env.free_bytes(self.path) // FREE_PARTS, self._headroom()))
             size = self._map_size + -(-max(step, at_least) // _STEP_BYTES) * _STEP_BYTES
-            size = environment.reserve(self.path / DATA_FILE, size)
+            size = lmdb_env.reserve(self.path / DATA_FILE, size)
             if self._busy:
                 self.mark.writing(LONG_WRITE_NS)  # the worker thread's write continues
             else:

@@ -16,8 +16,8 @@ import lmdb
 
 from oarlock.errors import StorageError
 from oarlock.server.kv.errors import StoreDamaged
-from oarlock.server.kv.file import environment, free_pages
-from oarlock.server.kv.file.environment import DATA_FILE
+from oarlock.server.kv.file import free_pages, lmdb_env
+from oarlock.server.kv.file.lmdb_env import DATA_FILE
 from oarlock.server.kv.file.snapshot import StagedStore
 from oarlock.server.kv.records import Tables
 
@@ -46,7 +46,7 @@ def shrink(path: Path, staging: Path, map_bytes: int, check: Callable[[lmdb.Envi
     if not file.exists() or file.stat().st_size < SHRINK_BYTES:
         return
     try:
-        with environment.open_at(path, map_bytes) as env:
+        with lmdb_env.open_at(path, map_bytes) as env:
             check(env)
             page_size, pages = env.stat()["psize"], env.info()["last_pgno"] + 1
             free = free_pages.count(file, page_size)
@@ -70,12 +70,12 @@ class StoreRewriter:
     """
 
     def __init__(self, source: lmdb.Environment, directory: Path, map_bytes: int) -> None:
-        environment.clear(directory)
+        lmdb_env.clear(directory)
         directory.mkdir(mode=0o700)
         try:
-            target = environment.open_at(directory, map_bytes)
+            target = lmdb_env.open_at(directory, map_bytes)
         except BaseException:
-            environment.clear(directory)
+            lmdb_env.clear(directory)
             raise
         self.prepared = StagedStore(directory, target, 0)
         self._steps = _copy(source, target, directory / DATA_FILE)
@@ -99,7 +99,7 @@ def _copy(source: lmdb.Environment, target: lmdb.Environment, file: Path) -> Gen
             records = iter(reading.cursor(getattr(old, name)))
             while some := list(_some(records)):
                 end = target.info()["last_pgno"] * target.stat()["psize"]
-                environment.prefetch(opened.fileno(), end, end + 4 * _STEP_BYTES)
+                lmdb_env.prefetch(opened.fileno(), end, end + 4 * _STEP_BYTES)
                 # Before version 3, lmdb only appends duplicates to the transaction's default table.
                 with target.begin(getattr(new, name), write=True) as writing, writing.cursor() as copy:
                     if copy.putmulti(some, append=True)[1] < len(some):  # skips unsorted records

@@ -37,8 +37,8 @@ import lmdb
 
 from oarlock.errors import DiskFailure, StorageError
 from oarlock.machine.ports import CaptureFailed
-from oarlock.server.kv.file import environment, free_pages
-from oarlock.server.kv.file.environment import DATA_FILE, INITIAL_MAP_BYTES, LOCK_FILE
+from oarlock.server.kv.file import free_pages, lmdb_env
+from oarlock.server.kv.file.lmdb_env import DATA_FILE, INITIAL_MAP_BYTES, LOCK_FILE
 
 PIECE_BYTES = 1 << 20
 """Size of one chunk. Reading a chunk from the page cache takes well under a millisecond.
@@ -280,7 +280,7 @@ def prepare(
     with ExitStack() as on_failure:
         on_failure.callback(shutil.rmtree, directory, ignore_errors=True)
         try:
-            environment.clear(directory)
+            lmdb_env.clear(directory)
             directory.mkdir(mode=0o700, parents=True)
             written = synced = 0
             with (directory / DATA_FILE).open("xb", buffering=0) as file:
@@ -288,13 +288,13 @@ def prepare(
                 for chunk in chunks:
                     # Prefetch before writing, so that the page cache does not use large folios.
                     os.ftruncate(file.fileno(), written + len(chunk))
-                    environment.prefetch(file.fileno(), written, written + len(chunk))
+                    lmdb_env.prefetch(file.fileno(), written, written + len(chunk))
                     written += _write_all(file.fileno(), chunk)
                     if written - synced >= SYNC_BYTES:
                         os.fsync(file.fileno())
                         synced = written
                 os.ftruncate(file.fileno(), written + min(written // 2, HEADROOM_BYTES))
-            env = environment.open_at(directory, map_bytes)
+            env = lmdb_env.open_at(directory, map_bytes)
             on_failure.callback(env.close)
             expected = (int(env.info()["last_pgno"]) + 1) * int(env.stat()["psize"])
             if written != expected:

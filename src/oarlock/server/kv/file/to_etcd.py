@@ -17,9 +17,9 @@ import lmdb
 from oarlock.errors import StorageError
 from oarlock.rpc.etcd_pb import rpc_pb2
 from oarlock.server.kv import state
-from oarlock.server.kv.auth.tables import Accounts
+from oarlock.server.kv.auth.tables import AuthTables
 from oarlock.server.kv.bbolt import write_database
-from oarlock.server.kv.file import environment
+from oarlock.server.kv.file import lmdb_env
 from oarlock.server.kv.lease_table import Lease, Leases
 from oarlock.server.kv.records import DELETION_TAG, Tables, key_span, revision_key, unpack_revision
 
@@ -49,7 +49,7 @@ def export_store(directory: Path, file: BinaryIO, abandoned: Callable[[], bool] 
 @contextmanager
 def _opened(directory: Path) -> Iterator[tuple[lmdb.Transaction[bytes], Tables]]:
     """Open the store for reading. Closing it releases the mapped memory."""
-    with environment.open_at(directory) as env:
+    with lmdb_env.open_at(directory) as env:
         tables = Tables.of(env)
         with env.begin() as txn:
             yield txn, tables
@@ -58,7 +58,7 @@ def _opened(directory: Path) -> Iterator[tuple[lmdb.Transaction[bytes], Tables]]
 def _buckets(directory: Path, abandoned: Callable[[], bool]) -> Iterator[tuple[bytes, Iterable[_Pair]]]:
     """Yield etcd's buckets, sorted by name."""
     with _opened(directory) as (txn, tables):
-        accounts, reached = Accounts(txn, tables.auth), state.load(txn, tables.meta)
+        accounts, reached = AuthTables(txn, tables.auth), state.load(txn, tables.meta)
         enabled, revision = accounts.state()
         roles = [(role.name, role.SerializeToString()) for role in accounts.roles()]
         users = [(user.name, user.SerializeToString()) for user in accounts.users()]

@@ -66,7 +66,7 @@ class ExecutedCommand(msgspec.Struct):
     """Replicas that have agreed so far."""
 
 
-class CommandLedger:
+class ExecutionHistory:
     """All commands that the replicas of a tested state machine have executed, with their results."""
 
     def __init__(self, machine: str) -> None:
