@@ -295,7 +295,13 @@ class Simulation:
 
     def _demand(self, until: Callable[[], bool], problem: Callable[[], str]) -> None:
         seconds = max(LIVENESS_SECONDS, LIVENESS_TIMEOUTS * self.plan.parameters.election_timeout)
-        if not self._run_until(until, seconds):
+        if self._run_until(until, seconds):
+            return
+        # A simulated transfer takes many seconds, because its chunks are tiny. Let one in progress finish.
+        statuses = [member.status() for member in self.cluster.members.values()]
+        if not (
+            any(each and each.snapshot.received for each in statuses) and self._run_until(until, seconds)
+        ):
             self._fail(f"{problem()} {seconds:.0f} s after everything was healed")
             raise _CheckFailed
 
