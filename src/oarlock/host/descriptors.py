@@ -1,4 +1,4 @@
-"""File descriptors: raise their limit, keep some in reserve, and wait when they run out."""
+"""Raises the limit on file descriptors, keeps some in reserve, and waits when none is available."""
 
 from __future__ import annotations
 
@@ -38,7 +38,8 @@ def raise_limit() -> None:
 def is_in_reserve(connection: asyncio.BaseTransport) -> bool:
     """Return whether a new connection uses one of the reserved descriptors.
 
-    The kernel allocates the lowest free number, so reserving the highest numbers needs no counting.
+    The kernel always allocates the lowest free descriptor, so the highest numbers can be reserved without
+    counting open files.
     """
     socket = connection.get_extra_info("socket")
     if socket is None:
@@ -54,7 +55,8 @@ def is_in_reserve(connection: asyncio.BaseTransport) -> bool:
 def with_descriptor(call: Callable[[], Result]) -> Result:
     """Run a call that opens a descriptor, and retry while descriptors are exhausted.
 
-    On an event loop, the `OSError` is raised instead, because the loop may have to close connections first.
+    If the caller runs on an event loop, the `OSError` is raised without a retry, because waiting would keep
+    the loop from closing connections.
     """
     warned = False
     while True:

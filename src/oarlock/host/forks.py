@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _CAN_FORK = hasattr(os, "register_at_fork")
 """Whether the system has fork. Windows has no fork, and its sockets are not file descriptors."""
 _private: dict[int, tuple[int, int]] = {}
-"""The device and inode of each descriptor, because its number may be reused after it was closed."""
+"""The device and inode behind each registered descriptor, to detect that its number has been reused."""
 _process = os.getpid()
 """The process that opened the descriptors in `_private`."""
 
@@ -42,13 +42,13 @@ def _identity(descriptor: int) -> tuple[int, int]:
 
 
 def close_inherited() -> None:
-    """Close the parent's private descriptors, if this is a forked child that still has them.
+    """Close the descriptors registered with `keep_from_children`, if this process is a forked child.
 
     This function runs as an at-fork handler. A program that forks in C, as uWSGI does, bypasses at-fork
     handlers.
 
-    Nothing is unlocked or shut down, because that would affect the parent. The descriptors are redirected to
-    /dev/null, because inherited objects may still write to them and close them.
+    The child does not unlock files or shut down sockets, because that would also affect the parent. The
+    descriptors are redirected to /dev/null, because inherited objects may still write to them and close them.
     """
     global _process, _private
     if _process == os.getpid():

@@ -23,7 +23,7 @@ class LogStream(io.TextIOBase):
         self._changed = threading.Condition()
         self._waiting: list[str] = []
         self._size = 0
-        """Characters that are buffered or being written."""
+        """Number of characters that are buffered or being written."""
         self._dropped = 0
         threading.Thread(target=self._forward, name="oarlock-log", daemon=True).start()
 

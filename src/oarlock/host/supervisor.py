@@ -2,7 +2,8 @@
 
 With `Type=notify`, systemd considers a service started once it reports readiness, and kills a service that
 has neither reported readiness nor requested an extension within 90 seconds. Each message is one datagram to
-the socket in `NOTIFY_SOCKET`. Notifications never raise: the service works the same without a supervisor.
+the socket in `NOTIFY_SOCKET`. A failed notification raises no exception, and the service also works without a
+supervisor.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ from contextlib import contextmanager
 _log = logging.getLogger(__name__)
 
 EXTENSION_SECONDS = 60.0
-"""The timeout extension that a slow start requests. The extension is renewed three times per period."""
+"""Extra startup time to request from the supervisor while the service is still starting.
+
+The request is repeated three times within this period.
+"""
 _SEND_SECONDS = 0.5
 
 

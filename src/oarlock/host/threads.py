@@ -93,7 +93,10 @@ class CrossThreadCall(Generic[R]):
         self._loop = loop
         self._function = function
         self._task: asyncio.Task[R] | None = None
-        """Only the loop's thread may hold the task, whose finalizer would swallow a signal's exception."""
+        """Only the loop's thread may hold a reference to the task.
+
+        In the caller's thread, the task's finalizer could swallow an exception from a signal handler.
+        """
         self._result: R
         self._error: BaseException | None = None
         self._done = False
@@ -107,7 +110,7 @@ class CrossThreadCall(Generic[R]):
         return self
 
     def cancel(self, keep: Callable[[R], object] = lambda result: None) -> None:
-        """Cancel the call. If the call has already completed, its result goes to `keep`."""
+        """Cancel the call. If the call has already completed, its result is passed to the `keep` callback."""
 
         def cancel() -> None:
             if self._task is not None and not self._task.cancel():
