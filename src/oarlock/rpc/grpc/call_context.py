@@ -1,4 +1,4 @@
-"""Server state that gRPC calls depend on: `CallContext` and a cached `Route`."""
+"""Server state that gRPC calls depend on: `CallContext`, and a cached `Route` per set of request headers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _NO_REJECTION = RpcError(StatusCode.UNIMPLEMENTED)
 
 
 class ServedStream(ServerStream, Protocol):
-    """The server's interface to a streaming call, for ending the call or waking its handler."""
+    """The methods with which the server ends a streaming call or wakes the call's handler."""
 
     @property
     def over(self) -> bool:

@@ -1,10 +1,10 @@
 """Per-method gRPC metrics: call counts, status codes and sampled latencies.
 
-To keep successful calls cheap, a call is counted when it starts, and again only if it fails. Messages are
-only counted for streams, because a unary call has one in each direction.
+To keep counting cheap, a call is counted when it starts, and only failed calls are also counted when they
+end. Messages are only counted for streams, because a unary call has one in each direction.
 
-At most one call per method is timed in each period of `SAMPLE_SECONDS`. The call is chosen at random, so that
-the sample is representative for a busy method.
+At most one call per method is timed in each period of `SAMPLE_SECONDS`. The timed call is chosen at random,
+so that the sample is representative even for a busy method.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class CallCounter:
         elsewhere: number of in-flight calls that arrived through the JSON gateway.
         received, sent: number of messages on streams.
         observe: called with the duration of each timed call, in seconds.
-        to_skip: number of calls to skip before the next sample. The server decrements it on each call.
+        to_skip: number of calls to skip before the next sample. The server decrements `to_skip` on each call.
     """
 
     def __init__(self) -> None:
@@ -71,12 +71,12 @@ class CallCounter:
         return {StatusCode.OK: succeeded, **self.failed}
 
     def begin_period(self) -> None:
-        """Start a new sampling period with the next call."""
+        """Start a new latency sampling period when the next call arrives."""
         self._new_period = True
         self.to_skip = 0
 
     def is_timed(self) -> bool:
-        """Return whether to time the current call. Called when no more calls are to be skipped."""
+        """Return whether to time the current call. Called once `to_skip` has counted down."""
         if self._new_period:
             self._new_period = False
             asyncio.get_running_loop().call_later(SAMPLE_SECONDS, self.begin_period)

@@ -51,13 +51,13 @@ class ServerCall(Protocol):
 
 
 class Call(ServerCall, Protocol):
-    """One unary RPC. The handler ends it with `reply` or `fail`, immediately or later.
+    """One unary RPC. The handler ends the call with `reply` or `fail`, immediately or later.
 
     `reply` and `fail` do nothing if the client has disconnected. A handler can check `cancelled` to avoid
     useless work."""
 
     def reply(self, message: bytes) -> None:
-        """Send the response, batched with all others from this event loop iteration."""
+        """Send the response, in one write with the other responses of this event loop iteration."""
 
     def fail(self, code: StatusCode, message: str) -> None:
         """End the call with an error."""
@@ -76,7 +76,10 @@ class ServerStream(ServerCall, Protocol):
     begun: Any
 
     def start(self) -> None:
-        """Start the handler's task if necessary. The fast path (`EarlyHandler`) calls this to fall back."""
+        """Start the handler's task if necessary.
+
+        An `EarlyHandler`, which runs without a task, calls this method to fall back to the regular handler.
+        """
 
     async def receive(self) -> bytes | None:
         """Return the next message, or None after the client's last one.
@@ -99,15 +102,19 @@ class ServerStream(ServerCall, Protocol):
         """Call `write`, then `drain`. Raises `RpcError` with CANCELLED if the client has disconnected."""
 
     def write(self, message: bytes, shared: bytes = b"") -> None:
-        """Send a message without waiting. Check `writable` before, or call `drain` after it.
+        """Send a message without waiting.
+
+        To respect backpressure, check `writable` before calling this method, or await `drain` afterwards.
 
         Args:
-            shared: a suffix of the message that is identical for several clients. The clients' output queues
-                share a single copy.
+            shared: a suffix of the message that is identical for several clients. A single copy of `shared`
+                serves the output queues of all those clients.
         """
 
     async def drain(self) -> None:
-        """Wait while too much is queued for this client. Several tasks may wait concurrently.
+        """Wait until this client's output queue has room for more messages.
+
+        Several tasks may wait concurrently.
 
         Raises:
             RpcError: CANCELLED, because the client has disconnected.
@@ -119,5 +126,5 @@ StreamHandler = Callable[[ServerStream], Awaitable[None]]
 EarlyHandler = Callable[[ServerStream, bytes], bool]
 """Fast path for a streaming call, which handles a message without starting the handler's task.
 
-If the fast path accepts the message, it sets `ServerStream.begun` and sends exactly one response, now or
-later. To decline the message, the fast path returns False without side effects."""
+If the fast path accepts the message, it must store its state in `ServerStream.begun` and send exactly one
+response, immediately or later. To decline the message, the fast path returns False without side effects."""

@@ -29,7 +29,10 @@ from oarlock.rpc.http2.limits import Limits
 from oarlock.tls import reason
 
 MAX_QUEUED: Final = 100_000
-"""Maximum number of calls queued for a stream. Further calls fail with RESOURCE_EXHAUSTED."""
+"""Maximum number of calls that may wait for a free HTTP/2 stream.
+
+Further calls fail with RESOURCE_EXHAUSTED.
+"""
 MAX_RESPONSE: Final = (1 << 31) - 1
 """Largest response accepted by default: the maximum that etcd and Oarlock send."""
 
@@ -237,7 +240,7 @@ class Channel:
         return call
 
     def _submit(self, call: OutgoingCall, timeout: float | None) -> None:
-        """Start a call on the slow path, which handles deadlines, queueing and a missing connection."""
+        """Start a call that has a deadline, must wait for a free stream, or has no connection."""
         loop = self._loop = self._loop or asyncio.get_running_loop()
         encode_metadata(call.metadata)  # raises in the caller if the metadata is invalid
         connection = self._connection

@@ -29,7 +29,7 @@ _NOT_CONNECTED: Any = None
 class ResponseStatus:
     """The result of a gRPC call, as read from one block of response headers.
 
-    An outcome is cached in `HeaderBlock.memo`, so identical blocks are interpreted only once.
+    The status is cached in `HeaderBlock.memo`, so identical header blocks are interpreted only once.
 
     Attributes:
         code: the gRPC status, if the block has one.
@@ -74,7 +74,7 @@ class OutgoingCall(Stream):
         self._max_message_bytes = max_message_bytes
 
     def arm(self, deadline: float, wheel: TimerWheel, loop: asyncio.AbstractEventLoop) -> None:
-        """Expire the call at ``deadline``, in the loop's time."""
+        """Schedule the call to expire at ``deadline``, a `loop.time()` value."""
         self.deadline = deadline
         self._wheel = wheel
         self._bucket = wheel.add(self, deadline, loop)
@@ -208,8 +208,8 @@ class ClientStream(OutgoingCall):
     """A client-side streaming gRPC call, which can send and receive any number of messages.
 
     Attributes:
-        on_message: an optional callback that receives each message on arrival and must not raise. With this
-            callback, `receive` reports only the end of the call.
+        on_message: an optional callback that receives each message on arrival and must not raise. If
+            `on_message` is set, `receive` returns no messages and only reports the end of the call.
     """
 
     def __init__(self, method: str, metadata: CallMetadata, max_message_bytes: int) -> None:
@@ -230,7 +230,8 @@ class ClientStream(OutgoingCall):
         """Send one message, and wait for the server's flow control.
 
         Raises:
-            RpcError: the call has ended. A call that ended with status OK raises CANCELLED.
+            RpcError: the call has ended. If the call has already ended with status OK, the error's code is
+                CANCELLED.
         """
         await self._until_open()
         self.send_data(frame_message(message))

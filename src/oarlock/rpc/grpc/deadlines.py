@@ -29,7 +29,7 @@ class TimerWheel:
         self._timers: dict[int, asyncio.TimerHandle] = {}
 
     def add(self, call: CallWithDeadline, deadline: float, loop: asyncio.AbstractEventLoop) -> int:
-        """Schedule ``call.expire()`` at ``deadline``, in the loop's time.
+        """Schedule ``call.expire()`` at ``deadline``, a `loop.time()` value.
 
         Returns:
             The bucket, for `discard`; 0 if the deadline is too far away to matter.

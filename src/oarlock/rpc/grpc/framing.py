@@ -2,7 +2,7 @@
 
 The specification calls this a "Length-Prefixed-Message". DATA frames and messages are independent of each
 other: a message may span several frames, and a frame may hold several messages. `MessageReader` handles all
-cases. The typical unary request, with one message in one frame, bypasses the reader."""
+cases. A typical unary request has one message in one frame, and is handled without a `MessageReader`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DEFAULT_MAX_MESSAGE: Final = 2 * 1024 * 1024
 
 
 def frame_message(message: bytes) -> bytes:
-    """Return ``message`` with its prefix."""
+    """Return ``message`` preceded by gRPC's five-byte prefix of flags and length."""
     return PREFIX.pack(0, len(message)) + message
 
 
@@ -96,7 +96,7 @@ class MessageReader:
         self.held = self.inflated = 0
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Return the messages that ``data`` completes.
+        """Buffer ``data``, and return all gRPC messages that are now complete.
 
         Raises:
             RpcError: a message is too large or has an unsupported compression.

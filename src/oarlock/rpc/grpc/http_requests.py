@@ -67,7 +67,7 @@ class PlainHttpStream(Stream):
             self._exchange.on_writable()
 
     def release_budget(self) -> None:
-        """Release this request's share of the receive budget."""
+        """Release the memory that was reserved for receiving this request."""
         self.connection.receive_budget.leave(self)
 
     def on_closed(self, code: int, reason: str, *, processed: bool) -> None:

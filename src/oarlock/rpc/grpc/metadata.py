@@ -13,7 +13,7 @@ from oarlock.errors import UsageError
 from oarlock.rpc.grpc.status import RpcError, StatusCode
 
 Metadata = Sequence[tuple[str, str | bytes]]
-"""Names and values. The value is bytes if the name ends in ``-bin``."""
+"""Names and values. A metadata value is `bytes` if its name ends in ``-bin``."""
 
 _UNITS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _RESERVED: Final = frozenset((b"te", b"content-type", b"user-agent"))

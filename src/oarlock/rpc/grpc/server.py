@@ -1,8 +1,8 @@
 """The gRPC server: method registry, listeners and graceful shutdown.
 
-Requests with equal headers share one `HeaderBlock` (`oarlock.rpc.http2.hpack`). `Server._resolve` routes the
-first request and caches the result in the header block. Plain HTTP requests get the same response over HTTP/2
-and HTTP/1.1."""
+Requests with equal headers share one `HeaderBlock` (`oarlock.rpc.http2.hpack`). `Server._resolve` finds the
+handler for the first request with a given header block, and caches it in that block. Plain HTTP requests get
+the same response over HTTP/2 and HTTP/1.1."""
 
 from __future__ import annotations
 
@@ -54,7 +54,8 @@ class Server(CallContext):
         admit: called before a large JSON body is decoded, with the call and a function that decodes the body.
             `admit` either calls this function or fails the call.
         unavailable: if not empty, all gRPC calls fail with UNAVAILABLE and this message.
-        call_counters: per-method call counters. Read them through `count`, which updates them first.
+        call_counters: per-method call counters. Read the counters through `count`, which brings them up to
+            date.
     """
 
     def __init__(self, *, limits: Limits | None = None, max_message_bytes: int = DEFAULT_MAX_MESSAGE) -> None:
@@ -83,9 +84,9 @@ class Server(CallContext):
         """Register a streaming method. ``await handler(stream)`` serves one call: see `ServerStream`.
 
         Args:
-            early: a fast path that responds to messages without starting the handler's task. The handler
-                starts when `early` declines a message, or when the client sends another before receiving the
-                response.
+            early: a fast path that responds to messages without starting the handler's task. The regular
+                handler starts when `early` declines a message, or when the client sends a second message
+                before the first has a response.
         """
         self._add(method, StreamingCall, handler)
         if early is not None:
@@ -115,13 +116,16 @@ class Server(CallContext):
         unary: Callable[[str, UnaryHandler], UnaryHandler],
         stream: Callable[[str, StreamHandler], StreamHandler],
     ) -> None:
-        """Wrap handlers like `wrap_handlers`, but only for calls with this metadata entry."""
+        """Wrap handlers like `wrap_handlers`, but only for calls with this metadata key and value."""
         self._conditional_wrapper = name.encode(), value.encode(), unary, stream
 
     def handler(
         self, method: str, lookup: Callable[[bytes], bytes | None]
     ) -> tuple[type[GrpcCall], AnyHandler]:
-        """Return the call type and handler of a registered method. `lookup` looks up the call's metadata."""
+        """Return the call type and handler of a registered method.
+
+        `lookup` is a function that returns the call's metadata value for a given name.
+        """
         kind, handler = self._methods[method]
         if self._conditional_wrapper is not None:
             name, value, unary, stream = self._conditional_wrapper
@@ -178,7 +182,7 @@ class Server(CallContext):
         return await self._listener.listen(host, port, ssl=ssl, identify=identify)
 
     async def close(self, grace: float = 5.0) -> None:
-        """Shut down: reject new calls, wait up to ``grace`` seconds for the rest, then abort connections.
+        """Shut down: reject new calls, give in-flight calls ``grace`` seconds, then abort all connections.
 
         Clients receive GOAWAY. Streams that are only waiting for their client end immediately."""
         self.closing = True

@@ -3,7 +3,8 @@
 `oarlock.rpc.grpc.calls` describes the interface for their handlers.
 
 Unary calls are frequent, and cheap because they need no task or future. The handler of a streaming call runs
-in a task, so that it can await messages and backpressure. An `EarlyHandler` can avoid that task."""
+in a task, so that it can await messages and backpressure. A streaming call needs no task as long as its fast
+path (`EarlyHandler`) handles every message."""
 
 from __future__ import annotations
 
@@ -103,7 +104,7 @@ class GrpcCall(Stream):
         self.fail(*status_of_failure(error, self.method))
 
     def arm(self, deadline: float, bucket: int) -> None:
-        """Store the deadline and its bucket on the wheel."""
+        """Record the call's deadline, and the timer wheel bucket in which the call is registered."""
         self.deadline = deadline
         self._bucket = bucket
 
@@ -119,9 +120,10 @@ class GrpcCall(Stream):
         self.connection.buffered(change, code)
 
     def read(self, reader: MessageReader, data: bytes) -> list[bytes]:
-        """Return the messages that ``data`` completes. Raises `RpcError`.
+        """Buffer ``data``, and return all gRPC messages that are now complete. Raises `RpcError`.
 
-        Decompression costs the server far more than the client, so it is charged to the flood budget."""
+        Decompression costs the server far more than the client, so it counts against the connection's flood
+        protection limit."""
         messages = reader.feed(data)
         if reader.inflated:
             self.connection.strike(reader.inflated // _INFLATED_PER_STRIKE)
@@ -147,7 +149,7 @@ class GrpcCall(Stream):
 
 
 class UnaryCall(GrpcCall):
-    """One unary RPC on the server. `oarlock.rpc.grpc.Call` describes it for handlers."""
+    """One unary RPC on the server. `oarlock.rpc.grpc.Call` documents the methods that handlers can use."""
 
     _reader: MessageReader | None = None
     _message: bytes | None = None  # a complete message whose END_STREAM has not arrived yet
@@ -171,7 +173,7 @@ class UnaryCall(GrpcCall):
             )
 
     async def reply_in_parts(self, size: int, parts: Iterable[bytes], held: int) -> None:
-        """Send one response of `size` bytes, pulling each part only as the client drains the queue.
+        """Send one response of `size` bytes in parts, producing each part when the client is ready for it.
 
         Args:
             held: memory that `parts` holds in the meantime, which counts towards the connection's limits.
@@ -267,7 +269,10 @@ class UnaryCall(GrpcCall):
 
 
 class StreamingCall(StreamBase, GrpcCall):
-    """One streaming RPC on the server. `oarlock.rpc.grpc.ServerStream` describes it for handlers."""
+    """One streaming RPC on the server.
+
+    `oarlock.rpc.grpc.ServerStream` documents the methods that handlers can use.
+    """
 
     long_lived = True
 
@@ -279,7 +284,7 @@ class StreamingCall(StreamBase, GrpcCall):
         self._task: asyncio.Task[None] | None = None
         """The handler's task, or None until it starts."""
         self._response_pending = False
-        """Whether the `EarlyHandler` has accepted a message and not yet responded."""
+        """Whether the fast path (`EarlyHandler`) has accepted a message and not yet responded."""
         if self.route.early is None or self.host.closing:
             self.start()
         else:

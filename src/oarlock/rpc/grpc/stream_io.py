@@ -56,7 +56,10 @@ class StreamBase:
             await self.wait_for_client()
 
     async def wait_for_client(self) -> None:
-        """Wait for activity from the client. Raises `RpcError` (UNAVAILABLE) during shutdown."""
+        """Wait until the client sends more data or ends the call.
+
+        Raises `RpcError` (UNAVAILABLE) during shutdown.
+        """
         if self.host.closing:
             raise RpcError(StatusCode.UNAVAILABLE, "the server is shutting down")
         invariant(self._reading is None, "two tasks receive from one stream")

@@ -79,7 +79,7 @@ class HttpProtocol(asyncio.Protocol):
 
     @property
     def held(self) -> int:
-        """Bytes of memory held for the peer."""
+        """Bytes of memory that this connection currently uses."""
         return self.connection.held if self.connection is not None else 0
 
     def _wake(self) -> None:
@@ -309,7 +309,7 @@ class Listener:
             total -= held
 
     def register(self, protocol: _ServerProtocol, transport: asyncio.BaseTransport) -> bool:
-        """Register a new connection. Return False if there are too many."""
+        """Register a new connection. Return False if there are too many connections."""
         self._protocols[protocol] = None
         self._emptied.clear()
         if len(self._protocols) > self.limits.max_connections:

@@ -87,7 +87,7 @@ class ClientConnection(Connection):
         stream.on_headers(block, end)
 
     def _response(self, stream: Stream, block: HeaderBlock, end: bool) -> bool:
-        """Handle response headers. Return False for interim ones (1xx), which gRPC does not need."""
+        """Handle response headers. Return False for interim (1xx) responses, which gRPC does not need."""
         if block.fields[0][1][:1] == b"1":
             if end:
                 raise Http2StreamError(ErrorCode.PROTOCOL_ERROR, "interim response with END_STREAM")

@@ -129,7 +129,10 @@ class Connection:
             self.keepalive.completed = True
 
     def _frames(self, data: bytes, pos: int) -> int:
-        """Process all complete frames from ``pos`` on. Return the position of the first incomplete one."""
+        """Process all complete frames, starting at offset ``pos``.
+
+        Return the offset of the first incomplete frame.
+        """
         size = len(data)
         unpack = frames.HEAD.unpack_from
         streams = self.streams
@@ -197,7 +200,10 @@ class Connection:
         raise NotImplementedError
 
     def _begin(self, data: bytes) -> int:
-        """Check the peer's preface, and set `ready` once SETTINGS starts. Return that frame's offset."""
+        """Check the peer's connection preface, and set `ready` once its first SETTINGS frame begins.
+
+        Return that frame's offset.
+        """
         start = len(frames.PREFACE) if self.is_server else 0
         if data[:start] != frames.PREFACE[: min(start, len(data))]:
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, "not an HTTP/2 connection preface")
@@ -250,7 +256,10 @@ class Connection:
             self._forget(stream)
 
     def _on_closed_stream(self, stream_id: int) -> None:
-        """Handle DATA on a closed or idle stream (RFC 9113, 5.1). Streams that we reset ignore DATA."""
+        """Handle DATA on a closed or idle stream (RFC 9113, 5.1).
+
+        DATA on a stream that this side has reset is ignored.
+        """
         if self.is_idle(stream_id):
             raise Http2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"frame on idle stream {stream_id}")
         self.strike()
@@ -397,7 +406,7 @@ class Connection:
             self._received = 0
 
     def replenish(self, stream: Stream) -> None:
-        """Return the consumed bytes of ``stream`` to the peer's window."""
+        """Send WINDOW_UPDATE for the bytes of ``stream`` that the application has consumed."""
         self.output.write(frames.window_update(stream.id, stream.recv_unreported))
         stream.recv_used -= stream.recv_unreported
         stream.recv_unreported = 0
@@ -415,7 +424,7 @@ class Connection:
 
     @property
     def held(self) -> int:
-        """Memory held for the peer: queued output, unconsumed input, requests in flight, open streams."""
+        """Bytes of memory used by this connection's queued output, unread input, requests and streams."""
         return self.output.queued + self.receive_buffered + self.kept + _STREAM_BYTES * len(self.streams)
 
     # ---- Closing streams
@@ -442,7 +451,7 @@ class Connection:
                 self.stream_closed()
 
     def stream_closed(self) -> None:
-        """React to the closing of a stream. Only called while `notify_closed` is set."""
+        """React to the closing of a stream. This hook is only called while `notify_closed` is true."""
 
     def reset_stream(self, stream: Stream, code: ErrorCode) -> None:
         """Close ``stream`` with RST_STREAM."""
@@ -461,9 +470,9 @@ class Connection:
     def _stream_fault(self, stream_id: int, fault: Http2StreamError) -> None:
         """Reset a stream after a stream error, or because the connection is at capacity.
 
-        A client can provoke errors to cancel requests, so errors count as resets ("MadeYouReset",
-        CVE-2025-8671). REFUSED_STREAM does not count, because it can hit thousands of legitimate requests in
-        one burst."""
+        A client can cancel requests by provoking stream errors, so these errors count against the rate limit
+        for stream resets ("MadeYouReset", CVE-2025-8671). REFUSED_STREAM is exempt from the rate limit for
+        resets, because one legitimate burst can have thousands of requests refused."""
         stream = self.streams.get(stream_id)
         self._send_reset(stream_id, fault.code)
         if stream is not None:
@@ -477,17 +486,20 @@ class Connection:
             self.fail(end)
 
     def strike(self, weight: int = 1) -> None:
-        """Charge a frame that did no useful work to the flood budget.
+        """Count a frame that did no useful work against the connection's flood protection limit.
 
         Raises:
-            ConnectionFault: ENHANCE_YOUR_CALM, if the budget is exhausted.
+            Http2ConnectionError: ENHANCE_YOUR_CALM, if the budget is exhausted.
         """
         self._strikes.strike(self.output.whole_messages + self.output.full_frames, weight)
 
     # ---- Closing the connection
 
     def fail(self, fault: Http2ConnectionError) -> None:
-        """Send GOAWAY and stop (RFC 9113, 5.4.1). The driver then flushes and closes the transport."""
+        """Send GOAWAY and stop (RFC 9113, 5.4.1).
+
+        The caller then flushes the output and closes the transport.
+        """
         if self.closed:
             return
         self.fault = fault

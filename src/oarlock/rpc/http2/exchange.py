@@ -90,8 +90,8 @@ class Exchange:
     ) -> Callable[[bytes | memoryview], None]:
         """Upgrade the connection to another protocol, with status 101. HTTP/1.1 only.
 
-        `end` closes the connection. While `streaming` is false, the connection also closes if the client is
-        idle.
+        `end` closes the connection. Unless `streaming` is true, the upgraded connection is closed when the
+        client stays idle.
 
         Args:
             receive: called with all bytes that the client sends from now on.
@@ -102,7 +102,7 @@ class Exchange:
         raise NotImplementedError
 
     def hold(self, change: int) -> None:
-        """Count memory that is used to build the response against the client's limit."""
+        """Count the memory used to build the response against the connection's memory limit."""
         raise NotImplementedError
 
     def leave(self) -> None:

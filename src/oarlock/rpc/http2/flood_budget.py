@@ -2,9 +2,9 @@
 
 HTTP/2 floods consist of legal frames sent too often: PING, SETTINGS, PRIORITY, empty DATA, tiny window
 updates (CVE-2019-9511 to 9518), or streams opened only to be reset (CVE-2023-44487). Well-behaved clients
-also send such frames, but in proportion to their requests. Each frame that does no useful work is therefore
-charged to a budget, as one *strike*. The budget is replenished over time, by completed requests, and by full
-DATA frames sent. Exhausting the budget closes the connection with ENHANCE_YOUR_CALM."""
+also send such frames, but in proportion to their requests. Each frame that does no useful work therefore uses
+up one unit (a *strike*) of a per-connection budget. The budget is replenished over time, by completed
+requests, and by full DATA frames sent. Exhausting the budget closes the connection with ENHANCE_YOUR_CALM."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from oarlock.rpc.http2.errors import ErrorCode, Http2ConnectionError
 
 
 class FrameRateLimiter:
-    """A leaky bucket that useless frames fill, and that time and useful work drain.
+    """A leaky-bucket rate limiter: useless frames fill the bucket, and time and useful work drain it.
 
     Invariant: `debt` is between 0 and the limit after every call that does not raise.
     """
@@ -31,7 +31,7 @@ class FrameRateLimiter:
         """Add ``weight`` strikes. ``work_done`` is the connection's running total of completed work.
 
         Raises:
-            ConnectionFault: ENHANCE_YOUR_CALM, because the limit is exceeded.
+            Http2ConnectionError: ENHANCE_YOUR_CALM, because the limit is exceeded.
         """
         self.debt += weight
         if self.debt <= self._limit:
@@ -42,5 +42,5 @@ class FrameRateLimiter:
             raise Http2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, f"too many {self._what}")
 
     def forgive(self, seconds: float) -> None:
-        """Drain the bucket for the elapsed time."""
+        """Drain the leaky bucket in proportion to the elapsed time."""
         self.debt = max(0, self.debt - int(self._per_second * seconds))

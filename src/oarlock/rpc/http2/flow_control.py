@@ -65,7 +65,7 @@ class FrameSender:
     # ---- Sending
 
     def write(self, data: bytes | memoryview) -> None:
-        """Put a frame that is not subject to flow control into the batch."""
+        """Append a frame that is not subject to flow control to the pending socket write."""
         self.parts.append(data)
         if not self.scheduled:
             self.scheduled = True
@@ -74,8 +74,9 @@ class FrameSender:
     def message(self, stream: Stream, template: FrameTemplate, lead: bytes, body: bytes) -> None:
         """Send a complete message and half-close the stream.
 
-        The message consists of headers, ``lead`` and ``body`` as DATA, and trailers. In the common case,
-        where the body fits in one frame and nothing is queued, the frames are rendered inline.
+        The message consists of the headers, a DATA payload (``lead`` followed by ``body``), and the trailers.
+        In the common case, where the body fits in one frame and nothing is queued, the frames are serialized
+        directly, without queueing.
         """
         size = len(lead) + len(body)
         if (
@@ -126,7 +127,10 @@ class FrameSender:
             self.data(stream, data, False)
 
     def headers(self, stream: Stream, block: bytes, end: bool) -> None:
-        """Send a header block. If DATA is queued, only trailers are allowed, and they are sent after it."""
+        """Send a header block.
+
+        If the stream has queued DATA, the headers must be trailers, and they are sent after that DATA.
+        """
         if stream.queued:
             invariant(end, "only trailers may follow a queued body")
             stream.queued_end = block
@@ -141,8 +145,8 @@ class FrameSender:
     def data(self, stream: Stream, data: bytes | memoryview, end: bool) -> None:
         """Send or queue body bytes.
 
-        Never raises, because the caller is the application and not the peer. `overflowing` reports a full
-        queue.
+        This method never raises, because a full queue is not the calling application's fault. Check
+        `overflowing` to find out whether the output queue is full.
         """
         size = len(data)
         if not stream.queued:
@@ -171,7 +175,10 @@ class FrameSender:
             stream.full = True
 
     def _emit(self, stream: Stream, data: bytes | memoryview, end: bool) -> None:
-        """Put DATA frames into the batch. The caller has checked that the data fits both windows."""
+        """Append DATA frames to the pending socket write.
+
+        The caller has checked that the data fits the stream and connection windows.
+        """
         size, max_frame = len(data), DEFAULT_FRAME_SIZE
         self.full_frames += size // DEFAULT_FRAME_SIZE
         self.window -= size
@@ -195,7 +202,7 @@ class FrameSender:
     # ---- Queues
 
     def drain(self) -> None:
-        """Send queued data round-robin, as far as the windows and the batch allow."""
+        """Send queued data round-robin, as far as the flow-control windows and the write size limit allow."""
         ready = self._ready
         while ready and self.window > 0 and self.batch_space > 0:
             stream_id = next(iter(ready))
@@ -247,7 +254,10 @@ class FrameSender:
         self._ready.pop(stream.id, None)
 
     def _count_streamed(self, change: int) -> None:
-        """Update the bytes queued by long-lived streams. Backpressure ends at 3/4 of a limit."""
+        """Update the count of bytes queued by long-lived streams.
+
+        Blocked streams resume once the count has fallen to 3/4 of the limit.
+        """
         self.streamed = streamed = self.streamed + change
         soft, hard = self._limits.soft_streamed, self._limits.max_streamed
         before = self.busy, self._saturated
@@ -259,7 +269,10 @@ class FrameSender:
                 stream.on_writable()
 
     def may_queue(self, stream: Stream) -> bool:
-        """Return whether a long-lived stream may queue more. A paused reader must not block other streams."""
+        """Return whether a long-lived stream may queue more.
+
+        A stream whose reader has paused must not block other streams.
+        """
         return not self.busy or not (self._saturated or stream.queued)
 
     @property
@@ -328,7 +341,7 @@ class FrameSender:
     # ---- The transport
 
     def take(self) -> bytes:
-        """Return the current batch for writing, and start the next one from the queues.
+        """Return the bytes for the next socket write, and prepare the following write from the queues.
 
         Call this again until it returns nothing, or until the transport pauses.
         """

@@ -117,8 +117,8 @@ class FrameTemplate:
     The message consists of HEADERS, one DATA frame and optional trailers. Rendering needs two `struct` calls
     and does not copy the body, which is faster than building each frame.
 
-    Invariant: the headers fit into one frame of the default size, and so do the trailers. Neither changes an
-    HPACK dynamic table.
+    Invariant: the headers fit into one frame of the default size, and so do the trailers. Neither the headers
+    nor the trailers change an HPACK dynamic table.
     """
 
     __slots__ = ("_data_flags", "_first", "_head", "_last", "_tail", "block", "overhead", "trailers")
@@ -136,7 +136,8 @@ class FrameTemplate:
     def render(self, parts: list[bytes | memoryview], stream_id: int, lead: bytes, body: bytes) -> None:
         """Append the frames of one message to ``parts``. The payload is ``lead`` followed by ``body``.
 
-        The caller has checked that the payload fits into one DATA frame and both windows.
+        The caller has checked that the payload fits into one DATA frame and the stream and connection
+        windows.
         """
         size = len(lead) + len(body)
         head = self._head(

@@ -1,8 +1,8 @@
 """Assembles incoming HTTP/2 header blocks, which may arrive in several frames.
 
 A block that does not fit into one HEADERS frame continues in CONTINUATION frames (RFC 9113, 6.2 and 6.10). No
-other frame may be interleaved, on any stream, so at most one block is incomplete at a time. Most blocks fit
-into one frame: `Connection` handles those without this module.
+other frame may be interleaved, on any stream, so at most one block is incomplete at a time. Most header
+blocks fit into one frame, and `Connection` handles those without this module.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ class HeaderBlockAssembler:
         self.stream_id = 0
 
     def begin(self, flags: int, stream_id: int, payload: bytes) -> bytes | None:
-        """Handle a HEADERS frame. Return the block if it is complete. Raises `Http2ConnectionError`."""
+        """Handle a HEADERS frame.
+
+        Return the header block if it is already complete. Raises `Http2ConnectionError`.
+        """
         if flags & frames.PADDED:
             payload = unpad(payload)
         if flags & frames.HAS_PRIORITY:
@@ -50,7 +53,7 @@ class HeaderBlockAssembler:
         """Handle the next frame after an incomplete block. Return the block if it is complete now.
 
         Raises:
-            ConnectionFault: the frame is not the block's CONTINUATION, or the block exceeds
+            Http2ConnectionError: the frame is not the block's CONTINUATION, or the block exceeds
                 `Limits.max_header_block` or `Limits.max_header_frames`.
         """
         if kind != frames.CONTINUATION or stream_id != self.stream_id:

@@ -39,13 +39,11 @@ class HeaderBlock:
     """Decoded headers. Requests or responses with equal headers share one instance.
 
     Attributes:
-        fields: name-value pairs in order of arrival. Never modified.
-        oversize: whether the list exceeded the limit, in which case ``fields`` is incomplete and must not be
-            used.
-        memo: what the application derived from the fields; None until then.
-        role: the kind of block, set by validation (`oarlock.rpc.http2.headers`): request, response or
-            trailers; "" until then.
-        content_length: declared length of the body, set by validation; None if it is not declared.
+        fields: name-value pairs in order of arrival. The pairs are never modified. oversize: whether the list
+            exceeded the limit, in which case ``fields`` is incomplete and must not be used. memo: what the
+            application derived from the fields; None until then. role: the kind of block, set by validation
+            (`oarlock.rpc.http2.headers`): request, response or trailers; "" until then. content_length:
+            declared length of the body, set by validation; None if it is not declared.
     """
 
     __slots__ = ("content_length", "fields", "memo", "oversize", "role")
@@ -83,11 +81,11 @@ class VersionedTable(HeaderTable):
 
 
 class Decoder:
-    """Decodes the peer's header blocks. Blocks must be decoded in order of arrival.
+    """Decodes the peer's header blocks. Header blocks must be decoded in order of arrival.
 
     Attributes:
-        cache: decoded blocks by their encoded bytes, valid until the dynamic table changes. The
-            connection calls `decode` only on a miss.
+        cache: decoded blocks by their encoded bytes, valid until the dynamic table changes. The connection
+            calls `decode` only on a cache miss.
     """
 
     def __init__(self, limits: Limits) -> None:
@@ -167,7 +165,7 @@ class Decoder:
 
 
 def _integer(data: bytes, pos: int, mask: int) -> tuple[int, int]:
-    """Decode the prefix integer at ``pos`` (RFC 7541, 5.1). Return it and the position after it."""
+    """Decode the prefix integer at ``pos`` (RFC 7541, 5.1). Return its value and the position after it."""
     value = data[pos] & mask
     pos += 1
     if value < mask:
@@ -182,7 +180,7 @@ def _integer(data: bytes, pos: int, mask: int) -> tuple[int, int]:
 
 
 def _string(data: bytes, pos: int) -> tuple[bytes, int]:
-    """Decode the string literal at ``pos`` (RFC 7541, 5.2). Return it and the position after it."""
+    """Decode the string literal at ``pos`` (RFC 7541, 5.2). Return its value and the position after it."""
     huffman = data[pos] & 0x80
     length, pos = _integer(data, pos, 0x7F)
     end = pos + length
@@ -199,7 +197,8 @@ class Encoder:
     that order.
 
     Attributes:
-        table: the dynamic table. When its `version` changes, earlier blocks must not be sent again.
+        table: the dynamic table. When the table's `version` changes, previously encoded header blocks must
+            not be reused.
     """
 
     def __init__(self) -> None:

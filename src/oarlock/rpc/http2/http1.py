@@ -20,7 +20,10 @@ from oarlock.rpc.http2.http1_request import BadRequest, ChunkedBodyReader, Reque
 from oarlock.rpc.http2.limits import Limits
 
 _MAX_PIPELINED: Final = 64
-"""Maximum number of requests served back to back. A client that pipelines more in one batch gets 429."""
+"""Maximum number of requests served back to back.
+
+A client that pipelines more requests in one burst gets status 429.
+"""
 _WORTH_SHARING: Final = 16 * 1024
 """Chunks of at least this many bytes are queued without copying, since many connections may share them."""
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -53,12 +56,12 @@ class Http1Connection:
         self.date = date
         self._buffer = bytearray()
         self._head: RequestHead | None = None
-        """Head of the request being received or served."""
+        """The request line and headers of the request being received or served."""
         self._chunks: ChunkedBodyReader | None = None
         self._exchange: Exchange | None = None
         """The request being served."""
         self._receive: Callable[[bytes], None] | None = None
-        """Receives all further input after a protocol upgrade."""
+        """The callback that receives all input after a protocol upgrade."""
         self._last = False
         """Whether the connection has stopped accepting requests."""
         self._advancing = False
@@ -71,7 +74,7 @@ class Http1Connection:
 
     @property
     def held(self) -> int:
-        """Memory held for the client, in bytes."""
+        """Bytes of memory that this connection currently uses."""
         body = 0 if self._chunks is None else self._chunks.held
         return self.output.queued + len(self._buffer) + body + self.kept
 
@@ -108,7 +111,7 @@ class Http1Connection:
             self._advancing = False
 
     def _request(self) -> bool:
-        """Pass the next request to the handler. Return False if it is not complete."""
+        """Pass the next request to the handler. Return False if the request has not fully arrived yet."""
         head = self._head
         if head is None:
             head = self._read_head()
@@ -304,11 +307,10 @@ class OutputQueue:
         parts: the queued buffers, in order.
         queued: their total size in bytes.
         taken: bytes that the transport accepted since the caller last reset this to 0.
-        full: whether the handler should wait. The flag becomes true when `Limits.stream_output` bytes are
-            queued, and false when fewer than half as many are left.
-        paused: whether the transport's own buffer is full.
-        scheduled: whether a flush is already scheduled.
-        wake: called when there is something to write and `scheduled` is false.
+        full: whether the handler should wait. `full` becomes true when `Limits.stream_output` bytes are
+            queued, and false when fewer than half as many are left. paused: whether the transport's own
+            buffer is full. scheduled: whether a flush is already scheduled. wake: called when there is
+            something to write and `scheduled` is false.
     """
 
     def __init__(self, limits: Limits, on_drained: Callable[[], None]) -> None:

@@ -18,9 +18,9 @@ _ORIGIN: Final = re.compile(r"https?://[^/?#]*", re.IGNORECASE)
 _LENGTH: Final = re.compile(r"[0-9]{1,15}")
 _CHUNK: Final = re.compile(rb"([0-9A-Fa-f]{1,8})[ \t]*(;[^\x00-\x08\x0a-\x1f\x7f]*)?")
 _CHUNK_COST: Final = 64
-"""Minimum size charged per chunk, in bytes, because tiny chunks are disproportionately costly to parse."""
+"""Each chunk counts as at least this many bytes, because tiny chunks are relatively costly to parse."""
 _MAX_CHUNK_LINE: Final = 256
-"""Maximum length of a chunk-size line, in bytes. Extensions are skipped, as the RFC requires."""
+"""Maximum length of a chunk-size line, in bytes. Chunk extensions are ignored, as the RFC requires."""
 
 
 class BadRequest(Exception):
@@ -111,7 +111,10 @@ class ChunkedBodyReader:
         return bytes(self._body) if self._trailing and self._skip_trailers(buffer) else None
 
     def _chunk(self, buffer: bytearray, start: int) -> int:
-        """Process the chunk at `start`. Return the position of the next one, or 0 if it is incomplete."""
+        """Process the chunk at `start`.
+
+        Return the position of the next chunk, or 0 if the chunk at `start` is incomplete.
+        """
         line_end = buffer.find(b"\r\n", start, start + _MAX_CHUNK_LINE)
         if line_end < 0:
             if len(buffer) - start >= _MAX_CHUNK_LINE:
@@ -137,7 +140,7 @@ class ChunkedBodyReader:
         return end + 2
 
     def _skip_trailers(self, buffer: bytearray) -> bool:
-        """Remove the trailers after the last chunk. Return whether they are complete."""
+        """Remove the trailers after the last chunk. Return whether the trailers have arrived completely."""
         if buffer[:2] == b"\r\n":
             del buffer[:2]
             return True

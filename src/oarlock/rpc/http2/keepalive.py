@@ -25,7 +25,10 @@ if TYPE_CHECKING:
 _SWEEPS_PER_PERIOD: Final = 4
 _KEEPALIVE: Final = b"oarlock?"
 _LATE: Final = 3
-"""A timeout check that is this many ticks late is skipped, because the process was suspended or blocked."""
+"""A timeout check is skipped if it runs this many ticks late.
+
+Such a delay means that the process was suspended or blocked.
+"""
 
 
 class Keepalive:

@@ -1,7 +1,8 @@
 """Resource limits for HTTP connections, with the rationale for each default.
 
-These limits bound the memory and CPU time that a peer can consume, without affecting well-behaved clients: of
-1,000 concurrent 2 MiB requests on one connection, some are delayed but none is rejected."""
+These limits bound the memory and CPU time that a peer can consume, without breaking well-behaved clients. For
+example, if 1,000 concurrent 2 MiB requests arrive on one connection, some are delayed but none is
+rejected."""
 
 from __future__ import annotations
 
@@ -24,25 +25,35 @@ class Limits:
     keys have one stream for each, all on one connection; etcd has no limit. One stream costs 1 to 4 KiB."""
 
     stream_window: int = 64 * 1024
-    """Receive window of one request (SETTINGS_INITIAL_WINDOW_SIZE). A client may fill it on all its streams
-    before it completes any request. Larger requests get a window of their size: see `large_requests`."""
+    """Receive window of one request (SETTINGS_INITIAL_WINDOW_SIZE).
+
+    A client may fill this window on all its streams before it completes any request. A larger request gets a
+    window that matches its size: see `large_requests`.
+    """
 
     response_window: int = 256 * 1024
-    """Receive window of one response, on the client; `stream_window` if that is larger. The default is large
-    enough for 1 Gbit/s with a round-trip time of 2 ms."""
+    """The client's receive window for one response.
+
+    If `stream_window` is larger, that value is used. The default is large enough for 1 Gbit/s with a
+    round-trip time of 2 ms.
+    """
 
     large_requests: int = 16 * 1024 * 1024
-    """Total size of in-flight requests larger than half a `stream_window`. Flow control delays requests
-    beyond this limit. The default fits eight requests of maximum size."""
+    """Limit on the total size of large in-flight requests, meaning those above half of `stream_window`.
+
+    Flow control delays requests beyond this limit. The default fits eight requests of maximum size.
+    """
 
     connection_window: int = 16 * 1024 * 1024
     """Receive window of the connection. The window is replenished as soon as bytes arrive, so that an unread
     stream cannot block others; `max_receive_buffer` limits the total."""
 
     max_receive_buffer: int = 96 * 1024 * 1024
-    """Limit on unconsumed input across all streams: partial and unread messages. The default covers the
-    initial window of a thousand large requests, and `large_requests`. A stream that exceeds the limit is
-    reset."""
+    """Limit on unconsumed input across all streams: partial and unread messages.
+
+    The default has room for the initial windows of a thousand large requests, plus `large_requests` bytes. A
+    stream that exceeds the limit is reset.
+    """
 
     max_header_list: int = 32 * 1024
     """Maximum size of a decoded header list, counted as in RFC 9113 6.5.2 (name + value + 32 each) and sent
@@ -62,11 +73,16 @@ class Limits:
     """Size of the peer's HPACK dynamic table. RFC 7541's default is several times what gRPC needs."""
 
     cached_blocks: int = 512
-    """Number of decoded header blocks to cache (see `oarlock.rpc.http2.hpack`). A client uses one block per
-    method; our client and Go's use about ten."""
+    """Number of decoded header blocks to cache (see `oarlock.rpc.http2.hpack`).
+
+    A client needs one header block per method, so our client and etcd's Go client use about ten.
+    """
 
     cached_block_size: int = 1024
-    """Size of the largest cached block, which bounds the cache's keys at 0.5 MiB per connection."""
+    """Size of the largest header block that is cached.
+
+    The default keeps the cache's keys within 0.5 MiB per connection.
+    """
 
     output_batch: int = 256 * 1024
     """Maximum size of one write to the transport. Further output is queued per stream, so that control frames
@@ -78,8 +94,11 @@ class Limits:
     long-lived streams is counted separately, because their readers may pause."""
 
     max_output: int = 512 * 1024 * 1024
-    """Hard limit on queued response bytes, above which the connection is closed. Accepted writes must get a
-    response, so the default allows 32 KiB for each of 16,384 streams."""
+    """Hard limit on queued response bytes, above which the connection is closed.
+
+    Every accepted write request must get its response, so the default allows 32 KiB for each of 16,384
+    streams.
+    """
 
     soft_streamed: int = 16 * 1024 * 1024
     """Soft limit on the data queued by a connection's long-lived streams. Above the soft limit, only streams
@@ -98,8 +117,8 @@ class Limits:
 
     max_strikes: int = 10_000
     """Maximum burst of frames that do no useful work, such as PING, SETTINGS, PRIORITY, empty DATA and window
-    updates. Each such frame counts as one strike (see `flood_budget`). A burst of ten thousand costs about 20
-    ms."""
+    updates. Each such frame uses up one unit of this allowance (see `flood_budget`). A burst of ten thousand
+    such frames takes about 20 ms to process."""
 
     strikes_per_second: int = 1_000
     """Strikes forgiven per second."""
@@ -115,15 +134,19 @@ class Limits:
     once."""
 
     resets_per_second: int = 300
-    """Sustained rate of stream resets allowed per second. Each completed stream also cancels out one
-    reset."""
+    """Sustained rate of stream resets allowed per second.
+
+    Each stream that completes normally allows one additional reset.
+    """
 
     tracked_resets: int = 1_024
-    """Number of recently reset streams whose late frames are ignored (RFC 9113 5.1). Frames on older streams
-    get RST_STREAM."""
+    """Number of recently reset streams whose late frames are ignored (RFC 9113 5.1).
+
+    Frames on streams that were reset longer ago are answered with RST_STREAM.
+    """
 
     handshake_timeout: float = 10.0
-    """Time from accepting a connection to the end of its first HTTP/2 SETTINGS or HTTP/1.1 request head."""
+    """Time allowed for a new connection to send its first HTTP/2 SETTINGS or HTTP/1.1 request headers."""
 
     partial_timeout: float = 30.0
     """Time allowed to complete a partially received frame or header block."""
@@ -137,8 +160,10 @@ class Limits:
     period. Long-lived streams are exempt."""
 
     stall_bytes: int = 16 * 1024
-    """Minimum progress per `stall_timeout`. The default defeats a reader that opens its window byte by
-    byte."""
+    """Minimum progress per `stall_timeout`.
+
+    The default is high enough to stop a client that opens its flow-control window one byte at a time.
+    """
 
     keepalive_interval: float = 30.0
     """Idle time after which the server sends a PING to check whether the client is alive."""
@@ -153,22 +178,26 @@ class Limits:
     """Time after which an idle HTTP/1.1 connection is closed."""
 
     max_http1_head: int = 16 * 1024
-    """Size of an HTTP/1.1 request line with all headers. nginx and Apache allow 8 KiB per line."""
+    """Maximum size of an HTTP/1.1 request line with all headers. nginx and Apache allow 8 KiB per line."""
 
     max_http_body: int = 4 * 1024 * 1024
-    """Body size of a plain HTTP request. A gRPC server sets this to twice its maximum message size, because
-    base64 in JSON adds a third."""
+    """Maximum body size of a plain HTTP request.
+
+    A gRPC server sets this to twice its maximum message size, because base64 in JSON adds a third.
+    """
 
     close_timeout: float = 5.0
     """Time for the peer to read the last bytes of a closed connection before it is aborted."""
 
     tick: float = 1.0
-    """Interval at which the timeouts are checked. Tests with short limits use a shorter one."""
+    """Interval at which the timeouts are checked. Tests with short timeouts use a shorter interval."""
 
     max_held: int = 512 * 1024 * 1024
-    """Memory that all connections of a server may hold in total, as queued output and unconsumed input. The
-    total is checked at every tick; above the limit, the connections that hold the most are closed. The
-    default accommodates one worst-case client or many slow readers."""
+    """Memory that all connections of a server may hold in total, as queued output and unconsumed input.
+
+    The total is checked at every tick. Above the limit, the connections that use the most memory are closed.
+    The default is enough for one client that reaches all its limits, or for many slow readers.
+    """
 
     max_connections: int = 10_000
     """Connections per server. Excess connections are closed immediately. An idle connection costs about 10

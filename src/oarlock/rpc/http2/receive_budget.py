@@ -2,7 +2,7 @@
 
 A client may send two hundred 1 MB requests concurrently. The server cannot buffer them all, yet all should
 succeed. Each stream therefore starts with a small window, which grows only once memory is reserved for the
-whole request. Sending the response releases the memory to the next request.
+whole request. Once the response is sent, the reserved memory becomes available to the next waiting request.
 """
 
 from __future__ import annotations

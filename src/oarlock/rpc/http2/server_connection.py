@@ -17,7 +17,7 @@ from oarlock.rpc.http2.stream import Stream
 _SHUTDOWN: Final = b"shutdown"
 
 _REFUSAL_STRIKES: Final = 3
-"""Extra charge to the flood budget for opening a stream beyond the advertised limit."""
+"""Extra cost, counted against the flood protection limit, of opening more streams than the server allows."""
 
 Accept = Callable[["ServerConnection", int, HeaderBlock], Stream]
 """Creates the stream object for a request with valid headers. It may raise `Http2StreamError` to reject

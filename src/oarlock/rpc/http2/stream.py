@@ -32,7 +32,7 @@ class Stream:
     """One HTTP/2 request and its response. On a closed stream, all methods do nothing."""
 
     responded: bool = False
-    """On the client: whether the final response headers have arrived, so that the next block is trailers."""
+    """On the client: whether the final response headers have arrived. Any later header block is trailers."""
 
     fast_data: bool
     """Whether DATA may use the fast path: the peer's side is open, and no content-length must be checked."""
@@ -44,7 +44,10 @@ class Stream:
     """Used part of the receive window: bytes received and not yet returned to the peer."""
 
     recv_unreported: int
-    """Consumed bytes that are not yet returned by a WINDOW_UPDATE. Invariant: at most `recv_used`."""
+    """Number of bytes of the first queued buffer that have already been sent.
+
+    Invariant: at most `recv_used`.
+    """
 
     window_delta: int
     """The send window, relative to the peer's SETTINGS_INITIAL_WINDOW_SIZE. Storing the difference lets a new
@@ -60,24 +63,24 @@ class Stream:
     """Number of bytes in `queue` that are still to be sent."""
 
     full: bool = False
-    """Whether the queue has reached `Limits.stream_output`, and has not fallen to half of it since."""
+    """Whether the send queue is full: true from `Limits.stream_output` bytes until half of that is left."""
 
     queued_end: bytes | None = None
-    """The end of the stream, sent after the queue: a block of trailers, or b"" for a bare END_STREAM."""
+    """What ends the stream once its queue is empty: encoded trailers, or b"" for a bare END_STREAM."""
 
     drained_since_sweep: int = 0
-    """Queued bytes that were sent since the last stall check."""
+    """Number of queued bytes sent since the last check for a stalled reader."""
 
     stalled_sweeps: int = 0
-    """Number of consecutive stall checks without enough progress."""
+    """Number of consecutive checks in which the peer had read too little of the response."""
 
     long_lived: bool = False
-    """Whether the request may stay open, and its reader may pause, indefinitely (streaming calls).
-    All other streams are subject to `Limits.request_timeout` and `stall_timeout`. Only set this while nothing
-    is queued."""
+    """Whether this stream is exempt from timeouts, as streaming calls are.
+    All other streams are subject to `Limits.request_timeout` and `stall_timeout`. Only change this attribute
+    while no output is queued."""
 
     age_sweeps: int = 0
-    """Number of stall checks since the start of the request, while it is unfinished."""
+    """Number of periodic timeout checks that have found the request still incomplete."""
 
     def __init__(self, connection: Connection, stream_id: int) -> None:
         self.connection = connection
@@ -115,7 +118,7 @@ class Stream:
     # ---- Actions
 
     def send_headers(self, block: bytes, *, end: bool = False) -> None:
-        """Send an encoded block after all queued data: headers, or trailers with ``end``."""
+        """Send an encoded header block after all queued data. With ``end``, the block is the trailers."""
         if not self.closed and not self.local_closed:
             self.connection.output.headers(self, block, end)
 
@@ -130,7 +133,7 @@ class Stream:
             self.connection.reset_stream(self, code)
 
     def consume(self, size: int) -> None:
-        """Return ``size`` received bytes to the peer's window, in batches of half a window."""
+        """Mark ``size`` received bytes as consumed. WINDOW_UPDATE is sent once half a window is consumed."""
         if self.closed or self.remote_closed:
             return
         self.recv_unreported += size

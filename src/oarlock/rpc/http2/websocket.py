@@ -30,7 +30,7 @@ _SENDABLE: Final = (range(1000, 1004), range(1007, 1015), range(3000, 5000))
 
 _CONTROL_MAX: Final = 125
 _FRAME_COST: Final = 64
-"""Minimum size charged per fragment, in bytes, because tiny fragments are disproportionately costly."""
+"""Each fragment counts as at least this many bytes, because tiny fragments are disproportionately costly."""
 _FRAMES_MAX: Final = 10_000
 """Maximum number of frames per read from the transport. Parsing 10,000 frames takes 20 to 30 ms."""
 _KEY_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
@@ -98,10 +98,10 @@ class FrameReader:
         return len(self._buffer) + len(self._message)
 
     def read(self, data: bytes) -> Iterator[tuple[int, bytes]]:
-        """Yield the opcode and payload of each message that `data` completes.
+        """Buffer `data`, and yield the opcode and payload of each message that is now complete.
 
         Raises:
-            Violation: the connection must be closed.
+            WebSocketError: the connection must be closed.
         """
         self._buffer += data
         frames = 0
