@@ -30,8 +30,8 @@ _log = logging.getLogger(__name__)
 HANDSHAKES_MAX = 1000
 """Maximum concurrent handshakes per port, at about 15 KiB each.
 
-Above the limit, or if descriptors run short, the oldest handshake is aborted: a legitimate client needs only
-milliseconds.
+When the limit is exceeded or file descriptors run short, the oldest handshake is aborted, because a
+legitimate client needs only milliseconds.
 """
 LINGER_SECONDS = 1.0
 """How long a rejected client has to read the reason before the connection is aborted."""
@@ -52,8 +52,8 @@ class Acceptor:
         context: the TLS context, made by `oarlock.tls.server_context`.
         factory: creates the asyncio protocol that handles a connection after its handshake.
         seconds: the handshake timeout.
-        refusal: encodes a rejection in the port's application protocol. The rejection is sent instead of a
-            TLS alert to clients that do not speak TLS, and to those whose certificate is valid but not
+        refusal: encodes a rejection in the port's application protocol. This encoded rejection replaces the
+            TLS alert for clients that do not speak TLS, and for clients whose certificate is valid but not
             allowed.
     """
 
@@ -112,11 +112,15 @@ class Acceptor:
 
 
 async def stop_listening(servers: Collection[asyncio.Server]) -> None:
-    """Close the ports. When this returns, all accepted connections have a protocol, which can close them.
+    """Close the ports.
+
+    When this function returns, every accepted connection has an asyncio protocol, through which it can be
+    closed.
 
     The event loop accepts a socket in one iteration, creates its transport in the next, and calls the
-    protocol in a third. If the server were closed or the loop ended in between, that socket would never be
-    closed. The listeners therefore stop accepting first.
+    protocol in a third. If the server were closed or the loop ended between those iterations, the accepted
+    socket would never be closed. This function therefore stops accepting connections before it closes the
+    server.
     """
     loop = asyncio.get_running_loop()
     for server in servers:
@@ -217,9 +221,9 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
             self._timer = None
 
     def _reject(self, why: str) -> None:
-        """Log the reason and half-close.
+        """Log why the client is rejected, and half-close the connection.
 
-        Closing outright could send a reset before the client has read the reason.
+        A full close could send a TCP reset before the client has read why it was rejected.
         """
         self._log_failure(why)
         self._closing = True

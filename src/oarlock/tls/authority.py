@@ -35,9 +35,9 @@ class Authority:
         client = authority.issue("alice", hosts=())
 
     Args:
-        directory: the directory for all files. Created if missing.
-        name: the common name in the authority's own certificate.
-        above: the authority that signs this one's certificate; None for a root authority.
+        directory: the directory for all files. The directory is created if it is missing. name: the common
+            name in the authority's own certificate. above: the authority that signs this one's certificate;
+            None for a root authority.
     """
 
     def __init__(
@@ -113,7 +113,10 @@ class _Subject(NamedTuple):
 def _certificate(
     subject: _Subject, issuer: x509.Name, issuer_key: ec.EllipticCurvePrivateKey
 ) -> x509.Certificate:
-    """Create a certificate for both ends of a connection. Python 3.13 requires all extensions of RFC 5280."""
+    """Create a certificate that is valid for both TLS servers and TLS clients.
+
+    Python 3.13 rejects certificates that lack any extension required by RFC 5280.
+    """
     now = datetime.now(UTC)
     until = now + timedelta(days=subject.days)
     public = subject.key.public_key()

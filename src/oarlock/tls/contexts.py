@@ -36,7 +36,7 @@ class Certificates(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     cert_file: str = ""
-    """Our certificate, followed by any intermediate ones."""
+    """This side's certificate, followed by any intermediate certificates."""
     key_file: str = ""
     """The private key of our certificate, not encrypted."""
     trusted_ca_file: str = ""
@@ -47,10 +47,12 @@ class Certificates(msgspec.Struct, frozen=True, kw_only=True):
     crl_file: str = ""
     """Certificate revocation lists, in PEM or DER. A listener rejects clients with a revoked certificate."""
     allowed_cn: str = ""
-    """The only common name that is accepted, even if the authority issues certificates for others. Several
-    names are separated by commas."""
+    """The only common name that a peer's certificate may have, even if the CA also issues other names.
+
+    Several names are separated by commas.
+    """
     allowed_hostname: str = ""
-    """The host name or IP address that client certificates must be for, or several, separated by commas."""
+    """The host names or IP addresses for which client certificates are accepted, separated by commas."""
     verify: bool = True
     """Whether to verify the server.
 

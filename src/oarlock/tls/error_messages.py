@@ -1,6 +1,6 @@
 """Explains in plain words why a TLS handshake failed.
 
-In the messages, "it" is the remote client or server: "it does not speak TLS".
+In the returned messages, "it" refers to the remote client or server, as in "it does not speak TLS".
 """
 
 from __future__ import annotations

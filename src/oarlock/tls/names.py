@@ -8,7 +8,7 @@ from typing import Any
 
 
 def common_name(certificate: Mapping[str, Any] | None) -> str:
-    """Return the common name of a certificate's subject; "" without a name or a verified certificate."""
+    """Return the common name of a certificate's subject, or "" if there is no verified name."""
     for part in (certificate or {}).get("subject", ()):
         for kind, value in part:
             if kind == "commonName":

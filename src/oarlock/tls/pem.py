@@ -39,7 +39,10 @@ REVOKED = PemType("lists of revoked certificates", ("X509 CRL",))
 
 @contextmanager
 def clean(file: str, content: PemType) -> Iterator[str]:
-    """Yield a path from which OpenSSL can read the content of `file`. Raises like `read`."""
+    """Yield the path of a PEM file with the content of `file`, normalized if OpenSSL needs that.
+
+    Raises like `read`.
+    """
     text = read(file, content)
     if text == _bytes(file) or not hasattr(os, "memfd_create"):
         yield file

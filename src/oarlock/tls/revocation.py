@@ -1,7 +1,7 @@
 """Certificate revocation lists (CRLs), with etcd's semantics.
 
-Only serial numbers are checked, not a list's signature or expiry: a list that nobody has renewed must not
-lock everybody out.
+Only serial numbers are checked. The list's signature and expiry are not, because an expired list must not
+lock out all clients.
 """
 
 from __future__ import annotations
