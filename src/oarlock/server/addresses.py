@@ -1,4 +1,4 @@
-"""Resolves a member's listen addresses, and reports in one line why an address cannot be used."""
+"""Resolves a member's listen addresses, and explains any unusable address in a one-line error."""
 
 from __future__ import annotations
 

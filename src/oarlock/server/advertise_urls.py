@@ -23,7 +23,7 @@ def reachable(flag: str, urls: Sequence[str], given: bool) -> tuple[tuple[str, .
 
     Args:
         flag: The flag that sets the URLs, for the warnings.
-        given: Whether the operator set the URLs, as opposed to their being derived from the listen URLs.
+        given: True if the operator set the URLs, False if they were derived from the listen URLs.
     """
     found: dict[str, None] = {}
     warnings = []

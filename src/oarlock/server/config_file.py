@@ -34,7 +34,7 @@ _SECTIONS = {
     },
     "socket-options": {"reuse-port": "socket-reuse-port", "reuse-address": "socket-reuse-address"},
 }
-"""For each section of etcd's config file, the keys whose flag name cannot be derived from the key."""
+"""Keys in each section of etcd's config file whose flag name differs from the usual pattern."""
 _PREFIXES = {"peer-transport-security": "peer-"}
 _RENAMED = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
 _DURATIONS = frozenset(

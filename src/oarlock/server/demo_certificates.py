@@ -43,5 +43,8 @@ class DemoCertificates:
     def context(
         self, certificates: Certificates | None = None, protocols: tuple[str, ...] = ("h2",)
     ) -> SSLContext:
-        """A TLS context for `oarlock.client.Client`, or without `protocols` for an HTTP/1.1 client."""
+        """Return a TLS context for `oarlock.client.Client`.
+
+        With empty `protocols`, the context suits an HTTP/1.1 client.
+        """
         return client_context(certificates or self.client, protocols)

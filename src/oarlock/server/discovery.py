@@ -29,7 +29,7 @@ SERVICES = {"https": "etcd-server-ssl", "http": "etcd-server"}
 async def with_members(settings: Settings) -> Settings:
     """Return the settings with the members found in DNS, if `--discovery-srv` is set.
 
-    A member that has data already knows its cluster, and skips discovery.
+    A member that already has data knows its cluster, and skips discovery.
 
     Raises:
         UsageError: Discovery failed, or this member is not in the result.

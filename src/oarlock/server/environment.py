@@ -18,8 +18,10 @@ _OTHERS = re.compile(
     r"|ETCD_(VERSION|UNSUPPORTED_ARCH|OPTS|OPTIONS|ARGS|WATCH_.*|LOCK_.*)"
     r"|.*_SERVICE_(HOST|PORT(_.*)?)|.*_PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?"
 )
-"""Variables that are not server settings: those for clients, unit files and images, and the service variables
-that Kubernetes and Docker inject."""
+"""Environment variables that are not server settings.
+
+They are meant for clients, unit files or images, or are injected by Kubernetes and Docker.
+"""
 
 
 def read_environment(environment: Mapping[str, str]) -> dict[str, str]:

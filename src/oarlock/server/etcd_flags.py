@@ -1,11 +1,11 @@
 """The flags of etcd 3.5 to 3.7 that Oarlock does not support: ignored with a warning, or rejected.
 
 A unit file or a Helm chart written for etcd must be able to start a member, so most of these flags are
-accepted, with a warning that says why they have no effect: they tune a component that Oarlock does not have,
-or request what Oarlock always does.
+accepted with a warning. Such a flag has no effect because it tunes a component that Oarlock does not have, or
+requests what Oarlock always does.
 
-A few flags have effects that operators rely on, such as access control. Setting such a flag to anything but
-its default is an error.
+A few unsupported flags have effects that operators rely on, such as access control. Setting such a flag to
+anything but its default is an error.
 """
 
 from __future__ import annotations
@@ -94,4 +94,4 @@ peer-skip-client-san-verification experimental-peer-skip-client-san-verification
 enable-pprof enable-distributed-tracing experimental-enable-distributed-tracing
 """
 BOOLEANS: frozenset[str] = frozenset(_BOOLEANS.split())
-"""The flags above that take no separate value."""
+"""The unsupported etcd flags that are boolean, and so take no separate value."""

@@ -53,7 +53,7 @@ def parse_bool(name: str, text: str) -> bool:
 def parse_flags(
     arguments: Sequence[str], known: Collection[str], booleans: Collection[str]
 ) -> tuple[dict[str, str], list[str]]:
-    """Split arguments into flag values, as text, and the rest.
+    """Parse the arguments, and return the flags' values (as strings) and the remaining arguments.
 
     Args:
         arguments: The arguments without the program's name.

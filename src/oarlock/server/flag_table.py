@@ -55,7 +55,7 @@ def file(flag: str, help: str) -> Option:
 
 
 def environment_names(flag: str) -> tuple[str, str]:
-    """The environment variables of a flag: Oarlock's, which takes precedence, and etcd's."""
+    """Return a flag's environment variables: the OARLOCK_ one, which takes precedence, and the ETCD_ one."""
     name = flag.upper().replace("-", "_")
     return f"OARLOCK_{name}", f"ETCD_{name}"
 

@@ -30,7 +30,7 @@ class HttpRouter:
 
     Args:
         origins: Origins of web pages that may use the API; "*" allows all.
-        hosts: Host names that requests without TLS may use. Empty or "*" allows all.
+        hosts: Host names that requests without TLS may use. An empty list or "*" allows all host names.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """Derives the IDs of a server's initial cluster from its flags, as etcd does.
 
 The flags only matter at the first start. On later starts, the IDs come from the data directory, and the
-membership from the log.
+membership from the Raft log.
 """
 
 from __future__ import annotations

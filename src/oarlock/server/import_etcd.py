@@ -1,9 +1,11 @@
 """Imports a data directory created by `etcdutl snapshot restore`, so that etcd runbooks keep working.
 
-The member's own files are created next to etcd's, which stay untouched. The membership is the one given to
-the restore: as in etcd, flags are ignored once there is data.
+The member's own files are created next to etcd's, which stay untouched. The imported cluster has the members
+that were passed to `etcdutl snapshot restore`. As in etcd, the server's `--initial-cluster` flags are ignored
+when the data directory has data.
 
-A directory in which etcd has run is rejected, because its members may have stopped at different entries.
+A data directory on which etcd has already run is rejected, because the etcd members may have stopped at
+different log entries.
 """
 
 from __future__ import annotations
@@ -34,14 +36,17 @@ from oarlock.storage.datadir import read_file, unusable, write_file
 _log = logging.getLogger("oarlock.server")
 
 IMPORTED = "IMPORTED"
-"""The file that records which etcd database was imported, so that none is imported twice or overlooked."""
+"""The file that records which etcd database was imported.
+
+The record keeps a database from being imported twice or overlooked.
+"""
 
 
 class _ImportRecord(msgspec.Struct, frozen=True):
     """The content of the file IMPORTED."""
 
     database: tuple[int, int]
-    """The size and mtime (in seconds) of etcd's file."""
+    """The size and mtime (in seconds) of etcd's database file."""
     complete: bool
 
 
@@ -128,10 +133,10 @@ def _stamp(database: Path) -> tuple[int, int]:
 
 
 def _configuration(restored: RestoredCluster, theirs: Path) -> Configuration:
-    """Return the membership that was given to the restore.
+    """Return the membership that was passed to `etcdutl snapshot restore`.
 
-    The members keep etcd's IDs, which are derived from the restore's flags, so that the cluster recognizes a
-    member that has lost its disk.
+    The members keep the IDs that etcd derived from the flags of `etcdutl snapshot restore`. The cluster can
+    then recognize a member that has lost its disk.
     """
     try:
         members = sorted(map(json_decoder(_Member).decode, restored.members), key=lambda member: member.id)

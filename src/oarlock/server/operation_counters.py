@@ -36,7 +36,7 @@ _NAMES: Final[dict[type, str]] = {
     Put: "Put",
     Transaction: "Txn",
 }
-"""etcd's names for commands that are not protobuf messages. Protobuf commands are named after their request
+"""Other commands are named after their protobuf request type. Protobuf commands are named after their request
 type."""
 
 
@@ -47,10 +47,10 @@ class OperationCounters:
 
     Attributes:
         puts, deletes: Numbers of these operations, including those in transactions.
-        ranges: Number of ranges in transactions. The gRPC server counts the others.
-        txns: Number of transactions with more than one operation. As in etcd, smaller ones are not counted.
-        applied: Apply latency histograms, by command type and success. Only whole batches are timed, and each
-            command is recorded with the mean of its batch.
+        ranges: Number of ranges in transactions. The gRPC server counts standalone ranges. txns: Number of
+            transactions with more than one operation. As in etcd, smaller transactions are not counted.
+            applied: Apply latency histograms, by command type and success. Only whole batches are timed, so
+            each command is recorded with the mean latency of its batch.
     """
 
     def __init__(self) -> None:
@@ -149,8 +149,8 @@ class InstrumentedStore(Store):
     def count_keys(self) -> int | None:
         """The number of keys, or None until the first count is complete. Call it on the event loop.
 
-        A large store is counted in steps, so that the event loop stays responsive. In that case this returns
-        the last complete count, and starts the next one.
+        A large store is counted in steps, so that the event loop stays responsive. Until a count finishes,
+        this method returns the result of the previous one.
         """
         if not self._counting and self._counted_at != self.revision:
             self._counting = True

@@ -6,8 +6,8 @@ signals to processes that it has started. On Linux with `setpriv`, the members a
 exits.
 
 The members' ports are below the kernel's ephemeral range, so a port is still free when its member restarts. A
-`PortReservation` reserves a port by listening on it at a second loopback address, so two clusters never pick
-the same port, even in different processes.
+`PortReservation` reserves a port by listening on the same port number at another loopback address. Two
+clusters therefore never pick the same port, even in different processes.
 """
 
 from __future__ import annotations
@@ -38,8 +38,11 @@ _PORTS = range(20_000, 32_000)
 _POLL_SECONDS = 0.02
 _LOG_TAIL_LINES = 15
 TIMEOUT = 60.0
-"""Timeout for a start or a shutdown. Starting or stopping usually takes a second, but a dozen fsyncs on a
-busy disk may take twenty. A member that exits is noticed immediately."""
+"""Timeout for a start or a shutdown.
+
+Starting or stopping usually takes a second, but a dozen fsyncs on a busy disk may take twenty seconds. A
+member that exits is noticed immediately.
+"""
 
 
 class ProcessError(OarlockError):
@@ -47,7 +50,10 @@ class ProcessError(OarlockError):
 
 
 class PortReservation:
-    """Free TCP ports on 127.0.0.1. Until `close`, no other `PortReservation` takes the same ones."""
+    """Free TCP ports on 127.0.0.1.
+
+    Until `close` is called, no other `PortReservation` takes the same ports.
+    """
 
     def __init__(self) -> None:
         self._held: list[socket.socket] = []
@@ -108,7 +114,7 @@ class MemberProcess:
         self.ssl = ssl
         """The TLS context for HTTP/1.1 requests to the member, if it accepts only TLS."""
         self.environment: Mapping[str, str] = {}
-        """Extra environment variables. Setting PYTHONPATH runs another release."""
+        """Extra environment variables. Set PYTHONPATH here to run another release of Oarlock."""
         self.log_file = directory / f"{name}.log"
         self.stopped = False
         """Whether the process is stopped by SIGSTOP."""
@@ -154,7 +160,7 @@ class MemberProcess:
         self.stopped = False
 
     def freeze(self) -> None:
-        """Send SIGSTOP, and wait until the process has stopped: alive and connected, but silent."""
+        """Send SIGSTOP, and wait until the process has stopped. Its connections stay open."""
         if self.running:
             self.signal(signal.SIGSTOP)
             # A process with several threads stops a little later than kill() returns.
@@ -207,8 +213,8 @@ class MemberProcess:
         """Wait until `page` returns status 200.
 
         Args:
-            page: ``/health``: the member knows a leader and serves; ``/readyz``: it has also caught up (etcd
-                3.5 lacks this page).
+            page: ``/health`` to wait until the member knows a leader and serves requests, or ``/readyz``
+                (which etcd 3.5 lacks) to wait until it has also caught up.
 
         Raises:
             ProcessError: The process exited, or did not respond in time.
@@ -258,8 +264,8 @@ class ProcessCluster:
         size: Number of members.
         program: The command that runs a member, without its flags.
         flags: Additional flags for all members.
-        tls: The certificates with which members and clients use TLS. None: no connection uses TLS.
-        environments: Additional environment variables for each member, by its name, such as "m1".
+        tls: The certificates with which members and clients use TLS. With None, no connection uses TLS.
+            environments: Additional environment variables for each member, by its name, such as "m1".
     """
 
     def __init__(
@@ -307,10 +313,12 @@ class ProcessCluster:
         return member
 
     def new_member(self, asks: MemberProcess | None = None) -> MemberProcess:
-        """Create one more member without starting it. Add its `peer_url` to the cluster before starting it.
+        """Create one more member without starting it.
+
+        Add the new member's `peer_url` to the cluster before you start the member.
 
         Args:
-            asks: The member through which it joins; by default the first one.
+            asks: The existing member through which the new one joins; by default the first one.
         """
         join = ("--join", (asks or self.members[0]).peer_url)
         return self._make(f"m{len(self.members) + 1}", self._ports.take(), join)
@@ -328,7 +336,7 @@ class ProcessCluster:
         await asyncio.gather(*(member.wait_ready(timeout) for member in self.members if member.running))
 
     def kill(self) -> None:
-        """Send SIGKILL to all members together, so that none sees the others die, and reap them."""
+        """Send SIGKILL to all members at once, so that none sees the others fail, and reap them."""
         for member in self.members:
             member.signal(signal.SIGKILL)
         for member in self.members:

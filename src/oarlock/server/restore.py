@@ -65,7 +65,10 @@ def build_member(
     skipped: int = 0,
     verify: bool = True,
 ) -> RestoredMember:
-    """Write a member's data to a new directory. `digest` identifies `saved`, and is equal on all members."""
+    """Write a member's data to a new directory.
+
+    `digest` identifies the backup file `saved`, and must be the same on all members.
+    """
     # The ID differs from that of a cluster bootstrapped with these flags, and is the same on all members.
     content = [digest, skipped] if skipped else [digest]
     cluster_id = api.cluster_id([*configuration.voters, *content])

@@ -1,7 +1,7 @@
 """The etcd server: the key-value store and the etcd services, on top of a `Node`.
 
 On shutdown, a leader first transfers leadership, while still serving clients and forwarding their requests to
-the new leader. The member then stops accepting requests, drains those in flight, closes the log and the
+the new leader. The member then stops accepting requests, drains those in flight, closes the Raft log and the
 store, and records the clean shutdown in the data directory.
 """
 
@@ -255,7 +255,11 @@ class Server(Application):
         )
 
         def alarms() -> tuple[AlarmStatus, ...]:
-            """The active alarms. A member that knows its data is corrupt reports CORRUPT even if disarmed."""
+            """The active alarms.
+
+            A member that knows its data is corrupt reports CORRUPT even after an operator has disarmed the
+            alarm.
+            """
             own = (rpc_pb2.CORRUPT, replica.node_id)
             unlisted = corruption_check.corrupt and own not in store.alarms
             active = (*store.alarms, own) if unlisted else store.alarms
@@ -342,7 +346,10 @@ def node_settings(settings: Settings) -> NodeSettings:
 
 
 def service_limits(settings: Settings) -> api.Limits:
-    """The limits of the etcd services. Limits without a flag follow the election timeout, as in etcd."""
+    """The limits of the etcd services.
+
+    Limits that have no flag are derived from the election timeout, as in etcd.
+    """
     return api.Limits(
         request_bytes=settings.max_request_bytes,
         txn_operations=settings.max_txn_ops,

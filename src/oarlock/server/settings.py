@@ -51,7 +51,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     election_timeout: float
     snapshot_count: int
     member_priority: int | None
-    """None keeps the priority in the cluster's configuration."""
+    """With None, the member keeps the priority that the cluster's configuration gives it."""
     strict_reconfig_check: bool
     max_learners: int
     lease_reads: bool
@@ -92,7 +92,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     initial_cluster: Cluster
     """All members, including this one."""
     join: tuple[str, ...]
-    """Peer URLs through which to join a cluster at the first start. Empty: bootstrap a new one."""
+    """Peer URLs through which to join a cluster at the first start.
+
+    If there are none, the member bootstraps a new cluster.
+    """
     client_tls: Certificates
     peer_tls: Certificates
     """The certificates for incoming and outgoing peer connections."""
@@ -123,7 +126,8 @@ def load_settings(arguments: Sequence[str], environment: Mapping[str, str]) -> S
         environment: Usually `os.environ`.
 
     Raises:
-        UsageError: A setting is invalid. The message is one line that names it and says what to do.
+        UsageError: A setting is invalid. The error message is one line that names the setting and says how to
+            fix it.
     """
     # In a script with CRLF line endings, the last word of each line ends with a carriage return.
     words = [argument.rstrip("\r") for argument in arguments]
@@ -199,7 +203,7 @@ def _settings(given: Mapping[str, str], unknown: Sequence[str]) -> Settings:
 
 
 def _check_unsupported(given: Mapping[str, str]) -> list[str]:
-    """Reject etcd's flags that must not be ignored, and return a warning for each that has no effect."""
+    """Reject the unsupported etcd flags that are unsafe to ignore, and return warnings for the others."""
     warnings = []
     for flag, text in given.items():
         value = str(parse_bool(flag, text)).lower() if flag in flag_table.BOOLEANS else text
@@ -213,7 +217,10 @@ def _check_unsupported(given: Mapping[str, str]) -> list[str]:
 
 
 def _retention(mode: str, text: str) -> tuple[float, int]:
-    """Return the (seconds, revisions) that auto-compaction retains. A bare number is hours or revisions."""
+    """Return the (seconds, revisions) that auto-compaction retains.
+
+    A number without a unit means hours in periodic mode, and revisions in revision mode.
+    """
     if re.fullmatch("[0-9]{1,12}", text):
         return (int(text) * 3600.0, 0) if mode == "periodic" else (0.0, int(text))
     if mode == "revision":
@@ -228,7 +235,7 @@ def _texts(addresses: Sequence[Address]) -> tuple[str, ...]:
 def _cluster(read: Mapping[str, Any], default_urls: tuple[str, ...]) -> tuple[Cluster, tuple[str, ...]]:
     """Return the members, and the URLs to join through if this member joins an existing cluster.
 
-    The members include this one, with the URLs that it advertises.
+    The result includes this member, with the URLs that it advertises.
     """
     name: str = read["name"]
     own, asked = _texts(read["initial-advertise-peer-urls"]), _texts(read["join"])

@@ -18,7 +18,10 @@ from oarlock.server.http_router import HttpRouter
 _log = logging.getLogger("oarlock.server")
 
 DELAY_SECONDS = 0.25
-"""Delay before listening. Most starts finish sooner, so clients rarely connect to the temporary listener."""
+"""Delay before listening.
+
+Most members start up faster than this delay, so clients rarely connect to the temporary listener.
+"""
 _UNAVAILABLE = "etcdserver: no leader"
 """etcd's clients fail over to another member on this error."""
 
@@ -26,7 +29,9 @@ Listen = Callable[[Server, Server], Awaitable[None]]
 
 
 class StartupListener:
-    """Serves a member's status pages until its services can listen. All other requests are rejected.
+    """Serves a member's status pages until the etcd services are ready to take over the ports.
+
+    All other requests are rejected.
 
     Args:
         listen: binds one server to the client addresses, and another to the metrics addresses.
@@ -44,7 +49,7 @@ class StartupListener:
         self._leave = asyncio.Event()
 
     def open(self) -> None:
-        """Listen, unless `close` is called within `DELAY_SECONDS`. Idempotent."""
+        """Start listening after `DELAY_SECONDS`, unless `close` is called first. Idempotent."""
         if self._task is None:
             self._leave.clear()
             self._task = asyncio.get_running_loop().create_task(self._run())

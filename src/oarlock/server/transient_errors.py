@@ -1,7 +1,7 @@
 """Distinguishes transient errors from those that need an operator.
 
-A supervisor restarts a member after exit code 1, but not after 2. Exit code 2 is therefore for permanent
-errors.
+A supervisor restarts a member after exit code 1, but not after exit code 2. Exit code 2 is therefore for
+permanent errors.
 """
 
 from __future__ import annotations

@@ -24,7 +24,10 @@ Parser = Callable[[str, str], Any]
 
 _PERIOD_MIN = 1.0
 _PROGRESS_INTERVAL_MIN = 0.1
-"""Minimum progress interval in seconds, as in etcd. Shorter intervals are rounded up to it."""
+"""The minimum interval between watch progress notifications, in seconds, as in etcd.
+
+Shorter intervals are raised to this minimum.
+"""
 _QUOTA_DEFAULT = 2 * 1024**3
 _QUOTA_UNLIMITED = 2**63 - 1
 _STREAMS_DEFAULT, _STREAMS_MAX = 16384, 65536
@@ -66,7 +69,10 @@ def member_name(flag: str, given: str) -> str:
 
 
 def one_of(*allowed: str) -> Parser:
-    """A parser for a choice. "" is allowed if it is listed."""
+    """Return a parser that accepts only the given choices.
+
+    An empty string is only accepted if it is one of them.
+    """
 
     def parse(flag: str, given: str) -> str:
         if given not in allowed:
@@ -77,7 +83,7 @@ def one_of(*allowed: str) -> Parser:
 
 
 def whole_number(low: int = 0, high: int = 0, unit: str = "") -> Parser:
-    """A parser for a whole number, with at most 18 digits if there is no `high`."""
+    """Return a parser for a whole number. Without an upper bound `high`, it accepts up to 18 digits."""
 
     def parse(flag: str, given: str) -> int:
         if re.fullmatch("[0-9]{1,18}", given) and low <= int(given) <= (high or math.inf):
@@ -125,7 +131,7 @@ def quota(flag: str, given: str) -> int:
 
 
 def streams(flag: str, given: str) -> int:
-    """Parse a number of concurrent streams, capped at the limit."""
+    """Parse the value of --max-concurrent-streams, and cap it at the supported maximum."""
     return min(whole_number()(flag, given) or _STREAMS_DEFAULT, _STREAMS_MAX)
 
 
@@ -181,7 +187,7 @@ def at_least_one(parse: Parser) -> Parser:
 
 
 def members(flag: str, given: str) -> tuple[tuple[str, str], ...]:
-    """Parse ``name=url,name=url``. A name can be repeated with different URLs."""
+    """Parse ``name=url,name=url``. A member name may appear several times, with different URLs."""
     pairs = []
     for part in items(flag, given):
         name, _, url = part.partition("=")

@@ -1,7 +1,7 @@
 """Reads settings from YAML verbatim, without type conversion.
 
-YAML guesses types: `0123` would become 83, and `no` false. Here the flag determines the type instead, so only
-the syntax tree is used, and no objects are constructed.
+YAML guesses types: `0123` would become 83, and `no` false. Here, each flag determines the type of its value,
+so this module reads only the YAML syntax tree and constructs no objects.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ def _is_null(node: Node) -> bool:
 
 
 def entries(node: Node) -> dict[str, Node]:
-    """Return the entries of a mapping, with those that `<<` merges into it. Raises `ValueError`."""
+    """Return the entries of a YAML mapping, including those that the merge key `<<` adds.
+
+    Raises `ValueError`.
+    """
 
     @cache  # aliases can repeat a mapping exponentially often
     def of(node: Node) -> dict[str, Node]:

@@ -33,7 +33,7 @@ CHANGES: dict[str, tuple[bytes, type[Message]]] = {
     "RoleGrantPermission": (commands.ROLE_GRANT_PERMISSION, rpc_pb2.AuthRoleGrantPermissionRequest),
     "RoleRevokePermission": (commands.ROLE_REVOKE_PERMISSION, rpc_pb2.AuthRoleRevokePermissionRequest),
 }
-"""Maps each method whose response is only a header to its command and request type."""
+"""The command and request type of each Auth method whose response contains only a header."""
 ADDING = (commands.USER_ADD, commands.ROLE_ADD, commands.ROLE_GRANT_PERMISSION)
 """Commands that grow the store. All other auth commands must still work when the store is full."""
 
@@ -92,7 +92,7 @@ class AuthService(Service):
         return await self._submit(call, commands.USER_CHANGE_PASSWORD + request.SerializeToString())
 
     async def _submit(self, call: Call, command: bytes) -> bytes:
-        """Replicate a change on behalf of the caller, and return the encoded response."""
+        """Replicate a change to users or roles on behalf of the caller, and return the encoded response."""
         signed = self._authorizer.signed(call, command)
         result: AuthResult = await self._replica.submit(signed, timeout=self._timeout)
         return self._headers.encode(result.revision)
@@ -115,7 +115,10 @@ class AuthService(Service):
                 return rpc_pb2.AuthenticateResponse(header=header, token=token)
 
     async def _check_password(self, call: Call, name: str, password: str) -> int:
-        """Verify a password, and return the auth revision used. Raises `AuthRefused`, `Busy`."""
+        """Verify a password, and return the auth revision at which it was verified.
+
+        Raises `AuthRefused`, `Busy`.
+        """
         auth = self._store.auth
         if auth is None:
             raise AuthRefused(AuthReason.NOT_ENABLED)

@@ -59,7 +59,10 @@ class ClusterService(Service):
     def __init__(self, parts: ServiceContext) -> None:
         super().__init__(parts)
         self._addresses_expected_until = 0.0
-        """Deadline of the wait for client URLs in `MemberList`; 0 before the first wait."""
+        """When `MemberList` stops waiting for members to publish their client URLs.
+
+        The value is 0 before the first wait.
+        """
 
     def register(self, server: Server) -> None:
         server.add_unary("/etcdserverpb.Cluster/MemberList", awaited(self.member_list))
@@ -144,7 +147,7 @@ class ClusterService(Service):
         return self._respond(rpc_pb2.MemberListResponse, after)
 
     async def _update(self, change: Change, updates: dict[int, dict[str, object]]) -> Configuration:
-        """Apply a change that also updates some fields of members, preserving their other fields."""
+        """Apply a membership change that updates some fields of members and preserves their other fields."""
         deadline = asyncio.get_running_loop().time() + self._limits.timeout
         while True:
             await self._replica.barrier(self._limits.timeout)

@@ -89,7 +89,10 @@ class ElectionService:
                 await while_served(stream, self._follow(stream, name))
 
     async def _follow(self, stream: ServerStream, name: bytes) -> None:
-        """Stream the current leader's values until its key is deleted. Waits for a leader if needed."""
+        """Stream the values of the election's current leader, until that leader's key is deleted.
+
+        If the election has no leader, wait for one first.
+        """
         found = await self._queues.first(stream, name, here=True)
         revision = found.header.revision
         if found.kvs:
@@ -117,5 +120,5 @@ def _check_leader(request: election_pb2.ProclaimRequest | election_pb2.ResignReq
 
 
 def _refuse(text: str) -> NoReturn:
-    """Fail with a message that etcd's clients match on."""
+    """Fail the call with the exact error message that etcd's clients expect."""
     raise RpcError(StatusCode.UNKNOWN, text)

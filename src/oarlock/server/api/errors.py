@@ -70,7 +70,7 @@ _CHANGE_REFUSED: dict[ChangeReason, Status] = {
     ChangeReason.NO_TARGET: BAD_TRANSFEREE,
     ChangeReason.ABORTED: TRANSFER_TIMED_OUT,
 }
-"""Reasons that are not listed arise only from Oarlock's extensions, and keep their own messages."""
+"""Reasons that are missing here arise only from Oarlock's extensions, and keep their own error messages."""
 
 _AUTH_REFUSED: dict[AuthReason, Status] = {
     AuthReason.NO_ROOT_USER: (_PRECONDITION, "etcdserver: root user does not exist"),
@@ -144,7 +144,7 @@ def not_encoded(error: Exception, method: str) -> Status:
 
 
 def failure(result: Any, error: BaseException | None) -> BaseException:
-    """The exception of a failed command: `error`, or the one that the store returned as its result."""
+    """Return why a command failed: `error` if set, or else the exception that the store returned."""
     if error is not None:
         return error
     return result if isinstance(result, BaseException) else TypeError(f"unexpected result {result!r}")

@@ -70,14 +70,14 @@ class OpenStreams:
     def __init__(self, reason: Status) -> None:
         self._reason = reason
         self._tasks: dict[asyncio.Task[object] | None, bool] = {}
-        """Maps each stream's task to whether `end` has cancelled it."""
+        """For the task of each open stream: whether `end` has cancelled that task."""
 
     def __bool__(self) -> bool:
         return bool(self._tasks)
 
     @contextmanager
     def one(self) -> Iterator[None]:
-        """Wrap the handler of one stream. Raises `RpcError` if `end` is called while it runs."""
+        """Wrap the handler of one stream. Raises `RpcError` if `end` is called while the handler runs."""
         task = asyncio.current_task()
         self._tasks[task] = False
         try:

@@ -45,7 +45,10 @@ class HeaderEncoder:
         )
 
     def _fix(self, revision: int) -> None:
-        """Re-encode everything but the low bits of `revision`. The result is valid for 128 revisions."""
+        """Encode the header again, leaving only the low seven bits of `revision` to be filled in.
+
+        The result can be reused for 128 consecutive revisions.
+        """
         replica = self._replica
         self._high, self._term = revision >> 7, replica.term
         ids = rpc_pb2.ResponseHeader(cluster_id=replica.cluster_id, member_id=replica.node_id)

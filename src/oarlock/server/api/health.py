@@ -15,7 +15,7 @@ from oarlock.server.api.handlers import parsed
 
 _Response = health_pb2.HealthCheckResponse
 _SERVER: Final = ""
-"""The name of the server as a whole."""
+"""The service name under which the whole server's health is reported."""
 
 
 class HealthService:
@@ -36,7 +36,7 @@ class HealthService:
         call.reply(health_pb2.HealthListResponse(statuses=statuses).SerializeToString())
 
     async def watch(self, stream: ServerStream) -> None:
-        """Send the status and keep the stream open, so that its closing signals a shutdown."""
+        """Send the status and keep the stream open. The stream closes when the server shuts down."""
         message = await stream.receive()
         if message is None:
             raise RpcError(StatusCode.INTERNAL, "a watch takes exactly one message")

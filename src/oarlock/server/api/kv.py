@@ -46,19 +46,22 @@ Request = TypeVar("Request")
 Result = TypeVar("Result", RangeResult, TxnResult)
 
 DECODED_BYTES = 64 << 10
-"""Requests up to this size stay decoded until they are applied. Larger requests are decoded again, which is
-cheap and avoids holding them in memory twice while they wait for a quorum."""
+"""Requests up to this size are kept in decoded form until they are applied.
+
+Larger requests are decoded again, which is cheap and avoids holding them in memory twice while they wait for
+a quorum.
+"""
 SMALL_BYTES = 64 << 10
 """A key-value pair up to this size is returned immediately, bypassing the read scheduler."""
 TINY_BYTES = 1 << 10
-"""A key-value pair up to this size is returned even if the client is applying backpressure."""
+"""A key-value pair up to this size is returned even if the client is slow to read its responses."""
 INLINE_KEYS = 10_000
 """Maximum number of keys that a range may scan on the event loop, in about 5 ms. Longer ranges are read in a
 worker thread."""
 INLINE_BYTES = 4 << 20
 """Maximum number of bytes that a range may read on the event loop, in about 10 ms."""
 BUSY_INLINE_BYTES = 256 << 10
-"""The lower byte limit for inline reads while a worker thread is competing for the GIL."""
+"""A smaller limit on the bytes read on the event loop, used while a worker thread competes for the GIL."""
 
 
 class KvService(Service):
@@ -184,7 +187,7 @@ class KvService(Service):
         read_in_thread: Callable[[Request, ReadBudget | None], Result],
         encode: Callable[[bytes, Result], bytes],
     ) -> None:
-        """Read inline, or in a worker thread if the read would delay heartbeats and other clients."""
+        """Read on the event loop, or in a worker thread if the read would delay heartbeats and clients."""
         if self._store.auth is not None and not self._authorizer.allows(
             call, lambda access: check(access, request)
         ):

@@ -1,8 +1,9 @@
 """Serves reads that are too large for the event loop, with bounded memory.
 
 A worker thread finds the key-value pairs, sums their sizes, and loads the first ones. The remaining pairs are
-loaded as the client consumes the response. A response is only truncated at gRPC's size limit, because not
-every client checks `more`: `etcdctl get --limit` would silently print fewer keys.
+loaded as the client consumes the response. The server truncates a response only at gRPC's size limit.
+Truncating earlier would be unsafe, because not every client checks `more`: `etcdctl get --limit` would
+silently print fewer keys.
 """
 
 from __future__ import annotations
@@ -36,12 +37,17 @@ READ_THREADS = 2
 """With only one reader thread, a slow read would block all other large reads. More threads would only contend
 for the GIL, and hold more partial responses in memory."""
 LOADED_BYTES = 16 << 20
-"""Bytes of a response that are loaded eagerly. A connection's next large read waits until these bytes are
-sent."""
+"""Number of bytes at the start of a response that are loaded immediately.
+
+The next large read on the same connection waits until these initial bytes have been sent.
+"""
 RESPONSE_BYTES = (2 << 30) - (1 << 20)
 """Maximum key-value bytes in one response: gRPC clients accept less than 2 GiB."""
 KEEP_SECONDS = 60.0
-"""How long a read may pin compacted history. A slower read fails if its records have been removed."""
+"""How long a running read may delay the removal of compacted history.
+
+A read that takes longer fails if the records that it needs have been removed.
+"""
 PART_BYTES = 1 << 20
 """Chunk size of `RangeStream`: clients accept 4 MiB by default, and a key-value pair may be 1.5 MiB."""
 
@@ -58,7 +64,7 @@ class LargeReads(Service):
 
     @property
     def busy(self) -> bool:
-        """Whether a thread is reading."""
+        """Whether a large read is running in a worker thread."""
         return self._worker.busy
 
     def answer(self, call: Call, read: Read, check: Callable[[AccessChecker], None]) -> None:
@@ -119,7 +125,10 @@ class LargeReads(Service):
                 timer.cancel()
 
     async def range_stream(self, stream: ServerStream) -> None:
-        """Stream a range of any size in chunks. As in etcd, only the last chunk has header and count."""
+        """Stream a range of any size in chunks.
+
+        As in etcd, only the last chunk contains the response header and the key count.
+        """
         request = parsed(rpc_pb2.RangeRequest, await stream.receive() or b"")
         check = partial(AccessChecker.range, request=request)
         try:

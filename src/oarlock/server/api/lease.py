@@ -57,16 +57,22 @@ IN_FLIGHT_MAX = 10_000
 BATCH_SECONDS = 0.005
 """The batching window for renewals, which is too short for clients to notice."""
 TIMEOUT_SECONDS = 2.5
-"""Timeout of a renewal. The timeout is short enough for a client with the minimum TTL to retry on another
-member, and usually longer than an election."""
+"""Timeout of a renewal.
+
+The renewal timeout is short enough for a client with the minimum TTL to retry on another member, and usually
+longer than an election.
+"""
 
 _REQUEST_BYTES = 11
-"""Maximum size of a keepalive request that has only an ID."""
+"""Maximum encoded size of a keepalive request that contains only a lease ID."""
 
 Result = TypeVar("Result")
 OnRenewed = Callable[[int, int, LeaseResult | BaseException], None]
-"""Receives the lease ID, its TTL in seconds (0 if it does not exist), and the result or error of the whole
-command."""
+"""The callback for a renewal.
+
+Its arguments are the lease ID, the TTL in seconds (0 if the lease does not exist), and the result or error of
+the batched command.
+"""
 
 
 class LeaseService(Service):
@@ -152,8 +158,8 @@ class LeaseService(Service):
     async def time_to_live(self, call: Call, message: bytes) -> bytes:
         """Report a lease's remaining time, and its keys if requested.
 
-        The current time is obtained with a command, because only the log defines the cluster clock. Any
-        client may see the TTL; only listing the keys requires permissions.
+        To get the current time, the member proposes a command, because cluster time is defined only by the
+        timestamps in the Raft log. Any client may see the TTL; only listing the keys requires permissions.
         """
         request = parsed(rpc_pb2.LeaseTimeToLiveRequest, message)
         now = await self._now()
@@ -212,7 +218,8 @@ class RenewalBatcher:
     """Batches the lease renewals of all clients for a few milliseconds.
 
     Args:
-        unlogged: handles the renewals that need not be logged. With None, every renewal is logged.
+        unlogged: handles the renewals that need not be logged. If `unlogged` is None, every renewal goes
+            through the Raft log.
     """
 
     def __init__(self, store: Store, replica: ReplicaInterface, unlogged: UnloggedRenewals | None) -> None:
@@ -245,7 +252,7 @@ class RenewalBatcher:
         ttls: Sequence[int | None],
         error: BaseException | None,
     ) -> None:
-        """Complete the renewals that were made in memory, and log the rest."""
+        """Reply to the renewals that were made in memory, and propose the others to the Raft log."""
         if error is not None:
             return self._done(waiting, None, error)
         result = LeaseResult(self._store.revision, self._replica.cluster_time, ())
@@ -284,7 +291,7 @@ class _KeepAliveStream:
         self._idle: asyncio.Future[None] | None = None
         self.in_flight = 0
         self.request: bytes | None = None
-        """The last request, cached with its `requested_id` because most clients renew only one lease."""
+        """The last request and its decoded lease ID, cached because most clients renew only one lease."""
         self.requested_id = 0
         self._lease_id, self._ttl, self._fields = 0, 0, b""
         """The last response, cached: lease ID, TTL, and their encoded fields."""
@@ -315,7 +322,10 @@ class _KeepAliveStream:
 
 
 def new_lease_id() -> int:
-    """A random lease ID. The proposer chooses it, because applying a command must be deterministic."""
+    """A random lease ID.
+
+    The proposing member chooses the ID, because applying a command must be deterministic.
+    """
     return random.randrange(1, 1 << 63)
 
 

@@ -11,7 +11,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     request_bytes: int
     """The largest write, in bytes: etcd's --max-request-bytes."""
     txn_operations: int
-    """Operations in one list of a transaction: etcd's --max-txn-ops."""
+    """Maximum number of operations or compares in one list of a transaction: etcd's --max-txn-ops."""
     quota_bytes: int
     """Size in bytes that a store may reach before puts are rejected: etcd's --quota-backend-bytes."""
     keep_seconds: float
@@ -21,9 +21,9 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     corrupt_check_seconds: float
     """Seconds between corruption checks: etcd's --corrupt-check-time. 0 disables them."""
     lease_ttl_min: int
-    """The minimum TTL in seconds, to which shorter TTLs are raised: 1.5 election timeouts, as in etcd."""
+    """The minimum lease TTL in seconds: 1.5 election timeouts, as in etcd. Shorter TTLs are raised to it."""
     unlogged_renewals: bool
-    """Whether the leader renews leases without the log, if all members set `--unlogged-renewals`."""
+    """Whether the leader may renew leases in memory. This requires `--unlogged-renewals` on all members."""
     timeout: float
     """Seconds until a request times out: etcd's 5 s plus two of its default election timeouts."""
     learners_max: int

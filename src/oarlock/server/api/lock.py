@@ -1,9 +1,9 @@
 """The Lock service, and the wait queues that locks and elections share.
 
-The keys and rules are those of `oarlock.client`, `etcdctl lock` and etcd's Go package `concurrency`, so all
-of them share the same locks. A client that wants the lock `name` puts the key `name/<lease in hexadecimal>`,
-attached to that lease. The client with the oldest key holds the lock. Every other client waits for the
-deletion of its predecessor's key, so a release wakes only one waiter.
+The key layout and locking rules match `oarlock.client`, `etcdctl lock` and etcd's Go package `concurrency`,
+so all of them can share the same locks. A client that wants the lock `name` puts the key
+`name/<lease in hexadecimal>`, attached to that lease. The client with the oldest key holds the lock. Every
+other client waits for the deletion of its predecessor's key, so a release wakes only one waiter.
 
 The fencing token is the create revision of the holder's key, so each new holder has a higher token.
 
@@ -44,7 +44,7 @@ from oarlock.server.api.watching.watcher_group import WatchFilter
 from oarlock.server.kv import Compacted
 
 SESSION_SECONDS = 60
-"""TTL of the lease that is created for a client without one; as in etcd."""
+"""TTL of the lease that is granted when a lock request names no lease, as in etcd."""
 
 Result = TypeVar("Result")
 Response = TypeVar("Response", bound=Message)
@@ -62,7 +62,7 @@ class Waiter(msgspec.Struct, frozen=True):
     """The key's create revision, which orders the queue."""
     value: bytes
     revision: int
-    """The store's revision when the key was created, or found to exist."""
+    """The store's revision when this client's key was created, or when it was found to exist already."""
 
 
 class WaitQueues:
@@ -137,7 +137,10 @@ class WaitQueues:
         return mine.header.revision if [pair.create_revision for pair in mine.kvs] == [waiter.token] else 0
 
     def _leave(self, call: ServerStream, waiter: Waiter) -> None:
-        """Leave the queue without waiting for the result. On failure, the key expires with its lease."""
+        """Leave the queue without waiting for the result.
+
+        If the deletion fails, the key is removed when its lease expires.
+        """
         inner = _InProcessCall(call)
         inner.answer.add_done_callback(lambda answer: answer.exception())
         with suppress(RpcError):
@@ -149,7 +152,7 @@ class WaitQueues:
             return await anext(changes)
 
     async def first(self, call: ServerStream, name: bytes, here: bool = False) -> rpc_pb2.RangeResponse:
-        """The head of the queue, if any. With `here`, the read is serializable and may be stale."""
+        """The head of the queue, if any. If `here` is true, the read is serializable and may be stale."""
         return await self.range(call, _queue_range(name, _Range.ASCEND, here=here))
 
 
@@ -179,12 +182,12 @@ class LockService:
 
 
 def created(key: bytes, revision: int) -> _Compare:
-    """A compare that holds if `key` was created at `revision`, or does not exist for revision 0."""
+    """Build a compare that `key` was created at `revision`. Revision 0 means that the key does not exist."""
     return _Compare(key=key, target=_Compare.CREATE, create_revision=revision)
 
 
 def leaving(key: bytes, token: int) -> rpc_pb2.TxnRequest:
-    """A request that deletes `key` if it still has this token."""
+    """Build a request that deletes `key` only if its create revision still equals the fencing token."""
     request = rpc_pb2.TxnRequest(compare=[created(key, token)])
     request.success.add().request_delete_range.key = key
     return request
@@ -193,7 +196,10 @@ def leaving(key: bytes, token: int) -> rpc_pb2.TxnRequest:
 def _queue_range(
     name: bytes, order: _Range.SortOrder.ValueType, latest: int = 0, here: bool = True
 ) -> _Range:
-    """A request for the first queued key in `order`, created at `latest` or before (0: no bound)."""
+    """Build a request for the oldest or newest key in a lock's wait queue, depending on `order`.
+
+    Unless `latest` is 0, keys created after that revision are ignored.
+    """
     return _Range(
         key=name + b"/",
         range_end=name + b"0",

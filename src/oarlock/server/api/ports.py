@@ -18,7 +18,7 @@ class Disk(Protocol):
     def full(self) -> bool:
         """Whether the last attempt to allocate space found the disk full.
 
-        The remaining reserve is for requests in flight.
+        While the disk is full, the remaining preallocated space is kept for requests in flight.
         """
 
     @property
@@ -26,7 +26,10 @@ class Disk(Protocol):
         """Whether deletions have to wait, because a snapshot is about to free space."""
 
     def try_to_grow(self) -> bool:
-        """Retry allocating space, and return whether there is enough. The result may lag by one call."""
+        """Retry allocating space, and return whether there is enough.
+
+        Newly available space may only be reported by the next call.
+        """
 
     def lacks(self, size: int) -> bool:
         """Whether a snapshot of `size` bytes would not fit, which would prevent log compaction."""
@@ -54,7 +57,7 @@ class ReplicaInterface(Protocol):
     async def submit(
         self, data: bytes, request: Any = None, timeout: float | None = None, only_in: int = 0
     ) -> Any:
-        """`propose` as an awaitable: returns the result, or raises the error, including the store's."""
+        """Like `propose`, but awaitable. Errors are raised, including those that the store returns."""
 
     def read_barrier(
         self, on_ready: Callable[[BaseException | None], None], timeout: float | None = None
@@ -69,7 +72,10 @@ class ReplicaInterface(Protocol):
         """`read_barrier` as an awaitable."""
 
     def set_unverified(self, in_doubt: bool) -> None:
-        """Mark this member's state as unverified, so that it avoids sending snapshots, or as verified."""
+        """Mark this member's state as verified or unverified.
+
+        An unverified member avoids sending snapshots.
+        """
 
     async def change_membership(self, change: Change, timeout: float | None = None) -> Configuration:
         """Request a membership change. Returns once it is committed and the configuration is not joint.

@@ -1,7 +1,7 @@
 """Encodes the responses of the KV service.
 
-Key-value pairs are stored encoded, so each response is assembled from bytes. `head` is the encoded header
-field.
+Key-value pairs are stored encoded, so each response is assembled from bytes. In all functions, the parameter
+`head` is the encoded response header.
 """
 
 from __future__ import annotations

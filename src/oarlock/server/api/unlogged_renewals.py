@@ -1,19 +1,21 @@
 """Renews leases in the leader's memory, without the log (`--unlogged-renewals`).
 
-The leader handles a renewal like a linearizable read: a quorum confirms its leadership in a round that starts
-after the renewal arrived. The log therefore has only the deadline from a lease's last *logged* renewal; later
-deadlines exist only in the leader's memory. These rules keep a lease from expiring early:
+The leader handles a renewal like a linearizable read: after the renewal arrives, the leader confirms its
+leadership with a quorum. The Raft log therefore contains only the deadline from a lease's last *logged*
+renewal. Later deadlines exist only in the leader's memory. These rules keep a lease from expiring early:
 
 - **Full TTL.** A leader starts its term by appending a timestamp to the log. All renewals by earlier leaders
-  precede this timestamp, and each lease gets its full TTL counted from it.
-- **One term.** A lease only expires through a command in the log, which the leader may only log in the term
-  in which it found the lease expired.
+  happened before this timestamp, so the new leader gives every lease its full TTL, counted from the
+  timestamp.
+- **One term.** A lease only expires through a command in the Raft log. The leader may append that command
+  only in the term in which it found the lease expired.
 - **No overtaking.** While an expiry command is in flight, renewals of the affected leases go through the log,
   which orders them after the expiry.
 - **Log time.** The leader compares deadlines with the timestamp of a log entry, because its own clock may
   include a period without a leader.
 - **All members agree.** Any member may become the next leader. If any member is disconnected or has unlogged
-  renewals disabled, the leader logs all in-memory deadlines, and all further renewals.
+  renewals disabled, the leader writes all in-memory deadlines to the Raft log, and replicates all further
+  renewals.
 
 `docs/internals/leases.md` explains why these rules are sufficient.
 """
@@ -40,17 +42,22 @@ POLL_SECONDS = 0.25
 EXPIRE_MAX = 200
 """Maximum number of expired leases in one command: about 5 ms of work for each member."""
 BATCH_MAX = 10_000
-"""Leases that are renewed or scanned per batch: about 10 ms of work."""
+"""Number of leases that are renewed or scanned per batch: about 10 ms of work."""
 STAMP_SECONDS = 10.0
-"""Maximum interval between log timestamps while leases exist. After a restart of all members, the clock
-resumes from the last timestamp, which extends each lease by up to this interval."""
+"""While leases exist, the leader appends a timestamp to the Raft log at least this often.
+
+After a restart of all members, the cluster clock resumes from the last timestamp in the log, so each lease is
+extended by up to this interval.
+"""
 NO_LEASE = 0
-"""A lease ID whose renewal is a no-op that returns the cluster time."""
+"""A dummy lease ID. Renewing it changes nothing, and only returns the cluster time."""
 _FOREVER = (1 << 64) - 1
 
 OnRenewed = Callable[[Sequence[int | None], BaseException | None], None]
-"""Receives each lease's TTL in seconds, or an error. 0 means no such lease; None means that the renewal has
-to be logged."""
+"""A callback that receives each lease's TTL in seconds, or an error.
+
+A TTL of 0 means that the lease does not exist. None means that the renewal has to go through the Raft log.
+"""
 
 
 class UnloggedRenewals:
@@ -65,27 +72,33 @@ class UnloggedRenewals:
         self._replica = replica
         self._timeout = timeout
         self._term = 0
-        """The latest term in which this member was the leader and logged the time."""
+        """The latest term in which this member, as the leader, appended a timestamp to the Raft log."""
         self._since = 0
-        """The first cluster time that this member logged in `_term`, in ms."""
+        """The first timestamp that this member appended to the Raft log in `_term`, in ms of cluster time."""
         self._renewed: dict[int, int] = {}
         """Maps each lease to the time of its last in-memory renewal."""
         self._ending: frozenset[int] = frozenset()
-        """Leases that an `Expire` command in flight may revoke."""
+        """Leases that may be revoked by an `Expire` command that is still in flight."""
         self._all_logged = False
-        """Whether the log has every deadline."""
+        """Whether the current deadline of every lease is recorded in the Raft log."""
         self._expiry_heap: list[tuple[int, int]] = []
-        """A heap of (earliest possible expiry, lease ID). A lease that is not in the heap is not yet due
-        according to the store's `due` table."""
+        """A heap of (earliest possible expiry, lease ID).
+
+        A lease that is missing from the heap has not yet reached the deadline recorded in the store's `due`
+        table.
+        """
         self._filed = BEGINNING
-        """The last entry that was copied from the `due` table."""
+        """The last entry that was copied from the store's `due` table of lease deadlines to the heap."""
         self._logged_at = 0
-        """When this member last logged the time, in ms."""
+        """When this member last appended a timestamp to the Raft log, in ms."""
 
     # ---- Renewing
 
     def renew(self, lease_ids: Sequence[int], on_done: OnRenewed, timeout: float) -> None:
-        """Renew the leases whose renewal need not be logged. `on_done` is called exactly once."""
+        """Renew in memory those leases whose renewal need not go through the Raft log.
+
+        `on_done` is called exactly once.
+        """
         term = self._term_here()
         if term:
             self._replica.read_barrier(partial(self._confirmed, term, lease_ids, on_done), timeout)
@@ -94,11 +107,11 @@ class UnloggedRenewals:
 
     @property
     def _leads(self) -> bool:
-        """Whether this member is the leader, and has logged the time in this term."""
+        """Whether this member is the leader, and has appended a timestamp to the Raft log in this term."""
         return self._replica.leader_id == self._replica.node_id and self._replica.term == self._term
 
     def _term_here(self) -> int:
-        """The current term if this member may renew leases in memory, or 0."""
+        """Return the current term if this member may renew leases in memory, and otherwise 0."""
         return self._term if self._leads and self._replica.all_peers_support("unlogged_renewals") else 0
 
     def _confirmed(
@@ -159,7 +172,10 @@ class UnloggedRenewals:
             await self._now(term)
 
     def _begin(self, term: int, now: int) -> None:
-        """Reset the state for a new term, whose first logged time is `now`."""
+        """Reset the state for a new term.
+
+        `now` is the first timestamp that this leader appended to the log.
+        """
         self._term, self._since = term, now
         self._renewed, self._ending, self._all_logged = {}, frozenset(), False
         self._expiry_heap, self._filed = [], BEGINNING
@@ -192,7 +208,7 @@ class UnloggedRenewals:
     # ---- Logging
 
     async def _now(self, term: int) -> int:
-        """Log the time, and return it."""
+        """Append a timestamp to the Raft log, and return that timestamp."""
         result = await self._log(LEASE_KEEP_ALIVE, KeepAlive((NO_LEASE,)), term)
         self._logged_at = result.time
         for place in self._store.leases.filed(self._filed, result.time, BATCH_MAX):
@@ -201,7 +217,7 @@ class UnloggedRenewals:
         return result.time
 
     async def _log_deadlines(self, term: int) -> None:
-        """Log a renewal for every lease whose logged deadline is earlier than the one in memory."""
+        """Replicate a renewal for every lease whose deadline in the Raft log is earlier than in memory."""
         self._all_logged = True
         place = BEGINNING
         while some := self._store.leases.filed(place, _FOREVER, BATCH_MAX):

@@ -27,7 +27,7 @@ COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 """etcd's cancel reasons."""
 
 TOO_MANY = "too many watches on this member"
-"""A cancel reason that etcd does not have."""
+"""A reason for cancelling a watch that is specific to Oarlock."""
 
 WATCHES_BYTES_MAX = 256 << 20
 """Memory limit for the watches of all clients: about 200,000 watches with typical keys."""
@@ -35,7 +35,7 @@ _WATCH_BYTES = 1024
 """Memory that a watch takes in addition to its keys."""
 
 ALL_WATCHES = -1
-"""The watch ID of a response that applies to all watches of the stream, or to a rejected one."""
+"""The watch ID in a response that applies to all watches of a stream, or that rejects a new watch."""
 
 _WATCH_ID = b"\x10"
 _FRAGMENT = b"\x38\x01"
@@ -204,8 +204,8 @@ class _WatchStream:
     def _send_progress(self) -> None:
         """Respond to a progress request once all watches of the stream are synced.
 
-        As in etcd, there is no response if a watch starts at a future revision: its client would resume too
-        early.
+        As in etcd, there is no response if a watch starts at a future revision, because its client would
+        later resume that watch from too early a revision.
         """
         if self._progress_due and not self._hub.has_unsynced(self):
             self._progress_due = False
@@ -244,7 +244,10 @@ class _WatchStream:
 
 
 def _fragments(events: list[bytes], size: int) -> list[tuple[bytes, bool]]:
-    """Group `events` into fragments of up to `size` bytes or one event. Return (fragment, is last) pairs."""
+    """Split `events` into fragments of at most `size` bytes.
+
+    A larger event gets its own fragment. Return each fragment with a flag that says whether it is the last.
+    """
     parts: list[list[bytes]] = [[]]
     left = size
     for event in events:

@@ -1,8 +1,9 @@
 """Stores alarms: problems on one member that affect the whole cluster.
 
-Alarms are part of the replicated state, as in etcd. While any member has NOSPACE, requests that add data are
-rejected; while any has CORRUPT, all writes are rejected (`oarlock.server.kv.apply.alarms`). Reads still work.
-The store's table `meta` holds the alarms under the key "alarms", as an encoded `AlarmResponse`.
+Alarms are part of the replicated state, as in etcd. While any member has a NOSPACE alarm, requests that add
+data are rejected. While any member has a CORRUPT alarm, all writes are rejected
+(`oarlock.server.kv.apply.alarms`). Reads still work. The store's table `meta` holds the alarms under the key
+"alarms", as an encoded `AlarmResponse`.
 """
 
 from __future__ import annotations
@@ -15,8 +16,11 @@ Alarms = tuple[tuple[int, int], ...]
 """Kind (`AlarmType`) and member ID of each alarm, sorted."""
 
 DISK_FULL = 100
-"""A pseudo-alarm that reports whether a member's disk is full. Applying the report changes no stored data.
-Members that run release 0.1 ignore this alarm type as unknown."""
+"""A pseudo-alarm that reports whether a member's disk is full.
+
+Applying a disk-full report changes no stored data. Members that run release 0.1 ignore this alarm type as
+unknown.
+"""
 _ALARMS = b"alarms"
 
 

@@ -3,9 +3,9 @@
 Most commands contain a client's request exactly as it was sent. Internal commands, such as lease expiry, are
 defined in this module. `oarlock.server.kv.apply` applies all commands.
 
-While auth is enabled, a client's command is prefixed with a signature (`sign`): the user's name, and the auth
-revision (`oarlock.server.kv.auth.tables`) at which a member authenticated the user. The signature is not
-cryptographic, because members trust each other.
+While auth is enabled, a client's command is prefixed with a signature (`sign`). The signature consists of the
+user's name and the auth revision (`oarlock.server.kv.auth.tables`) at which the user was authenticated. The
+signature is not cryptographic, because members trust each other.
 """
 
 from __future__ import annotations
@@ -116,13 +116,13 @@ def alarm_command(kind: Any, member: int, *, active: bool) -> bytes:
 
 
 def sign(name: str, revision: int) -> bytes:
-    """The signature for a command of user `name`, who was authenticated at this auth revision."""
+    """Build the command prefix that identifies user `name`, who was authenticated at this auth revision."""
     encoded = name.encode()
     return _signature.pack(SIGNED, revision, len(encoded)) + encoded
 
 
 def signature(data: bytes) -> tuple[str, int]:
-    """The user of a command, and the auth revision; "" and 0 if the command is not signed."""
+    """Return the user name and auth revision in a command's prefix; "" and 0 if it has no such prefix."""
     if data[:1] != SIGNED:
         return "", 0
     _, revision, length = _signature.unpack_from(data)
@@ -130,7 +130,10 @@ def signature(data: bytes) -> tuple[str, int]:
 
 
 def decode(data: bytes) -> Any:
-    """The request in a command, signed or not. Raises `MalformedCommand`."""
+    """Decode the request in a command, with or without a prefix that identifies the user.
+
+    Raises `MalformedCommand`.
+    """
     kind = data[:1]
     if kind == PUT and (put := plain_put(data, 1)):
         return put

@@ -121,4 +121,7 @@ class Corrupt(KvError):
 
 
 class MalformedCommand(KvError):
-    """A committed command cannot be decoded. This error is the command's result on every member."""
+    """A committed command cannot be decoded.
+
+    Every member returns this error as the result of applying the command.
+    """

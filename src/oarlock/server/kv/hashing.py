@@ -1,8 +1,8 @@
 """Hashes a store's history up to a revision. Equal histories have equal hashes, in Oarlock and in etcd.
 
-The hash is the CRC-32C of every record's key and value, in the layout of etcd 3.5. Compaction hides old
-records, and each member removes them at its own pace. The hash skips all hidden records, so the members'
-hashes agree.
+The hash is the CRC-32C of every record's key and value, in the layout of etcd 3.5. Compaction makes old
+records invisible, and each member removes them at its own pace. The hash skips all compacted records, so the
+members' hashes agree whether or not those records have been removed.
 
 Hashing a large store takes seconds, so it is read in chunks. Between chunks, other threads can read the
 store, and its file can grow.
@@ -30,7 +30,7 @@ from oarlock.server.kv.records import (
 
 _PIECE_BYTES = 8 << 20
 _RECORD_BYTES = 1 << 10
-"""Overhead charged per record, so that a chunk takes a few milliseconds."""
+"""Each record counts as this many extra bytes, so that hashing one chunk takes only a few milliseconds."""
 
 _etcd_key = struct.Struct(">QcQ").pack
 """A record's key in etcd's file; a tombstone's key has a "t" suffix."""
@@ -83,7 +83,7 @@ class Hasher:
         return False
 
     def _is_visible(self, index: lmdb.Cursor[bytes], revision: bytes, key: bytes) -> bool:
-        """Whether this record is the key's state at the requested revision."""
+        """Whether this record is the version of its key that is current at the requested revision."""
         found = index.set_range_dup(stored_key(key), self._visible_at)
         return found and record_key(index.value()) == revision
 

@@ -12,7 +12,11 @@ from typing import Protocol
 from oarlock.server.kv.records import DELETION_TAG, key_span
 
 ChangeRecords = list[tuple[bytes, bytes]]
-"""A list of changes, each as its key in `revisions` and its encoded `KeyValue`. A revision is never split."""
+"""A list of key changes.
+
+Each is a pair of its key in the `revisions` table and its encoded `KeyValue`. The changes of one revision are
+never split across lists.
+"""
 
 revision_of = struct.Struct(">Q").unpack_from
 """Unpacks the main revision from a record's key, as a 1-tuple."""

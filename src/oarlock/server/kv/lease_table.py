@@ -7,11 +7,11 @@ Three LMDB tables hold the leases:
 - `leases`: ID (8 bytes, big-endian) → TTL in seconds, deadline, and the lease's time in `due`.
 - `attached`: ID → the keys that are attached to the lease, as LMDB's sorted duplicates. `Writer` updates this
   table when it puts or deletes a key.
-- `due`: when each lease has to be checked next, as (time, ID) in time order.
+- `due`: when each lease's expiry has to be checked next, as (time, ID) in time order.
 
-Times are on the cluster clock (`Command.time`), in milliseconds. A renewal updates the deadline but not the
-entry in `due`, so it writes only one record. When the entry comes due, it is moved to the new deadline if the
-lease was renewed; otherwise the lease expires.
+Times are on the cluster clock (`Command.time`), in milliseconds. A renewal updates the lease's deadline but
+not its entry in the `due` table, so a renewal writes only one record. When the time of a `due` entry arrives,
+the lease expires unless it was renewed. For a renewed lease, the entry is moved to the new deadline.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _due = struct.Struct(">Qq")
 
 
 DueEntry = tuple[int, int]
-"""An entry in `due`: when to check a lease, and its ID."""
+"""An entry in the `due` table: the time at which to check a lease's expiry, and the lease ID."""
 BEGINNING: DueEntry = (0, 0)
 
 
@@ -46,7 +46,10 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
     ttl: int
     """The time to live after each renewal, in seconds."""
     deadline: int
-    """The expiry time on the cluster clock. The lease and its keys exist until a command revokes it."""
+    """The expiry time on the cluster clock.
+
+    Even past this time, the lease and its keys exist until a command revokes the lease.
+    """
 
 
 class Leases:
@@ -102,11 +105,11 @@ class Leases:
         return [self._pairs.key(*item) for item in self.pairs(lease_id)]
 
     def due(self, time: int, at_most: int) -> list[int]:
-        """Leases to check at `time`: they have expired, or may have been renewed."""
+        """Return the leases whose expiry check is due at `time`. Some may have been renewed since."""
         return [lease_id for _, lease_id in self.filed(BEGINNING, time, at_most)]
 
     def filed(self, after: DueEntry, time: int, at_most: int) -> list[DueEntry]:
-        """The entries in `due` after `after`, up to `time`."""
+        """Return the entries of the `due` table that follow the entry `after`, up to `time`."""
         found: list[DueEntry] = []
         with self._txn.cursor(self._due) as cursor:
             if not cursor.set_range(_due.pack(*after)):
@@ -133,7 +136,7 @@ class Leases:
         self._txn.put(_due.pack(deadline, lease_id), b"", db=self._due)
 
     def renew(self, lease_ids: Iterable[int], time: int) -> list[int]:
-        """Renew leases. Returns the TTL of each in seconds, 0 for one that does not exist."""
+        """Renew leases. Returns the TTL of each lease in seconds, or 0 if that lease does not exist."""
         cursor = self._txn.cursor(self._leases)  # get positions it, so put needs no second lookup
         get, put = cursor.get, cursor.put
         ttls = []
@@ -149,7 +152,7 @@ class Leases:
         return ttls
 
     def reschedule(self, lease_id: int) -> None:
-        """Move a renewed lease's entry in `due` to its current deadline."""
+        """Reschedule a renewed lease's expiry check (its entry in `due`) for its current deadline."""
         ttl, deadline, filed = _record.unpack(self._found(lease_id))
         self._txn.delete(_due.pack(filed, lease_id), db=self._due)
         self._txn.put(_due.pack(deadline, lease_id), b"", db=self._due)

@@ -14,7 +14,7 @@ _LAST = [b"%c" % n for n in range(0x80)] + [b"%c%c" % (n & 0x7F | 0x80, n >> 7) 
 _MORE = [b"%c%c" % (n & 0x7F | 0x80, n >> 7 | 0x80) for n in range(_LIMIT)]
 """The first two bytes of longer varints."""
 UINT64 = (1 << 64) - 1
-"""A mask that turns an int64 into the number that its varint holds."""
+"""A mask that converts an int64 to the unsigned number that its varint encodes."""
 
 
 def varint(value: int) -> bytes:
@@ -32,9 +32,10 @@ def field(tag: bytes, data: bytes) -> bytes:
 
 
 def last_field(message: bytes, start: int, tag: int) -> int:
-    """Return where the content of the field at `start` begins, if it has this tag and ends the message.
+    """Return the offset of the content of the protobuf field at `start`, if the field qualifies.
 
-    The result is 0 for anything else, and for fields of 16 KiB or more.
+    The field qualifies if it has this tag, is the last in the message, and is smaller than 16 KiB. Otherwise
+    the result is 0.
     """
     size = len(message) - start - 2
     if size < 0 or message[start] != tag:

@@ -1,8 +1,9 @@
 """Serves range requests: filters, order, limit and count, as defined by etcd.
 
-`count` is the number of keys in the range, before filters and limit. The index has the keys, so no record is
-read to count them. In key order and without filters, only the returned records are read. With filters or
-another sort order, all records of the range are read, filtered and sorted before the limit applies.
+`count` is the number of keys in the range, before filters and limit. Keys are counted in the index, without
+reading their records. If a request asks for key order and has no filters, only the records that it returns
+are read. With filters or another sort order, all records of the range are read, filtered and sorted before
+the limit applies.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _TARGETS: dict[int, Callable[[kv_pb2.KeyValue], Any]] = {
 }
 _ORDERS = frozenset(_Request.SortOrder.values())
 _SMALL_BYTES = 512
-"""Below this record size, the value takes less memory than the decoded message's overhead."""
+"""For records smaller than this, the value takes less memory than the overhead of the decoded message."""
 
 
 def check_range(request: rpc_pb2.RangeRequest) -> None:
@@ -117,7 +118,8 @@ def _decode_kept(
 ) -> list[kv_pb2.KeyValue]:
     """Decode the key-value pairs that pass the filters, without their values if `bare`.
 
-    The list may exceed the request's limit; it is trimmed to the limit when it reaches `bytes_max`.
+    The list may be longer than the request's limit. It is trimmed to that limit whenever its size reaches
+    `bytes_max`.
     """
     pairs, size = [], 0
     for record in records:
@@ -142,7 +144,7 @@ def _decode_kept(
 
 
 def _passes(request: rpc_pb2.RangeRequest, pair: kv_pb2.KeyValue) -> bool:
-    """Whether `pair` is within all bounds. A bound of 0 is ignored."""
+    """Whether `pair` passes all revision filters of the request. A filter value of 0 is ignored."""
     return not (
         (request.max_mod_revision and pair.mod_revision > request.max_mod_revision)
         or (request.min_mod_revision and pair.mod_revision < request.min_mod_revision)
@@ -152,5 +154,8 @@ def _passes(request: rpc_pb2.RangeRequest, pair: kv_pb2.KeyValue) -> bool:
 
 
 def _sort(request: rpc_pb2.RangeRequest, pairs: list[kv_pb2.KeyValue]) -> None:
-    """Sort by the target, ascending if only a target was given. Ties keep key order."""
+    """Sort by the request's sort target.
+
+    Without a sort order, the order is ascending. Ties keep key order.
+    """
     pairs.sort(key=_TARGETS[request.sort_target], reverse=request.sort_order == _Request.DESCEND)

@@ -10,7 +10,7 @@ from oarlock.server.kv.scan import Index
 
 
 class ReadBudget:
-    """The remaining bytes that the ranges of one request may load into memory, and may return."""
+    """Tracks how many more bytes the ranges of one request may load into memory, and may return."""
 
     def __init__(self, memory: int, answer: float) -> None:
         self._memory = memory
@@ -19,7 +19,10 @@ class ReadBudget:
     def take(
         self, index: Index, entries: Sequence[bytes], at: int
     ) -> tuple[list[bytes], LazyKeyValues | None, int]:
-        """Return the loaded key-value pairs, the lazy remainder, and how many fit into the response."""
+        """Split a result into key-value pairs loaded now and those loaded later.
+
+        Also return how many pairs fit into the response.
+        """
         loaded: list[bytes] = []
         taken = unread_size = 0
         for entry in entries:

@@ -67,9 +67,9 @@ class StoreReader(MappedFile):
     """The read side of a store. The base class of `Store`, which adds writes."""
 
     revision: int
-    """The main revision: counts the changes, starting at `state.FIRST_REVISION`."""
+    """The store's current revision, which starts at `state.FIRST_REVISION`."""
     compact_revision: int
-    """Reads below it fail with `Compacted`. -1: nothing has been compacted yet."""
+    """Reads at earlier revisions fail with `Compacted`. The value is -1 until the first compaction."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
@@ -78,7 +78,7 @@ class StoreReader(MappedFile):
         self.removal_error = ""
         """The corruption error that blocks the removal of compacted history, if any."""
         self._kept: list[int] = []
-        """The `compact_revision` at the start of each read that pins history."""
+        """For each running read that delays the removal of history: the `compact_revision` when it began."""
 
     @_reports_damage
     def range(self, request: rpc_pb2.RangeRequest, at_most: int = 0, bytes_max: int = 0) -> RangeResult:
@@ -107,7 +107,7 @@ class StoreReader(MappedFile):
 
     @_reports_damage
     def history(self, start: int, stop: int, count: int, size: int) -> tuple[ChangeRecords, int]:
-        """The changes from revision `start`, which must not be below `compact_revision`, to `stop`.
+        """Return the changes from revision `start` to `stop`. `start` must be at least `compact_revision`.
 
         See `Index.history`.
         """
@@ -122,7 +122,7 @@ class StoreReader(MappedFile):
 
     @_reports_damage
     def before(self, key: bytes, revision: int) -> bytes | None:
-        """The encoded `KeyValue` that `revision` replaced or deleted; None if absent or compacted."""
+        """Return the encoded `KeyValue` that `revision` replaced or deleted; None if absent or compacted."""
         if revision <= self.compact_revision:
             return None
         view = self._current_view()
@@ -130,7 +130,7 @@ class StoreReader(MappedFile):
         return None if entry is None else view.record(entry)
 
     def range_in_thread(self, request: rpc_pb2.RangeRequest, budget: ReadBudget | None = None) -> RangeResult:
-        """Serve a range request in a worker thread, from a state no older than the call.
+        """Serve a range request in a worker thread, from a state at least as recent as this call.
 
         Raises:
             TooManyKeys: the result is too large for any response.
@@ -140,7 +140,7 @@ class StoreReader(MappedFile):
             return ranges.read(index, request, revision, response_max=RESPONSE_BYTES_MAX, budget=budget)
 
     def load_lazily(self, unread: LazyKeyValues) -> Iterator[list[bytes]]:
-        """Yield the rest of a large result, in chunks. The store may change in between.
+        """Yield the rest of a large result, in chunks. The store may change between two chunks.
 
         Raises:
             Compacted: a record was removed by compaction. `keeping_history` prevents this.
@@ -184,7 +184,8 @@ class StoreReader(MappedFile):
 
         Raises:
             KvError: FutureRevision, Compacted.
-            TooManyKeys: as for `range`, for all its parts together. Use `read_txn_in_thread`.
+            TooManyKeys: as for `range`, but the limits apply to the transaction as a whole. Use
+                `read_txn_in_thread`.
         """
         view = self._current_view()
         return txns.read(view, request, self.revision, self.compact_revision, at_most, bytes_max)
@@ -216,37 +217,40 @@ class StoreReader(MappedFile):
 
     @property
     def accounts(self) -> AuthTables:
-        """The current users and roles. Do not keep the object."""
+        """The current users and roles. Use the result immediately, and do not keep it."""
         return AuthTables(self._current_view().txn, self._tables.auth)
 
     @property
     def tokens(self) -> Tokens:
-        """The current tokens. Do not keep the object."""
+        """The current tokens. Use the result immediately, and do not keep it."""
         return Tokens(self._current_view().txn, self._tables.auth)
 
     @property
     def leases(self) -> Leases:
-        """The current leases. Do not keep the object."""
+        """The current leases. Use the result immediately, and do not keep it."""
         return Leases(self._current_view().txn, self._tables)
 
     def leases_in_thread(self, read: Callable[[Leases], Result]) -> Result:
-        """Call `read` on the current leases. For slow reads in another thread."""
+        """Call `read` on the current leases. Use this method for slow reads in a worker thread."""
         with self._view_in_thread() as (index, _, _):
             return read(Leases(index.txn, self._tables))
 
     def access(self, auth: Auth, caller: Caller) -> AccessChecker:
-        """The current permissions of `caller`, given this store's `auth`. Do not keep the object."""
+        """The current permissions of `caller`, given this store's `auth`.
+
+        Use the result immediately, and do not keep it.
+        """
         return AccessChecker(self._current_view(), self._tables, auth, caller)
 
     def hash(self, revision: int = 0) -> int:
-        """The hash of `hash_history`, without its revisions."""
+        """Return only the hash value from the result of `hash_history`."""
         return self.hash_history(revision).hash
 
     def hash_history(self, revision: int = 0) -> HistoryHash:
-        """Hash the whole history up to `revision`, or all of it for 0.
+        """Hash the key history up to `revision`. Revision 0 means the current one.
 
-        The hash is equal on all members with that revision. Takes time in proportion to the store's size. May
-        run in another thread while batches are applied.
+        All members that have reached that revision compute the same hash. Takes time in proportion to the
+        store's size. May run in another thread while batches are applied.
 
         Raises:
             KvError: FutureRevision, Compacted.
@@ -268,9 +272,9 @@ class StoreReader(MappedFile):
         """Hash a small part of the history, in another thread.
 
         Returns:
-            The slice, its hash, and the next slice. If `part` has no revision, the current one is used.
-            None: this member's applied index does not match the slice, or it has yet to remove compacted
-            history.
+            The slice, its hash, and the next slice. If `part` has no revision, the current one is used. The
+            result is None if this member's applied index does not match the slice, or if the member still has
+            compacted history to remove.
         """
         with self._txn_in_thread() as txn:
             applied, revision, compacted = state.load(txn, self._tables.meta)

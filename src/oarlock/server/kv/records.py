@@ -1,23 +1,23 @@
 """The layout of the key-value store's tables in LMDB.
 
-`revisions`: revision → change. The key has two parts: the main revision (8 bytes), which all changes of one
-command share, and the sub revision (4 bytes), which numbers these changes. Both parts are big-endian, so a
+`revisions`: revision → change. A record's key has two parts. The main revision (8 bytes) is shared by all
+changes of one command, and the sub revision (4 bytes) numbers those changes. Both parts are big-endian, so a
 new record always comes last. The value is the `mvccpb.KeyValue` in protobuf, as clients receive it, so ranges
 are served without decoding. A tombstone has only the key and mod_revision.
 
 `index`: key → the revisions that changed the key, as LMDB's sorted duplicates of fixed size. Revisions are
 stored *inverted* (2**64-1 - main), so the newest comes first and each read takes a single lookup. The first
-duplicate leads to the key's current state. To read the state at revision R, take the first duplicate that is
-not less than the inverted R.
+of a key's index entries points to its current version. To read a key at revision R, take its first index
+entry that is not less than the inverted R.
 
 `leases`, `attached` and `due`: see `oarlock.server.kv.lease_table`. `auth`: see
 `oarlock.server.kv.auth.tables`. `meta`: see `oarlock.server.kv.store`.
 
 **Long keys.** LMDB limits keys to 511 bytes, etcd does not. Keys of up to 478 bytes are stored as they are. A
-longer key is stored as its first 479 bytes, followed by the SHA-256 of the whole key. The result has 511
-bytes, so it cannot collide with a short key. Stored keys have the same order as the full keys, except for
-long keys with the same first 479 bytes. `oarlock.server.kv.scan` sorts those by the full keys, which the
-records contain.
+longer key is stored as its first 479 bytes, followed by the SHA-256 of the whole key. A shortened key has
+exactly 511 bytes, so it cannot collide with a key that is stored in full. Stored keys have the same order as
+the full keys, except for long keys with the same first 479 bytes. `oarlock.server.kv.scan` sorts such long
+keys by their full form, which it reads from the records.
 """
 
 from __future__ import annotations
@@ -47,8 +47,10 @@ VERSION_AT = 20
 NO_VERSION = bytes(8)
 """The version field of a tombstone's index entry."""
 DELETION_TAG = 0x18
-"""The byte after the key in a tombstone: the protobuf tag of mod_revision. In all other records,
-create_revision comes next."""
+"""The byte after the key in a tombstone: the protobuf tag of mod_revision.
+
+In records other than tombstones, the key is followed by create_revision.
+"""
 
 revision_key = _REVISION.pack
 """Encodes a (main, sub) revision as a key of the `revisions` table."""
@@ -57,8 +59,8 @@ unpack_revision = _REVISION.unpack
 pack_entry = _ENTRY.pack
 """Encodes an index entry from the inverted main and sub revisions, create_revision and version.
 
-Version 0 means a tombstone. The create_revision of a key with a lease has `LEASED` added, so that an
-overwrite knows to read the old lease ID."""
+Version 0 means a tombstone. If the key has a lease, the `LEASED` bit is set in create_revision, so that a
+later put knows that it must look up the old lease ID."""
 unpack_history = struct.Struct(">12xQQ").unpack
 """Decodes the create_revision (including the `LEASED` bit) and the version of an index entry."""
 LEASED = 1 << 63
@@ -125,5 +127,8 @@ def record_key(entry: bytes) -> bytes:
 
 
 def newest_at(revision: int) -> bytes:
-    """A prefix that sorts before every entry of `revision` or older, and after every newer one."""
+    """Return the index search prefix for `revision`.
+
+    The prefix sorts after the entries of all newer revisions, and before the others.
+    """
     return _REVISION.pack(MAIN_TOP - revision, 0)

@@ -1,9 +1,9 @@
-"""A client's put or transaction, decoded once for validation, authorization, costing and execution.
+"""A client's put or transaction, decoded once for validation, authorization, cost estimation and execution.
 
 Accessing a protobuf message's fields, especially repeated ones, is slower than decoding it, so each request
-is converted once to plain fields and lists. The most common requests bypass protobuf entirely. These fast
-paths must give exactly the library's result, because members of every release must agree on the meaning of a
-logged command.
+is converted once to plain fields and lists. The most common requests bypass protobuf entirely. The fast
+decoders must give exactly the same result as the protobuf library, because members of every release must
+agree on the meaning of a command in the Raft log.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ _KEY, _VALUE = 0x0A, 0x12
 _COMPARE, _SUCCESS = 0x0A, 0x12
 _REQUEST_RANGE, _REQUEST_PUT = 0x0A, 0x12
 _SHORT = 0x80
-"""A length below this takes one byte."""
+"""A length below this value is encoded in one byte."""
 _SERIALIZABLE = b"\x38\x01"
-"""The option `serializable` in a `RangeRequest`."""
+"""The encoded form of the `serializable` field of a `RangeRequest`."""
 
 
 class Put(msgspec.Struct, frozen=True, gc=False):
@@ -87,7 +87,7 @@ class Transaction(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, request: rpc_pb2.TxnRequest, operations_max: float = inf) -> Transaction:
-        """Convert a request, and those nested in it.
+        """Convert a `TxnRequest` and its nested transactions.
 
         Raises:
             TooManyOperations: the request has more than `operations_max` compares and operations, including
@@ -118,7 +118,7 @@ class Transaction(msgspec.Struct, frozen=True):
 
 
 class _TxnConverter:
-    """Converts a request and those nested in it, up to a total number of compares and operations."""
+    """Converts a `TxnRequest` and its nested transactions, with a limit on their compares and operations."""
 
     __slots__ = ("_left",)
 

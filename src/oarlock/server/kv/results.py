@@ -78,9 +78,9 @@ class HashReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     member: int = 0
     """The reporting member; 0 in reports from a 0.1 leader."""
     held: HistoryHash | None = None
-    """If set, supersedes the first three fields."""
+    """If set, this field supersedes the report's first three fields."""
     asks: bool = False
-    """Whether all members are asked to report."""
+    """Whether all members are asked to report their hashes."""
 
     @classmethod
     def of_leader(cls, held: HistoryHash, member: int) -> HashReport:
@@ -89,7 +89,10 @@ class HashReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     @classmethod
     def of_member(cls, held: HistoryHash, member: int, *, asks: bool = False) -> HashReport:
-        """A report that 0.1 members ignore, because they never reach its revision."""
+        """Build a member's hash report.
+
+        Members of release 0.1 ignore it, because it names a revision that they never reach.
+        """
         return cls(0, (1 << 63) - 1, -1, member, held, asks)  # compat: 0.1
 
 
@@ -97,7 +100,7 @@ class LazyKeyValues(msgspec.Struct, frozen=True, gc=False):
     """The key-value pairs of a large result, which are loaded only as they are sent."""
 
     revision: int
-    """The revision that was read. A later compaction may remove the records."""
+    """The revision that was read. A later compaction may remove the records before they are loaded."""
     entries: bytes
     """The concatenated index entries of the key-value pairs."""
     size: int

@@ -33,8 +33,10 @@ from oarlock.server.kv.records import (
 NO_END = b"\0"
 _LACKS_RECORD = "an index entry has no record"
 _PIECE_MAX = 64
-"""Maximum records read between size checks. Batches start small, because even the first few records may be
-large."""
+"""Maximum number of records that are read between two checks of the total size.
+
+Batches start small, because even the first few records may be large.
+"""
 
 
 class TooManyKeys(Exception):
@@ -74,8 +76,8 @@ class Index:
         """The encoded key-value pairs that `entries` point to, in the same order.
 
         Raises:
-            TooManyKeys: the records exceed `bytes_max` bytes (unless that is 0). Reading stops soon after
-            the limit.
+            TooManyKeys: the records exceed `bytes_max` bytes (unless that is 0). Reading stops soon after the
+                limit is exceeded.
         """
         if bytes_max and len(entries) > 1:
             records: list[bytes] = []
@@ -95,7 +97,7 @@ class Index:
         return found  # type: ignore[return-value]
 
     def history(self, start: int, stop: int, count: int, size: int) -> tuple[ChangeRecords, int]:
-        """The changes from revision `start` to `stop`, and the last revision that they include.
+        """Return the changes from revision `start` to `stop`, and the last revision that was included.
 
         Args:
             count: stop after the revision that reaches this number of records.
@@ -120,7 +122,7 @@ class Index:
     ) -> tuple[ChangeRecords, int]:
         """Return the changes to `keys` from revision `start` to `stop`: see `history`.
 
-        The index finds the changes directly, however old they are.
+        The changes are looked up in the key index, so their age does not affect the cost.
         """
         found: list[bytes] = []
         with self.txn.cursor(self._index) as cursor:
@@ -153,17 +155,17 @@ class Index:
             more = cursor.prev_dup()
 
     def current(self, key: bytes) -> bytes | None:
-        """The entry of the live `key`, or None."""
+        """Return the index entry of `key`, or None if the key does not currently exist."""
         entry = self.txn.get(stored_key(key), None, self._index)
         return None if entry is None or is_deletion(entry) else entry
 
     def at(self, key: bytes, revision: int) -> bytes | None:
-        """The entry of `key` at `revision`, or None if it did not exist."""
+        """Return the index entry of `key` at `revision`, or None if the key did not exist then."""
         with self.txn.cursor(self._index) as cursor:
             return self._live_at(cursor, stored_key(key), newest_at(revision))
 
     def find(self, key: bytes, range_end: bytes, revision: int = 0, at_most: int = 0) -> list[bytes]:
-        """The entries of all live keys in the range, in key order; at `revision`, or now if 0.
+        """Return the index entries of the keys in the range, in key order, at `revision` (0: current).
 
         Raises:
             TooManyKeys: more than `at_most` keys had to be visited (unless it is 0).
@@ -214,10 +216,10 @@ class Index:
         return None if is_deletion(entry) else entry
 
     def _newest(self, start: bytes, range_end: bytes, at_most: int) -> list[tuple[bytes, bytes]]:
-        """(stored key, newest entry) of every key in the range, including deleted ones.
+        """Yield the stored key and newest index entry of every key in the range, including deleted keys.
 
-        Long keys are shortened in the index, so those with the same prefix may be out of order there. Such a
-        group is collected, and put in order when the next prefix begins.
+        Long keys are shortened in the index, so those with the same prefix may be out of order there. Long
+        keys with the same prefix are therefore collected, and sorted once the next prefix begins.
         """
         end = b"" if range_end == NO_END else range_end
         if end and end <= start:

@@ -1,13 +1,13 @@
 """Hashes small slices of a store. Members with equal data have equal hashes.
 
-A slice is a part of one table. `revisions` and `index` are hashed as of one revision of the store. Later
-changes are ignored, so members can hash a slice at different times. Each member removes compacted records at
-its own pace, however. A member therefore only hashes slices for its own `compact_revision`, and only after
-removing all compacted records.
+A slice is a part of one table. The tables `revisions` and `index` are hashed as of one revision of the store.
+Later changes are ignored, so members can hash a slice at different times. However, each member removes
+compacted records at its own pace. A member therefore hashes a slice only if the request has the member's own
+`compact_revision`, and only after removing all compacted records.
 
-The lease and auth tables have no history. Members can only compare those tables at the same applied index,
-which happens whenever writes pause. `attached` is not hashed, because `revisions` has the lease of each key,
-too.
+The lease and auth tables have no history. Members can only compare the lease and auth tables while they are
+at the same applied index, which happens whenever writes pause. The `attached` table (lease to keys) is not
+hashed, because the `revisions` table also records each key's lease.
 """
 
 from __future__ import annotations
@@ -23,19 +23,22 @@ from google_crc32c import extend
 from oarlock.server.kv.records import Tables, newest_at, revision_key
 
 _SLICE_BYTES = 256 << 10
-"""A slice ends with the record that reaches this size."""
+"""A slice ends with the record that brings its total size to this many bytes."""
 _RECORD_BYTES = 256
-"""Overhead charged per record, so that a slice takes about half a millisecond."""
+"""Each record counts as this many extra bytes, so that hashing a slice takes about half a millisecond."""
 _ENTRIES_PER_KEY = 8
-"""Number of latest versions per key that are hashed in `index`. All versions are hashed in `revisions`."""
+"""When the `index` table is hashed, only this many recent versions of each key are included.
+
+The hash of the `revisions` table includes all versions.
+"""
 LACKS_REVISIONS = b"lacks revisions"
-"""The placeholder hash of a member that lacks revisions although it has applied the entries."""
+"""The hash that a member reports if it has applied the log entries but still lacks their revisions."""
 
 _pack = struct.Struct(">I").pack
 
 
 class Table(enum.IntEnum):
-    """The tables that are compared, in this order."""
+    """The store's tables that the consistency check compares, in the order in which it checks them."""
 
     REVISIONS = 0
     INDEX = 1
@@ -49,13 +52,13 @@ class Table(enum.IntEnum):
 
 
 class Slice(msgspec.Struct, frozen=True, array_like=True):
-    """A part of one of a store's tables, as of one revision."""
+    """A part of one table of the store, at one revision: the unit that the consistency check hashes."""
 
     table: Table = Table.REVISIONS
     start: bytes = b""
     """The slice starts at the first record whose key is at least `start`."""
     applied: int = 0
-    """The minimum applied index for hashing this slice."""
+    """The applied index that a member must have reached to hash this slice."""
     revision: int = 0
     compacted: int = 0
 
@@ -69,14 +72,17 @@ class Slice(msgspec.Struct, frozen=True, array_like=True):
         return Slice(self.table, self.start)
 
     def following(self, start: bytes) -> Slice | None:
-        """Return the next slice, which begins at `start`, or with the next table if that is b""."""
+        """Return the next slice, which begins at key `start`.
+
+        If `start` is empty, it begins the next table.
+        """
         if start:
             return Slice(self.table, start)
         return None if self.table is Table.AUTH else Slice(Table(self.table + 1))
 
 
 def hash_slice(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> tuple[bytes, bytes]:
-    """Return the hash of a slice, and where the next one begins; b"" at the end of the table."""
+    """Return the hash of a slice and the first key of the next slice, or b"" at the end of the table."""
     value, left = 0, _SLICE_BYTES
     for key, record in _records(txn, tables, part):
         if left < 0:
@@ -87,7 +93,7 @@ def hash_slice(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> tup
 
 
 def _records(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the records of a slice, and those after it."""
+    """Yield the table's records from the start of a slice onwards. The caller decides where to stop."""
     if part.table is Table.INDEX:
         yield from _by_key(txn, tables, part)
         return
@@ -101,7 +107,7 @@ def _records(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> Itera
 
 
 def _by_key(txn: lmdb.Transaction[bytes], tables: Tables, part: Slice) -> Iterator[tuple[bytes, bytes]]:
-    """Yield each key with its latest entries as of the slice's revision."""
+    """Yield each key with its most recent index entries, as of the slice's revision."""
     limit = newest_at(part.revision)
     with txn.cursor(tables.index) as cursor:
         more = cursor.set_range(part.start) if part.start else cursor.first()

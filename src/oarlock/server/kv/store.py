@@ -3,8 +3,9 @@
 Every batch of commands is one LMDB transaction. The transaction also stores the log index of the batch's last
 command, so the store always matches exactly one index of the log. The LMDB transactions are not fsynced. If
 only the process is killed, nothing is lost, because the writes are in the page cache. After any other
-failure, such as a power loss, the store is deleted and rebuilt from the snapshot and the log. `Store.mark`
-lets the next start distinguish a killed process from a system crash (`oarlock.storage.dirty_marker`).
+failure, such as a power loss, the store is deleted and rebuilt from the snapshot and the log. A dirty marker
+(`Store.mark`) lets the next start distinguish a killed process from a system crash
+(`oarlock.storage.dirty_marker`).
 
 The `meta` table holds the store's applied index (`oarlock.server.kv.state`), the alarms
 (`oarlock.server.kv.alarm_table`), and the progress of compaction (`oarlock.server.kv.apply.compaction`).
@@ -47,10 +48,12 @@ from oarlock.server.kv.scan import TooManyKeys
 from oarlock.server.kv.slices import Slice, hash_slice
 
 REMOVAL_STEP = 200
-"""Records visited in one step of a removal."""
+"""Number of records that are scanned in one step when compacted history is removed."""
 INLINE_KEYS_MAX = 10_000
-"""Keys that one batch may visit on the event loop, at 1 to 3 µs each. A larger batch runs in a worker
-thread."""
+"""Number of keys that a batch of commands may visit on the event loop, at 1 to 3 µs each.
+
+A larger batch runs in a worker thread.
+"""
 _REWRITTEN = "defragmented"
 """The subdirectory in which `rewrite` builds the new file."""
 _WAIT_SECONDS = 0.01
@@ -80,7 +83,7 @@ class Store(StoreReader):
         self.observer: Observer | None = None
         """Notified of every change, if set."""
         self.on_compacted: Callable[[], None] = lambda: None
-        """Called when `removal_due` is set."""
+        """Called when `removal_due` becomes true, meaning that there is compacted history to remove."""
         self.on_compare: Callable[[HashReport, int], None] = lambda report, time: None
         """Called with a member's hash report and its cluster time."""
         self.on_disk: Callable[[int, bool], None] = lambda member, full: None
@@ -154,7 +157,7 @@ class Store(StoreReader):
 
         Raises:
             TakesLong: the batch visits many keys, and has to run in a worker thread, or wait for `rewrite`.
-            DiskFull: the file cannot grow. Nothing of the batch was applied.
+            DiskFull: the file cannot grow. In that case no command of the batch was applied.
             DiskFailure: LMDB failed in another way.
         """
         invariant(applied_index >= self.applied_index, "the log was applied backwards")
@@ -209,8 +212,8 @@ class Store(StoreReader):
     def remove_compacted(self, at_most: int = REMOVAL_STEP) -> bool:
         """Remove some compacted records. Return whether more remain.
 
-        Takes about a millisecond. Does nothing while a snapshot is being copied, a large command applied,
-        or a large read needs the history.
+        Takes about a millisecond. Does nothing while a snapshot is being copied, a large command is being
+        applied, or a large read still needs the history.
 
         Raises:
             DiskFull, DiskFailure, StoreDamaged: as for `apply`.
@@ -232,7 +235,7 @@ class Store(StoreReader):
     def defragment(self, place: ResumePoint, at_most: int = REMOVAL_STEP) -> ResumePoint | None:
         """Run one defragmentation step. Return the resume point, or None when done.
 
-        Timing and errors are as for `remove_compacted`.
+        This method is postponed under the same conditions as `remove_compacted`, and raises the same errors.
         """
         if self._maintenance_blocked:
             return place
@@ -295,7 +298,7 @@ class Store(StoreReader):
     def _write(
         self, commands: Sequence[Command], applied_index: int, keys_max: int | None
     ) -> tuple[list[Any], Writer]:
-        """Apply commands. Raises `TooManyKeys` if they visit more than `keys_max` keys."""
+        """Apply commands. Raises `TooManyKeys` if the commands visit more than `keys_max` keys."""
         with self._env.begin(write=True) as txn:
             writer = Writer(
                 txn,
@@ -342,9 +345,9 @@ class Store(StoreReader):
     can_snapshot = True
 
     def prepare(self, chunks: Iterable[bytes]) -> StagedStore:
-        """Build a separate store from the chunks of another store's capture. Runs in a worker thread.
+        """Build a separate store from the chunks of another store's snapshot. Runs in a worker thread.
 
-        Any previously staged store is dropped.
+        Any store that was prepared earlier and not installed is discarded.
 
         Raises:
             StorageError: the chunks are not a complete store of a known format, or there is no space.
@@ -361,7 +364,8 @@ class Store(StoreReader):
     def install(self, prepared: StagedStore, applied_index: int) -> None:
         """Replace this store's content with `prepared`.
 
-        Takes milliseconds, plus the wait for any reader thread. Captures in progress are aborted.
+        Takes milliseconds, plus the wait for any reader thread. Snapshot copies that are in progress are
+        aborted.
 
         Raises:
             StorageError: `prepared` has a different applied index. Nothing was changed.
@@ -378,7 +382,7 @@ class Store(StoreReader):
             self.observer.replaced()
 
     def _switch_to(self, prepared: StagedStore) -> None:
-        """Switch to the staged file. Raises `DiskFailure`."""
+        """Replace the store's file with the newly prepared one. Raises `DiskFailure`."""
         with self._exclusive():
             invariant(not self._closed, "the store is closed")
             self._cancel_captures()

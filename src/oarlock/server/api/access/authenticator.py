@@ -67,7 +67,7 @@ class SimpleTokens:
         return Caller(user, auth.revision)
 
     def _renew(self, token: str) -> None:
-        """Extend a token's TTL on all members. Happens at most twice per TTL."""
+        """Extend a token's TTL on all members. A token is renewed at most twice per TTL period."""
         self._renewing.add(token)
 
         def done(result: Any, error: BaseException | None) -> None:

@@ -9,7 +9,7 @@ that the caller is authenticated, and that only root changes the membership. Key
 later, where the keys are used:
 
 - A write is checked when it is applied. `Authorizer.signed` prefixes the command with the user name, so that
-  it can be checked then.
+  permissions can be checked when the command is applied.
 - A read is checked by its service, with `Authorizer.access`, once the local state is up to date.
 
 A lagging member may not know a new token or role yet, so before rejecting a call it catches up and checks
@@ -87,10 +87,12 @@ service authorizes the caller. Unlisted methods require root."""
 
 
 KEYS = ("/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/v3electionpb.Election/", "/v3lockpb.Lock/")
-"""Services that read or write keys. The Lease service is not included, because a corrupt member can still
-renew leases."""
+"""Services that read or write keys.
+
+The Lease service is not included, because a member with a corrupt store can still renew leases.
+"""
 _CHECKED_BY_SERVICE: dict[str, Rule] = {"/etcdserverpb.Watch/Watch": _named}
-"""Methods whose service rejects anonymous callers itself, although `RULES` has no rule for them."""
+"""Methods that have no rule in `RULES`, but whose service rejects unauthenticated callers itself."""
 
 
 class Authorizer:
@@ -164,7 +166,7 @@ class Authorizer:
     # ---- Interceptors
 
     def admit(self, call: Call, proceed: Callable[[], None]) -> None:
-        """Call `proceed`, or fail `call` early if it would be rejected regardless of its message."""
+        """Authorize the caller before the request is decoded. Then call `proceed`, or fail `call`."""
         rule = _CHECKED_BY_SERVICE.get(call.method, RULES.get(call.method, _root))
         if self._refusal(call, rule) is None:
             proceed()
@@ -172,7 +174,7 @@ class Authorizer:
             self._check_again(call, rule, b"", proceed)
 
     def unary(self, method: str, handler: UnaryHandler) -> UnaryHandler:
-        """Wrap the handler of a unary `method` with its check."""
+        """Wrap the handler of a unary `method` with that method's authorization check."""
         store = self._store
         rule = RULES.get(method, _root)
         if rule is None:
@@ -193,7 +195,7 @@ class Authorizer:
     def _check_again(
         self, call: Call, rule: Rule | None, message: bytes, proceed: Callable[[], None]
     ) -> None:
-        """Catch up with the leader and check again; then call `proceed`, or fail the call."""
+        """Catch up with the leader and repeat the authorization check, then call `proceed` or fail."""
 
         def caught_up(error: BaseException | None) -> None:
             try:
@@ -208,9 +210,9 @@ class Authorizer:
         self._replica.read_barrier(caught_up, self._timeout)
 
     def stream(self, method: str, handler: StreamHandler) -> StreamHandler:
-        """Wrap the handler of a streaming `method` with its check.
+        """Wrap the handler of a streaming `method` with that method's authorization check.
 
-        If the method has no rule, its service rejects callers itself.
+        If the method has no authorization rule, its service is responsible for rejecting callers.
         """
         rule = RULES.get(method, _root)
         if method.startswith(KEYS):
@@ -237,7 +239,10 @@ class Authorizer:
         return serve
 
     def _refusal(self, call: ServerCall, rule: Rule | None, message: bytes = b"") -> AuthRefused | None:
-        """Return the error that rejects the call according to the local state, or None."""
+        """Authorize the call against this member's local state.
+
+        Return the error, or None if it is allowed.
+        """
         try:
             access = self.access(call)
             if access is not None and rule is not None:

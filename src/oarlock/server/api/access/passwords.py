@@ -24,7 +24,7 @@ class PasswordHasher:
     disconnected.
 
     Args:
-        cost: the bcrypt cost. Each increment doubles the work.
+        cost: the bcrypt cost. Raising the cost by 1 doubles the time that hashing takes.
     """
 
     def __init__(self, cost: int) -> None:

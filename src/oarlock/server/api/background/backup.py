@@ -31,19 +31,27 @@ from oarlock.server.kv.file.lmdb_env import DATA_FILE
 from oarlock.server.kv.file.to_etcd import export_store
 
 PIECE_BYTES = 256 << 10
-"""Size of one message: far below the 4 MiB that gRPC clients accept by default."""
+"""Size of one message in the backup stream: far below the 4 MiB that gRPC clients accept by default."""
 CONCURRENT_MAX = 4
 """Maximum concurrent backups. A backup needs up to twice the store's size on disk."""
 STALL_SECONDS = 600.0
-"""How long a client may stall. A stalled backup holds its disk space and its slot."""
+"""How long a client may stop reading before its backup is aborted.
+
+A stalled backup keeps using disk space, and counts against the limit on concurrent backups.
+"""
 ATTEMPTS = 5
 """Maximum attempts to copy the store. A copy is aborted if the store's file has to grow, so each attempt
 reserves more space first."""
 COPY_PREFIX = ".oarlock-backup-"
-"""Prefix of the temporary directories. A member deletes leftovers at startup, so nothing else may use this
-prefix."""
+"""Prefix of the temporary directories.
+
+At startup, a member deletes all directories with this prefix, so nothing else may use it.
+"""
 PAUSE_SECONDS = 2.0
-"""Delay between attempts. No copy can start while a large command is being applied, which takes seconds."""
+"""Delay between attempts.
+
+The store cannot be copied while a large command is being applied, which can take seconds.
+"""
 
 
 class BackupService:
@@ -128,7 +136,7 @@ def _write(capture: Capture, directory: Path, abandoned: threading.Event) -> IO[
 
 
 def _discard(copying: asyncio.Future[IO[bytes]]) -> None:
-    """Close a copy whose client has disconnected."""
+    """Close the temporary copy of the store after the client that requested it has disconnected."""
     if not copying.cancelled() and copying.exception() is None:
         copying.result().close()
 

@@ -60,8 +60,9 @@ class CompactionService(Service):
     async def keep_period(self) -> None:
         """Compact history older than `Limits.keep_seconds`. Runs until cancelled.
 
-        The first compaction runs after one retention period, and later ones once per period but at least
-        hourly. Followers sample revisions too, so that a new leader can continue.
+        The first compaction runs after one retention period. Later ones run once per period, or hourly if the
+        period is longer. Followers also record the revision at regular intervals, so that a new leader can
+        continue the schedule.
         """
         kept = self._limits.keep_seconds
         period = min(kept, LONGEST_PERIOD)

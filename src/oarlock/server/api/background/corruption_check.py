@@ -1,15 +1,17 @@
 """etcd's optional corruption check: members compare hashes of their whole history through the log.
 
-`oarlock.server.api.background.store_check` compares the same data in small slices, and is always on.
+A separate check, `oarlock.server.api.background.store_check`, is always on and compares the same data in
+small pieces.
 
 The leader periodically hashes its history up to its current revision (`oarlock.server.kv.hashing`), and
 writes the hash into the log. Every member compares the leader's hash with the hash of its own history up to
-the same revision. If a member's hash differs, all members report theirs. There are two cases:
+the same revision. If any member's hash differs from the leader's, all members write their hashes to the log.
+There are two cases:
 
 - A majority of the voters has the same hash. A member with a different hash is corrupt: it stops serving
   keys, and rebuilds its store (`oarlock.server.api.background.corruption_handler`).
-- No hash has a majority, as can happen in a cluster of two members. The alarm is raised with member ID 0,
-  because the corrupt member cannot be identified.
+- No hash is shared by a majority, as can happen in a cluster of two members. The alarm is raised with member
+  ID 0, because the corrupt member cannot be identified.
 
 While the alarm is active, the cluster rejects writes, but healthy members still serve reads.
 
@@ -43,27 +45,30 @@ _log = logging.getLogger("oarlock.etcd")
 ROUNDS_MAX = 8
 """Number of recent checks to keep. Checks are minutes apart."""
 FIRST_TRIES = 3
-"""Attempts at the initial check, which fails while peers are still starting or if a compaction intervenes."""
+"""Maximum attempts at the startup corruption check.
+
+An attempt fails while peers are still starting, or if a compaction intervenes.
+"""
 LACKS_REVISIONS = -1
-"""The placeholder hash of a member that lacks revisions although it has applied the entries."""
+"""The hash that a member reports if it has applied the log entries but still lacks their revisions."""
 
 
 class _CheckRound(msgspec.Struct):
-    """One round of the check: the members' hashes up to the same revision."""
+    """One round of the corruption check: the members' hashes, all computed up to the same revision."""
 
     revision: int
     compact_revision: int
     hashes: dict[int, int] = {}
     """Member → its hash."""
     asked: bool = False
-    """Whether a member has requested reports from all members."""
+    """Whether any member has requested the hashes of all members."""
     reported: bool = False
     """Whether this member has reported its hash."""
     queued: bool = False
     awaits_reports: bool = False
-    """Whether this member is waiting for others to report."""
+    """Whether this member is waiting for the other members' hashes."""
     waited: bool = False
-    """Whether the wait for reports has timed out."""
+    """Whether the wait for the other members' hashes has timed out."""
 
 
 class CorruptionCheck:
@@ -76,7 +81,7 @@ class CorruptionCheck:
     Attributes:
         corrupt: whether this member's data differs from the majority's.
         on_corrupt: callbacks for when `corrupt` becomes true.
-        repair: called with the reason when `corrupt` becomes true. Without this callback, the CORRUPT alarm
+        repair: called with the reason when `corrupt` becomes true. If `repair` is not set, the CORRUPT alarm
             is raised instead.
     """
 
@@ -95,7 +100,10 @@ class CorruptionCheck:
         store.on_compare = self._report_applied
 
     def _report_applied(self, report: HashReport, time: int) -> None:
-        """Handle a committed hash report. `time` is its cluster time in ms."""
+        """Handle a committed hash report.
+
+        `time` is the timestamp of the report's log entry, in ms of cluster time.
+        """
         if self._replica.cluster_time - time > 1000 * self._timeout:
             return  # this member is catching up: the data may have changed a lot since
         held = report.held or HistoryHash(report.hash, report.revision, report.compact_revision)
@@ -151,7 +159,7 @@ class CorruptionCheck:
                 await self._find_corrupt_member(found)
 
     async def _own_hash(self, found: _CheckRound) -> int | None:
-        """This member's hash for a round; None if history has been compacted since."""
+        """Compute this member's hash for a check round. Return None if that history has been compacted."""
         try:
             own = await asyncio.to_thread(self._store.hash_history, found.revision)
         except FutureRevision:

@@ -1,12 +1,12 @@
 """Takes a member out of service when its store is corrupt. `oarlock.node.rules.remedy` chooses the repair.
 
-1. The log and the snapshot are first assumed to be intact. The member goes out of service, rebuilds its store
-   from them, and resumes serving.
+1. The first repair attempt assumes that the Raft log and the snapshot are intact. The member stops serving,
+   rebuilds its store from the snapshot and the log, and resumes serving.
 2. If the rebuilt store still differs from the majority's, the log or the snapshot is corrupt. The member is
    then replaced: it quarantines its data and receives a copy from its peers.
 
-Once the whole rebuilt store has been verified, the CORRUPT alarm is disarmed, in case it was raised before a
-majority could identify the corrupt member.
+Once the whole rebuilt store has been verified, the member disarms the CORRUPT alarm. The alarm may have been
+raised before a majority could identify the corrupt member.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from oarlock.server.kv.errors import StoreDamaged
 _log = logging.getLogger("oarlock.etcd")
 
 NOBODY = 0
-"""The alarm's member ID if no majority identifies the corrupt member; as in etcd."""
+"""The member ID in a CORRUPT alarm when the corrupt member cannot be identified, as in etcd."""
 DIFFERS = "this member's data differs from the majority's"
 
 

@@ -4,10 +4,11 @@
   raises NOSPACE. While NOSPACE is raised, all members reject requests that add data.
 - **A full disk** affects only its own member, as long as a majority of the voters has space. The member
   reports the full disk to its peers, and transfers leadership if it is the leader. The member keeps running
-  on its reserved space (`oarlock.storage.space`). Once the reserve is exhausted, the member pauses until
-  space is freed.
+  on the disk space that it has preallocated (`oarlock.storage.space`). Once the preallocated space is used
+  up, the member pauses until disk space is freed.
 - **Full disks on half or more of the voters** affect the whole cluster: these members raise NOSPACE. The
-  alarm is raised before the disk reserves are exhausted, because deletions and compactions need the reserves.
+  alarm is raised before the preallocated disk space is used up, because deletions and compactions also need
+  space.
 
 A member clears its alarm once space is freed, for example by a compaction.
 """
@@ -35,14 +36,16 @@ CLEAR_FRACTION = 0.98
 """Fraction of the quota below which the alarm is cleared. Below this threshold, a write that would exceed
 the quota is rejected without raising the alarm."""
 PUT_BYTES = 256
-"""Overhead charged per put, as in etcd. Near the quota, the put's own size counts twice, since pages may be
-only half full."""
+"""Overhead charged per put, as in etcd.
+
+When the store is near its quota, a put's size counts twice, since database pages may be only half full.
+"""
 REPORT_SECONDS = 10.0
 """Interval between disk-full reports, and between attempts to transfer leadership."""
 REPORT_TTL_SECONDS = 2.5 * REPORT_SECONDS
 """How long a disk-full report stays valid unless it is repeated."""
 PAUSE_SECONDS = 0.05
-"""Minimum interval between checks, however many puts are rejected."""
+"""Minimum interval between quota checks, however many puts are rejected."""
 
 
 class Quota:
@@ -103,7 +106,10 @@ class Quota:
         return True
 
     def admits_delete(self) -> bool:
-        """Whether a delete may be proposed. False only while a snapshot is about to free space."""
+        """Whether a delete may be proposed.
+
+        Deletes are only rejected while a snapshot is about to free disk space.
+        """
         return not self._log.awaits_snapshot
 
     @property
@@ -121,7 +127,7 @@ class Quota:
         return self._store.full or self._log.full or self._log.lacks(self._store.copy_bytes)
 
     def _disk_report_applied(self, member: int, full: bool) -> None:
-        """Handle a committed disk report."""
+        """Handle a committed log entry in which a member reports whether its disk is full."""
         if full:
             self._full_disks[member] = asyncio.get_running_loop().time() + REPORT_TTL_SECONDS
         else:
@@ -131,7 +137,7 @@ class Quota:
         return self._full_disks.get(member, -math.inf) < asyncio.get_running_loop().time()
 
     def _majority_has_space(self, own: bool) -> bool:
-        """Whether a majority of the voters has disk space, counting this member only if `own` is set."""
+        """Whether a majority of the voters has free disk space. `own` is true if this member has space."""
         voters = self._replica.configuration.voters
         node_id = self._replica.node_id
         able = [voter for voter in voters if (own if voter == node_id else self._has_space(voter))]
@@ -212,6 +218,6 @@ class Quota:
         try:
             await self._replica.submit(alarm_command(kind, member, active=active), timeout=self._timeout)
         except RequestError as error:
-            _log.debug("could not change the alarm of %x yet: %s", member, error)
+            _log.debug("could not change the NOSPACE alarm of member %x yet: %s", member, error)
             return False
         return True

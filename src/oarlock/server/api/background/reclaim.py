@@ -37,7 +37,7 @@ class SpaceReclaimer:
         self._wanted = asyncio.Event()
         self._waiting: list[asyncio.Event] = []
         self._may_be_fragmented = True
-        """Whether something may have been removed since the last defragmentation."""
+        """Whether any history may have been removed since the last defragmentation."""
         self._shrinking = asyncio.Lock()
         store.on_compacted = self._wanted.set
 
@@ -57,7 +57,10 @@ class SpaceReclaimer:
                 await asyncio.sleep(POLL_SECONDS / 10)  # let blocked writes run before the next rewrite
 
     async def run(self) -> None:
-        """Reclaim space whenever there is something to do. Runs until cancelled."""
+        """Remove compacted history and defragment in the background, whenever either is needed.
+
+        Runs until cancelled.
+        """
         while True:
             self._wanted.clear()
             try:

@@ -9,7 +9,7 @@ A mismatch must be confirmed by a second check. A member that differs from the m
 service (`oarlock.server.api.background.corruption_handler`). If no majority agrees, the CORRUPT alarm is
 raised and all members keep running, but the cluster rejects writes, as in etcd.
 
-Until its first pass is complete, a member that started with data sends no snapshots to its peers, so that
+A member that started with existing data sends no snapshots until it has checked its whole store once, so that
 corruption does not spread.
 """
 
@@ -34,33 +34,38 @@ from oarlock.server.kv.slices import Slice
 _log = logging.getLogger("oarlock.etcd")
 
 SHARE = 500
-"""The check takes at most 1/SHARE of a member's time."""
+"""The consistency check takes at most 1/SHARE of a member's time."""
 FIRST_SHARE = 25
 """The first pass after startup takes at most 1/FIRST_SHARE of a member's time."""
 PAUSE_SECONDS = 0.1
 """Minimum delay between slices."""
 LONGEST_PAUSE_SECONDS = 10.0
-"""Maximum delay between slices, in case hashing was blocked by a long read."""
+"""Maximum pause before the next slice is checked, which matters if a long read has delayed hashing."""
 ROUND_SECONDS = 60.0
 """Minimum interval between the starts of two passes over the store."""
 RETRY_SECONDS = 1.0
 ATTEMPTS_MAX = 10
-"""Attempts to reach a majority on a slice before raising the alarm. Retries happen only while some voters do
-not respond, since they may be about to start."""
+"""Number of attempts to find a majority with the same hash for a slice, before raising the CORRUPT alarm.
+
+A check is only retried while some voters are not responding, since those voters may be about to start.
+"""
 
 
 _BEGINNING = Slice()
 _DAMAGED = b""
-"""The placeholder hash for a slice that cannot be read."""
+"""The hash that a member reports for a slice of its store that it cannot read."""
 
 
 class HashRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A request to all members to hash a slice."""
+    """A request to all members to hash the same slice (a small part) of their stores."""
 
     part: Slice
     asker: int
     time: int
-    """Microseconds on the requester's clock. Distinguishes repeated requests for an unchanged slice."""
+    """Microseconds on the requester's clock.
+
+    The timestamp distinguishes repeated requests for the same unchanged slice.
+    """
     attempt: int
 
 
@@ -85,16 +90,21 @@ class StoreCheck:
         self._checks = ConsistencyChecks(member, self._read, self._found)
         self._tasks: asyncio.TaskGroup
         self._place: Slice | None = _BEGINNING
-        """Where the leader's pass resumes."""
+        """The position in the store at which the leader's continuous check resumes."""
         self._undecided = self._unconfirmed = 0
-        """The numbers of this member's hash requests that are pending, and that no majority confirmed."""
+        """How many of this member's hash requests are pending, and how many no majority has confirmed."""
         self._decided = asyncio.Event()
         self._alarmed = False
-        """Whether this member has raised the alarm, which it does only once so that operators can disarm
-        it."""
+        """Whether this member has raised the CORRUPT alarm.
+
+        It raises the alarm only once, so that operators can disarm it.
+        """
 
     async def run(self) -> None:
-        """Check slices, and respond to the peers' hash requests. Runs until cancelled."""
+        """Check the store one slice at a time, and respond to the peers' hash requests.
+
+        Runs until cancelled.
+        """
         async with asyncio.TaskGroup() as self._tasks:
             self._tasks.create_task(self._checks.run())
             self._tasks.create_task(self._ask())
@@ -123,7 +133,7 @@ class StoreCheck:
         return self._replica.leader_id == self._replica.node_id
 
     async def _is_confirmed(self) -> bool:
-        """Check the whole store. Return whether a majority agrees with all of it."""
+        """Check the whole store. Return whether every slice matches the majority's."""
         while True:
             try:
                 await self._replica.barrier(self._timeout)
@@ -138,7 +148,10 @@ class StoreCheck:
         return not self._unconfirmed
 
     async def _check_slice(self, place: Slice, share: int, attempt: int = 1) -> Slice | None:
-        """Check the slice that starts at `place`. Return the next one, or None at the end of the store."""
+        """Check the slice that starts at `place`.
+
+        Return the start of the next slice, or None at the end of the store.
+        """
         clock = asyncio.get_running_loop().time
         while True:
             began = clock()
@@ -157,7 +170,10 @@ class StoreCheck:
         return following
 
     async def _hash(self, part: Slice) -> tuple[Slice, bytes, Slice | None] | None:
-        """Hash a slice in a worker thread. An unreadable slice of a rebuilt store hashes to `_DAMAGED`."""
+        """Hash a slice in a worker thread.
+
+        If the store was just rebuilt and the slice is unreadable, the result is the placeholder `_DAMAGED`.
+        """
         try:
             return await asyncio.to_thread(self._store.hash_slice, part)
         except (*DAMAGE, IndexError) as error:
@@ -172,7 +188,7 @@ class StoreCheck:
         )
 
     async def _read(self, encoded: bytes) -> bytes | None:
-        """Return this member's hash for a peer's request."""
+        """Return this member's hash of the slice that a peer has requested."""
         try:
             request = _decode(encoded)
         except DECODE_ERRORS:
@@ -207,14 +223,17 @@ class StoreCheck:
                 self._decide(confirmed=agreed and values[own] != _DAMAGED)
 
     def _decide(self, *, confirmed: bool) -> None:
-        """Record the outcome of one of this member's requests."""
+        """Record whether a majority confirmed one of this member's hash requests."""
         self._undecided -= 1
         self._unconfirmed += not confirmed
         if not self._undecided:
             self._decided.set()
 
     async def _settle(self, request: HashRequest, values: Mapping[int, bytes]) -> None:
-        """Retry while voters are missing, since they may be about to start. Otherwise raise the alarm."""
+        """Retry the check while some voters do not respond, since they may be about to start.
+
+        Otherwise raise the alarm.
+        """
         configuration = self._replica.configuration
         if request.attempt < ATTEMPTS_MAX and not values.keys() >= {*configuration.voters}:
             await asyncio.sleep(RETRY_SECONDS)

@@ -75,7 +75,7 @@ def refuse_stream(exchange: Exchange, code: StatusCode, message: str) -> None:
 def _encode_end(decode: Callable[[bytes], Message], shared: bytes) -> bytes:
     """Encode the trailing fields of a streamed message, and its terminator.
 
-    Cached, because thousands of watchers may receive the same events in a row.
+    The result is cached, because thousands of watchers may receive the same events in a row.
     """
     return encode(decode(shared))[1:] + b"}\n"
 
@@ -84,7 +84,7 @@ class JsonCaller:
     """The sender of a JSON request, identified by the HTTP headers before the body is decoded.
 
     Args:
-        refuse: responds with an error. `refuse_stream` for a server-streaming method.
+        refuse: responds with an error. For a server-streaming method, pass `refuse_stream`.
     """
 
     certificate_name = ""
@@ -135,7 +135,7 @@ class JsonCaller:
         done: Callable[[Result], None],
         refusal: Status = TOO_MANY_REQUESTS,
     ) -> None:
-        """Call `done(work())`, with `work` in a worker thread if `size` bytes would block the event loop.
+        """Call `done(work())`. If `size` is large, `work` runs in a thread to keep the event loop free.
 
         Args:
             refusal: the status to respond with if the worker's queue is full.
@@ -222,7 +222,10 @@ class GatewayCall(_GatewayCall):
 
     @property
     def takes_parts(self) -> bool:
-        """Whether `reply_in_parts` works: only for Range, and not on a WebSocket, which needs the length."""
+        """Whether the response can be sent in parts.
+
+        Only Range responses can, and not on a WebSocket, which needs the total length.
+        """
         return self.method.endswith("/Range") and not isinstance(self.exchange, WebSocketExchange)
 
     async def reply_in_parts(self, size: int, parts: Iterator[bytes], held: int) -> None:
@@ -277,7 +280,7 @@ class GatewayCall(_GatewayCall):
 
 
 class GatewayStream(StreamBase, _GatewayCall):
-    """A streaming call that arrives as JSON. Each message of the handler becomes one line of JSON.
+    """A streaming call that arrives as JSON. Each message that the handler sends becomes one line of JSON.
 
     Args:
         messages: all of the client's messages, which arrive before the call starts.

@@ -34,7 +34,10 @@ from oarlock.server.api.scheduling.worker import Worker
 
 _PREFIXES: Final = ("/v3/", "/v3beta/")
 _SMALL_BYTES: Final = 4096
-"""Bodies up to this size are decoded before authorization, which is cheaper than checking twice."""
+"""Bodies up to this size are decoded before authorization.
+
+Decoding such a body costs less than an additional, early authorization check.
+"""
 _TEXT: Final = [("Content-Type", "text/plain; charset=utf-8")]
 
 
@@ -105,8 +108,8 @@ def _metadata(exchange: Exchange, name: bytes) -> bytes:
 def _read(body: bytes, method: MethodDescriptor, limit: int) -> list[bytes] | Status:
     """Decode the messages of a request, or return an error status if none is valid.
 
-    Only the first message is decoded unless the client streams, and a missing body is an empty message. In a
-    client stream, the first malformed message and all later ones are ignored, as in etcd.
+    Unless the method is client-streaming, only the first message is decoded. A missing body counts as an
+    empty message. In a client stream, the first malformed message and all later ones are ignored, as in etcd.
     """
     kind = GetMessageClass(method.input_type)
     messages: list[bytes] = []

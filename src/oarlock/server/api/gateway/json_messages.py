@@ -30,11 +30,13 @@ from oarlock.server.kv.protobuf import varint
 _SPACE: Final = re.compile(r"[ \t\r\n]*")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _VALUES_MAX: Final = 100_000
-"""Maximum number of JSON values in a request body, which take 30 ms to parse. The largest valid transaction
-has half as many values. Without a limit, 4 MiB of "[]," would block the event loop for a second, and take 100
-MB."""
+"""Maximum number of JSON values in a request body.
+
+Parsing this many takes 30 ms. The largest valid transaction has half as many JSON values as this limit.
+Without a limit, 4 MiB of "[]," would block the event loop for a second, and take 100 MB.
+"""
 _MESSAGE_VALUES: Final = 10
-"""A top-level JSON value counts as this many values, because it becomes a separate message."""
+"""Each top-level JSON value counts as this many values, because it becomes a separate message."""
 _URL_SAFE: Final = str.maketrans("-_", "+/", " \t\r\n\v\f")
 """Maps the URL-safe base64 alphabet to the standard one, and removes white space from wrapped lines."""
 _DIGITS_MAX: Final = 20
@@ -57,7 +59,7 @@ def encode(message: Message) -> bytes:
 
 
 def transcode(kind: type[Message], data: bytes) -> bytes:
-    """An encoded message as JSON, however deeply it is nested."""
+    """Convert an encoded protobuf message to JSON, however deeply it is nested."""
     return encode_plain(_plain_of(kind, data))
 
 
@@ -80,7 +82,7 @@ def _plain_of(kind: type[Message], data: bytes) -> dict[str, Any]:
 
 
 def encode_plain(value: Any) -> bytes:
-    """Dictionaries, lists and strings as JSON, escaped as in Go: safe inside HTML."""
+    """Encode dictionaries, lists and strings as JSON, with Go's escaping, which is safe inside HTML."""
     data = msgspec.json.encode(value)
     for character, escaped in ((b"<", b"\\u003c"), (b">", b"\\u003e"), (b"&", b"\\u0026")):
         data = data.replace(character, escaped)  # these characters only occur inside strings
@@ -306,7 +308,7 @@ def _bytes(value: Any) -> bytes:
 
 
 def _first_wrong(text: str) -> int:
-    """The offset at which Go's base64 decoder fails; for an incomplete group of four, the group's start."""
+    """Return the offset at which Go's base64 decoder would report an error in this text."""
     good = re.match("[A-Za-z0-9+/]*", text)
     end = 0 if good is None else good.end()
     if end == len(text):

@@ -19,7 +19,7 @@ _KEY: Final = re.compile("[A-Za-z0-9+/]{22}==")
 _MESSAGE_OVERHEAD: Final = 100
 """Memory overhead of a queued message, in bytes."""
 LATER_BYTES: Final = 64 << 10
-"""Size limit for all messages but the first, because they are decoded on the event loop."""
+"""Size limit for every WebSocket message after the first, because those are decoded on the event loop."""
 
 
 def wants_websocket(exchange: Exchange) -> bool:
@@ -65,7 +65,10 @@ class WebSocketExchange(Exchange):
         self._write = http.switch(headers, self._receive)
 
     def next_message(self) -> bytes | None:
-        """Return the next queued message, or None. The first message is delivered as `body` instead."""
+        """Return the next queued message, or None.
+
+        The WebSocket's first message is not returned here, because it becomes the request `body`.
+        """
         if not self._waiting:
             return None
         message = self._waiting.popleft()

@@ -1,4 +1,4 @@
-"""Admission control: limits the expensive writes that are in flight, logged but not yet applied.
+"""Admission control: limits how many expensive writes may be proposed but not yet applied.
 
 Every member applies every write, and cannot serve clients in the meantime. An expensive write
 (`oarlock.server.kv.apply.write_cost`) is therefore only proposed once enough earlier ones have been applied.
@@ -28,16 +28,20 @@ from oarlock.server.kv.apply.write_cost import Write, is_trivial
 from oarlock.server.kv.commands import decode
 
 IN_FLIGHT_MAX = 0.25
-"""Limit on the total cost of the writes in flight; at the limit, the next expensive write waits.
-A single write costs at most 1, so members never have to apply more than 1.25 in one batch."""
+"""Limit on the total estimated cost of the writes in flight. At the limit, the next expensive write waits.
+The cost of a single write is at most 1, so the total cost of the writes that a member applies in one batch
+never exceeds 1.25."""
 SMALL = 1 / 4096
-"""Cheaper writes (under 60 keys or 32 KiB) are not counted: receiving them costs more than applying them."""
+"""Writes below this cost (under 60 keys or 32 KiB) are not counted.
+
+Receiving such a write takes longer than applying it.
+"""
 ON_LOOP = 1 / 256
-"""Writes up to this cost are estimated on the event loop, which takes at most about 2 ms."""
+"""The cost of a write is estimated on the event loop up to this value, which takes at most about 2 ms."""
 WAITING_BYTES_MAX = 64 << 20
 """Limit on the bytes of queued commands: half the limit on pending proposals."""
 WAITING_BYTES_MIN = 8 << 10
-"""Minimum size charged per queued command, which limits the queue to 8,192 commands."""
+"""Each queued command counts as at least this many bytes, which limits the queue to 8,192 commands."""
 
 OnDone = Callable[[Any, BaseException | None], None]
 
@@ -61,8 +65,7 @@ class AdmissionControl:
     """Delays a member's expensive writes while too many are in flight.
 
     Args:
-        timeout: seconds that a write may wait in the queue. Once proposed, the write gets the same timeout
-            again.
+        timeout: seconds that a write may wait in the queue. The timeout restarts once the write is proposed.
     """
 
     def __init__(self, store: Store, replica: ReplicaInterface, timeout: float) -> None:
@@ -73,15 +76,16 @@ class AdmissionControl:
         self._thread = ThreadPoolExecutor(1, "oarlock-admission")
         self._waiting = FairQueue[_QueuedWrite](WAITING_BYTES_MAX)
         self._estimating = False
-        """Whether a write is being estimated in the thread."""
+        """Whether the worker thread is estimating the cost of a write."""
         self._work_in_log = 0.0
 
     def propose(
         self, call: Call, write: Write, command: bytes, on_done: OnDone, decoded: Write | None
     ) -> None:
-        """Replicate `command`, the encoded `write`, like `ReplicaInterface.propose`, possibly after queuing.
+        """Replicate `command` (the encoded form of `write`), possibly after a wait in the queue.
 
-        `call` fails if the write is too expensive, or if the queue is full and this client fills most of it.
+        `call` fails if the write is too expensive. It also fails if the queue is full and this client's
+        writes take up most of the queue.
         """
         if is_trivial(write) or self._work_up_to(SMALL, write) is not None:
             # The replica limits the number of pending proposals.

@@ -1,8 +1,8 @@
 """A queue that serves clients round-robin, however many requests each of them has.
 
 Scheduling is round-robin over client addresses, and then over the connections of each address, so opening
-many connections gains a client nothing. When the queue is full, the newest request of the heaviest client is
-evicted.
+many connections gains a client nothing. When the queue is full, the client with the largest share of it loses
+its newest request.
 """
 
 from __future__ import annotations
@@ -58,8 +58,8 @@ class FairQueue(Generic[Item]):
         """Remove and return the next request; None if there is none.
 
         Args:
-            is_ready: whether a request can be served now. A connection whose next request is not ready is
-                skipped in this round.
+            is_ready: a function that says whether a request can be served now. A connection whose next
+                request is not ready is skipped in this round.
         """
         for _ in range(len(self._waiting)):
             address, connections = next(iter(self._waiting.items()))
@@ -74,7 +74,10 @@ class FairQueue(Generic[Item]):
         return None
 
     def _count(self, address: str, peer: str, size: int) -> None:
-        """Add `size`, which may be negative, to the totals. Drop empty addresses and connections."""
+        """Add `size`, which may be negative, to the totals.
+
+        Remove the entries of addresses and connections that have no requests left.
+        """
         self._left -= size
         for name, lines in ((peer, self._waiting[address]), (address, self._waiting)):
             self.sizes[name] += size

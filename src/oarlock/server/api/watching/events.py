@@ -75,7 +75,10 @@ class Batch:
         return self._encoded
 
     def since(self, revision: int) -> Batch | None:
-        """The sub-batch from `revision` on, or None. Cached, so that watchers share the encoding."""
+        """Return the part of this batch from `revision` on, or None if that part is empty.
+
+        The result is cached, so that watchers share one encoding of it.
+        """
         start = bisect_left(self.changes, revision, key=_revision)
         if start == len(self.changes):
             return None

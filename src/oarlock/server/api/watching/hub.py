@@ -58,7 +58,7 @@ class WatchHub:
             self._unsynced.remove(watcher)
 
     def has_unsynced(self, sink: WatchSink) -> bool:
-        """Whether a watcher of `sink` has yet to receive an applied change."""
+        """Whether any watcher that delivers to `sink` has not yet received all applied changes."""
         self._notify()
         return sink in self._unsynced
 
@@ -75,7 +75,7 @@ class WatchHub:
             asyncio.get_running_loop().call_soon(self._notify_scheduled)
 
     def replaced(self) -> None:
-        """Handle an installed snapshot: synced watchers have to catch up from history."""
+        """Handle the installation of a snapshot, after which synced watchers must catch up from history."""
         self._notify()
         delivered, self._revision = self._revision, self.store.revision
         for watcher in tuple(self._synced):

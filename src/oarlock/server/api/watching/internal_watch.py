@@ -24,7 +24,7 @@ class Subscription(Watcher):
             await anext(changes)
 
     Args:
-        revision: the first revision to report; 0 means the next one. To miss nothing after a read, pass the
+        revision: the first revision to report; 0 means the next one. To miss no change after a read, pass the
             read's revision plus 1.
     """
 
@@ -51,7 +51,7 @@ class Subscription(Watcher):
         return self
 
     async def __anext__(self) -> Change:
-        """The next change. Raises `Compacted` if it has been compacted."""
+        """The next change. Raises `Compacted` if the next change has been compacted."""
         while not self._queue:
             if self._end is not None:
                 raise self._end

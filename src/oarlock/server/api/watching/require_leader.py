@@ -2,8 +2,8 @@
 
 A partitioned member still serves watches, but they receive no events. A client that wants to detect this
 sends the metadata `hasleader: true` (in Go: `WithRequireLeader`). While the member has no leader, it rejects
-new calls with this metadata, and after a timeout it also closes such streams, so that the client can fail
-over to another member.
+new calls with this metadata. After a timeout it also closes open streams with this metadata, so that the
+client can fail over to another member.
 """
 
 from __future__ import annotations
@@ -16,13 +16,16 @@ from oarlock.server.api.handlers import OpenStreams
 from oarlock.server.api.ports import ReplicaInterface
 
 MISSED_POLLS_MAX = 3
-"""Consecutive polls without a leader before streams are closed, so that they survive a short election."""
+"""How many consecutive checks must find no leader before streams are closed.
+
+Streams thus survive a short election.
+"""
 
 
 class RequireLeaderInterceptor:
     """Rejects or closes calls that require a leader, while this member has none.
 
-    The leader is only polled while such streams are open.
+    The interceptor only checks for a leader periodically while such streams are open.
 
     Args:
         timeout: seconds without a leader before streams are closed.

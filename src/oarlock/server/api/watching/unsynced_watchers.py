@@ -42,14 +42,16 @@ class UnsyncedWatchers:
         self._synced_revision = synced_revision
         self._follow = follow
         self._queue: dict[Watcher, None] = {}
-        """The watchers that are ready for a chunk, in FIFO order."""
+        """The watchers that are ready for their next chunk of history, in FIFO order."""
         self._keys = WatcherGroup(store)
         self._ranges = WatcherGroup(store)
-        """Range watchers are grouped separately: they scan the history, whereas key watchers use the
-        index."""
+        """Watchers of ranges are kept apart from watchers of single keys.
+
+        Range watchers scan the history, whereas key watchers use the index.
+        """
         self._blocked: dict[WatchSink, dict[Watcher, None]] = {}
         self._counts: dict[WatchSink, int] = {}
-        """The number of unsynced watchers of each sink."""
+        """The number of unsynced watchers of each sink (a client's stream, or an internal subscriber)."""
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._working = False
 

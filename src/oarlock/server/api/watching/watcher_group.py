@@ -4,8 +4,8 @@ Watchers with the same filter (keys, event types and `prev_kv`) form a group, fo
 only once.
 
 **Finding the watchers of a key.** Each watched range is stored under its *stem*, the common prefix of its
-start and end. Every key in the range begins with the stem. The candidates for a changed key are found by
-looking up its prefixes, and then checked one by one.
+start and end. Every key in the range begins with the stem. To find the watchers of a changed key, each prefix
+of the key is looked up as a stem, and the ranges found are checked one by one.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class WatchFilter(NamedTuple):
 
     key: bytes
     range_end: bytes = b""
-    """Empty: only `key`; `NO_END`: all keys from `key` on."""
+    """The end of the range. Empty means only `key`, and `NO_END` means all keys from `key` on."""
     previous: bool = False
     """Whether events include the previous key-value pair."""
     puts: bool = True
@@ -49,7 +49,10 @@ class WatchSink(Protocol):
         """Called when the sink's last unsynced watcher has caught up."""
 
     def broken(self, error: Exception) -> None:
-        """Called when history could not be read. The unsynced watchers get no more events."""
+        """Called when history could not be read.
+
+        After this call, the sink's unsynced watchers get no more events.
+        """
 
 
 class Watcher:
@@ -71,7 +74,10 @@ class Watcher:
         raise NotImplementedError
 
     def compacted(self, revision: int) -> None:
-        """Called if the next changes were compacted; history starts at `revision`. No more events follow."""
+        """Called if the watcher's next changes were compacted.
+
+        The remaining history starts at `revision`. No more events follow.
+        """
         raise NotImplementedError
 
 
@@ -142,7 +148,7 @@ class WatcherGroup:
                     del self._lengths[len(place)]
 
     def _groups_for(self, key: bytes) -> list[_FilterGroup]:
-        """The groups whose range contains `key`."""
+        """Return the groups of watchers whose key range contains `key`."""
         groups = list(self._keys.get(key, ()))
         for length in self._lengths:
             if length <= len(key):
@@ -153,7 +159,7 @@ class WatcherGroup:
         return groups
 
     def notify(self, records: ChangeRecords, start: int = 0) -> list[Watcher]:
-        """Deliver `records` to the matching watchers, except those still before revision `start`.
+        """Deliver `records` to the matching watchers, skipping those that have not reached revision `start`.
 
         Returns the watchers that are blocked by backpressure. Each blocked watcher resumes at its
         `next_revision`.
@@ -188,7 +194,10 @@ class WatcherGroup:
         return list(blocked)
 
     def _batches(self, group: _FilterGroup, changes: list[Change], revision: int) -> Iterator[Batch]:
-        """Yield a group's batches: several if `prev_kv` makes the events too large for one response."""
+        """Yield the event batches for a group of watchers.
+
+        There are several batches if `prev_kv` makes the events too large for one response.
+        """
         if not group.interest.previous:
             yield Batch(revision, changes)
             return

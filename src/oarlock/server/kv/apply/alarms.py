@@ -22,13 +22,16 @@ _CHANGING = (
     rpc_pb2.LeaseRevokeRequest,
     Expire,
 )
-"""Requests that CORRUPT forbids. Users, roles and alarms can be changed despite CORRUPT."""
+"""Requests that CORRUPT forbids.
+
+Users, roles and alarms can be changed even while the CORRUPT alarm is active.
+"""
 
 
 def change(writer: Writer, request: rpc_pb2.AlarmRequest) -> AlarmResult:
     """Raise, clear or list alarms.
 
-    Unknown kinds, and alarms already in the requested state, change nothing.
+    Nothing changes if the alarm type is unknown, or if the alarm is already in the requested state.
     """
     active = writer.alarms
     alarm = (request.alarm, request.memberID)

@@ -3,8 +3,8 @@
 Permissions are checked when a command is applied, so a command is rejected if its user lost the permission
 after proposing it. Internal commands, and those that need no permission, are not checked.
 
-While auth is enabled, a client's command carries the user name (`commands.sign`). An unsigned command that
-needs a permission was proposed before auth was enabled, and is rejected.
+While auth is enabled, a client's command carries the user name (`commands.sign`). If a command needs a
+permission but carries no user name, it was proposed before auth was enabled, and is rejected.
 
 A rejected command raises `AuthRefused` and changes nothing.
 """
@@ -28,7 +28,10 @@ from oarlock.server.kv.results import AuthResult
 
 
 def enable(writer: Writer, request: rpc_pb2.AuthEnableRequest) -> AuthResult:
-    """Enable auth. The auth revision is not incremented, so earlier checks remain valid."""
+    """Enable auth.
+
+    The auth revision is not incremented, so authentication checks made at that revision remain valid.
+    """
     accounts = writer.accounts
     enabled, revision = accounts.state()
     if not enabled:
@@ -82,7 +85,10 @@ def change_password(writer: Writer, request: rpc_pb2.AuthUserChangePasswordReque
 
 
 def grant_role(writer: Writer, request: rpc_pb2.AuthUserGrantRoleRequest) -> AuthResult:
-    """Grant a role to a user. The root role has all permissions, and needs no record."""
+    """Grant a role to a user.
+
+    The root role has all permissions, and can be granted without having been created.
+    """
     user = _user(writer, request.user)
     if request.role != ROOT:
         _role(writer, request.role)
@@ -146,7 +152,7 @@ def grant_permission(writer: Writer, request: rpc_pb2.AuthRoleGrantPermissionReq
 
 
 def revoke_permission(writer: Writer, request: rpc_pb2.AuthRoleRevokePermissionRequest) -> AuthResult:
-    """Revoke a permission from a role. The range must be exactly one that was granted."""
+    """Revoke a permission from a role. The key range must exactly match a range that was granted."""
     role = _role(writer, request.role)
     kept = [held for held in role.keyPermission if not _same_range(held, request)]
     if len(kept) == len(role.keyPermission):
@@ -169,7 +175,7 @@ def grant_token(writer: Writer, request: GrantToken) -> AuthResult:
 
 
 def renew_token(writer: Writer, request: RenewToken) -> AuthResult:
-    """Extend a token's lifetime. A token that was removed stays removed."""
+    """Extend a token's lifetime. A token that has already been removed is not restored."""
     found = writer.tokens.find(request.token)
     if found is None:
         raise AuthRefused(AuthReason.INVALID_TOKEN)

@@ -34,8 +34,11 @@ from oarlock.server.kv.results import CompactResult
 
 _REMOVAL = b"removal"
 _progress = struct.Struct(">QIQ")
-"""The removal's progress: the next revision (main, sub), and the `compact_revision` of the scan. A sub
-revision of `SUB_TOP` means that the scan is complete."""
+"""How far the removal of compacted records has come.
+
+The fields are the next revision to scan (main, sub), and the `compact_revision` that the scan is working
+towards. A sub revision of `SUB_TOP` means that the scan is complete.
+"""
 _NOT_STARTED = _progress.pack(0, SUB_TOP, 0)
 
 
@@ -57,7 +60,10 @@ def is_due(txn: lmdb.Transaction[bytes], tables: Tables, compact_revision: int) 
 
 
 def remove(txn: lmdb.Transaction[memoryview], tables: Tables, compact_revision: int, at_most: int) -> bool:
-    """Scan up to `at_most` records, and remove the versions they supersede. Return whether more remain."""
+    """Scan up to `at_most` records, and remove the older key versions that those records supersede.
+
+    Return whether more remain.
+    """
     main, sub, walked = _progress.unpack(txn.get(_REMOVAL, _NOT_STARTED, tables.meta))
     if walked != compact_revision:
         sub = 0  # rescan this revision: the last scan ended here and kept its tombstones

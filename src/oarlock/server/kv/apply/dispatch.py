@@ -29,7 +29,7 @@ _HANDLERS: dict[type, Callable[[Writer, Any], Any]] = {
 
 
 def execute(writer: Writer, command: Command) -> Any:
-    """Apply one command. Return its result, or the `KvError` that rejects it."""
+    """Apply one command. Return the command's result, or the `KvError` that rejects it."""
     writer.time = command.time
     try:
         request = decode(command.data) if command.request is None else command.request

@@ -1,9 +1,9 @@
 """The commands that grant, renew and revoke leases.
 
 Leases are only removed by committed commands, so all members agree on which leases exist. The leader proposes
-an `Expire` command for the leases that it considers expired. Every command is stamped with the cluster clock,
-and `Expire` only revokes leases whose deadline had passed at that time. A lease therefore never expires
-early, even if the leader was wrong.
+an `Expire` command for the leases that it considers expired. Every command carries a timestamp from the
+cluster clock, and `Expire` only revokes leases whose deadline is before its timestamp. A lease therefore
+never expires early, even if the leader wrongly considered it expired.
 """
 
 from __future__ import annotations
@@ -18,8 +18,11 @@ from oarlock.server.kv.errors import LeaseExists
 from oarlock.server.kv.results import DeleteResult, LeaseResult
 
 EXPIRED_KEYS = 10_000
-"""After deleting this many keys (about 50 ms, during which the member serves no requests), `Expire` leaves
-its remaining leases to the next command. The keys of a single lease are never split."""
+"""An `Expire` command stops after deleting this many keys, and leaves other leases to the next command.
+
+Deleting that many keys takes about 50 ms, during which the member serves no requests. All keys of one lease
+are always deleted by the same command.
+"""
 
 
 def _grant(writer: Writer, request: rpc_pb2.LeaseGrantRequest) -> LeaseResult:
@@ -57,7 +60,7 @@ def _expire(writer: Writer, request: Expire) -> None:
 
 
 def _end(writer: Writer, lease_id: int) -> int:
-    """Delete the keys of a lease, then the lease. Returns the number of keys."""
+    """Delete the keys of a lease, then the lease. Returns the number of keys deleted."""
     writer.reader.spend(writer.leases.count(lease_id))
     pairs = writer.leases.pairs(lease_id)
     writer.delete(pairs)

@@ -1,9 +1,9 @@
 """Transactions: evaluate the compares, then run one of two branches at a single revision.
 
-The order is etcd's. First the compares are evaluated against the state before the transaction, including
-those of nested transactions that will run. Next, every operation is validated against the store. Finally the
-operations run, each seeing the effects of the previous ones. A rejected transaction therefore changes
-nothing.
+The order is etcd's. First, all compares are evaluated against the state before the transaction. This includes
+the compares of the nested transactions that will run. Next, every operation is validated against the store.
+Finally the operations run, each seeing the effects of the previous ones. A rejected transaction therefore
+changes nothing.
 
 Errors that do not depend on the store's state are found earlier, when the request arrives: see
 `oarlock.server.kv.apply.txn_validation`.
@@ -54,7 +54,7 @@ class _Branch(NamedTuple):
     succeeded: bool
     """Whether the compares succeeded."""
     operations: Sequence[Any]
-    """As in `Transaction`, but with a `_Branch` for each nested transaction."""
+    """The branch's operations. Each nested transaction is represented by its own selected `_Branch`."""
 
 
 def read(
@@ -136,7 +136,8 @@ def _holds(index: Index, transaction: Transaction, at_most: int = 0, bytes_max: 
 def _compare_holds(index: Index, compare: rpc_pb2.Compare, at_most: int, bytes_max: int) -> bool:
     """Whether the compare holds for every key in its range.
 
-    An empty range is compared as zeros, except that a value compare always fails.
+    If the range has no keys, the version, revisions and lease count as 0, and a compare of the value always
+    fails.
     """
     target, result = compare.target, compare.result
     entries = index.find(compare.key, compare.range_end, 0, at_most)
@@ -166,7 +167,10 @@ def _check(writer: Writer, operations: Sequence[Any]) -> None:
         KvError: KeyNotFound and LeaseNotFound for puts, then FutureRevision and Compacted for ranges.
     """
     deleted_from = None
-    """The lowest key removed by an earlier open-ended delete; no other delete can overlap a later put."""
+    """The lowest key that an earlier open-ended delete in this transaction removes.
+
+    Only open-ended deletes can overlap a later put.
+    """
     for operation in operations:
         if type(operation) is Put:
             if operation.ignore_value or operation.ignore_lease:
@@ -185,7 +189,8 @@ def _check(writer: Writer, operations: Sequence[Any]) -> None:
 def _check_revision(wanted: int, revision: int, compacted: int) -> None:
     """Raise `FutureRevision` or `Compacted`.
 
-    As in etcd, a transaction treats negative revisions as compacted, unlike a single range.
+    As in etcd, a negative revision counts as compacted inside a transaction, but not in a standalone Range
+    request.
     """
     if wanted > revision:
         raise FutureRevision(wanted, revision)

@@ -1,8 +1,8 @@
 """Validates a transaction before it is proposed, without looking at the store.
 
 Validation rejects too many operations, empty keys, and keys that are written twice. A transaction may put a
-key only once, and may not delete it as well, since both would happen at one revision. Only one branch is
-executed, so both branches may write the same keys.
+key only once, and may not delete it as well, since both would happen at one revision. Only one branch of a
+transaction runs, so the two branches may write the same keys.
 
 The rules match etcd's, including its loopholes. A nested transaction may delete a key that an earlier nested
 transaction puts. An open-ended delete (`range_end` is a zero byte) never conflicts with a put.
@@ -21,16 +21,18 @@ from oarlock.server.kv.ranges import check_range
 from oarlock.server.kv.requests import Put, Transaction
 
 NESTED_FACTOR = 64
-"""Limit on all operations of a transaction, as a multiple of the limit for one list. etcd has no such limit,
-but a member serves no requests while it applies a transaction."""
+"""Limit on the total number of operations in a transaction, as a multiple of --max-txn-ops.
+
+etcd has no such limit. Oarlock needs one because a member serves no requests while it applies a transaction.
+"""
 
 
 def decode_txn(message: bytes, operations_max: int) -> Transaction:
     """Decode and validate a client's `TxnRequest`.
 
     Args:
-        operations_max: limit for one list of operations or compares. A nested transaction's limit is its
-            parent's limit minus the length of the parent's longest list.
+        operations_max: limit for one list of operations or compares. For a nested transaction, the limit is
+            reduced by the length of the longest operation or compare list in its parent.
 
     Raises:
         DecodeError: the message is malformed.
@@ -44,7 +46,10 @@ def decode_txn(message: bytes, operations_max: int) -> Transaction:
 
 
 def _check_operations(transaction: Transaction, operations_max: int) -> int:
-    """Validate each operation. Return the number of writes in the branch that has the most."""
+    """Validate each operation.
+
+    Return the number of writes in whichever branch of the transaction has more.
+    """
     compares, success, failure = transaction.compares, transaction.success, transaction.failure
     longest = max(len(compares), len(success), len(failure))
     if longest > operations_max:
@@ -79,8 +84,8 @@ def _check_branch(operations: Sequence[Any], nested_max: int) -> int:
 class _KeyIntervals:
     """The set of keys that a transaction writes, made of half-open intervals.
 
-    `_bounds` has the start and the end of each interval, in strictly ascending order. So a key is in the set
-    if the number of bounds at or below the key is odd.
+    `_bounds` has the start and the end of each interval, in strictly ascending order. A key is therefore in
+    the set if an odd number of bounds are less than or equal to it.
     """
 
     __slots__ = ("_bounds",)

@@ -24,14 +24,14 @@ BYTES_MAX = 128 << 20
 PUT_KEYS = 4
 """The cost of a put, in visited keys."""
 _FEW = 8
-"""Transactions with at most this many compares and puts skip the estimate."""
+"""The cost is not estimated for transactions with at most this many compares and puts."""
 
 Write = Transaction | rpc_pb2.DeleteRangeRequest | Put
 Part = tuple[int, bytes, bytes, int, bool]
 """One operation of a write, as (fixed cost, key, range_end, revision, whether it reads records)."""
 
 _BY_VALUE = (rpc_pb2.Compare.VALUE, rpc_pb2.Compare.LEASE)
-"""Compare targets that are not in the index, and require reading the record."""
+"""Compare targets that the key index cannot answer, so that the full record must be read."""
 
 
 def is_trivial(write: Write) -> bool:
@@ -50,7 +50,7 @@ def is_trivial(write: Write) -> bool:
 def work_of(
     view: Callable[[], Index], write: Write, revision: int, compacted: int, at_most: float = 1.0
 ) -> float:
-    """Estimate the cost of `write`. Estimating takes about as long as applying it.
+    """Estimate the cost of `write`. Estimating the cost takes about as long as applying the write.
 
     Args:
         view: returns the store's current index.

@@ -4,8 +4,8 @@ Each method validates its request before writing, so a rejected command leaves n
 transaction can continue with the next command.
 
 As in etcd, each change has a main revision and a sub revision. A command that changes anything increments the
-main revision, and all its changes share that number. The sub revision numbers them from 0. (A command that
-expires several leases counts as one command for each lease.)
+main revision, and all its changes share that number. The sub revision numbers the command's changes from 0.
+(A command that expires several leases counts as one command for each lease.)
 """
 
 from __future__ import annotations
@@ -44,8 +44,11 @@ _decode = kv_pb2.KeyValue.FromString
 _DELETE_BATCH = 1000
 """Tombstones per LMDB call: enough to amortize the call, and few enough to bound memory."""
 _DELETION_BYTES = 250
-"""File growth per deleted key, in addition to `_DELETION_KEYS` times the key's length: the tombstone and the
-rewritten index page. The estimate was measured with keys of 10 to 400 bytes."""
+"""Fixed file growth per deleted key, for the tombstone and the rewritten index page.
+
+The file also grows by `_DELETION_KEYS` times the key's length. The estimate was measured with keys of 10 to
+400 bytes.
+"""
 _DELETION_KEYS = 4
 
 # Protobuf field tags of `KeyValue`. Empty and zero fields are omitted.
@@ -78,9 +81,10 @@ class Writer:
         compacted: the revision of the latest compaction; -1 if there was none.
         hash_reports: the hash reports in this batch, each with its cluster time, for the corruption check.
         disks: the disk reports in this batch, as (member ID, whether its disk is full).
-        changes: the changes to deliver to watchers. Only collected if `collects_changes` is set.
-        auth: the users' permissions, including changes in this batch; None while auth is disabled.
-        reserve: called before a large change with its rough size in bytes, so that the file can grow first.
+        changes: the changes to deliver to watchers. The changes are only collected if `collects_changes` is
+            set. auth: the users' permissions, including changes in this batch; None while auth is disabled.
+            reserve: called before a large change with its rough size in bytes, so that the file can grow
+            first.
     """
 
     __slots__ = (
@@ -145,7 +149,7 @@ class Writer:
         return Tokens(self.txn, self.tables.auth)
 
     def auth_changed(self) -> None:
-        """Reload the permissions after a change, for the next command."""
+        """Reload the permissions after a change to users or roles, so that the next command sees it."""
         self.auth = Auth.of(self.accounts)
 
     @property
@@ -223,8 +227,8 @@ class Writer:
     def delete(self, found: Sequence[tuple[bytes, bytes]]) -> None:
         """Delete live keys, given as (stored key, index entry).
 
-        The keys may cover the whole store, so values are not read. Tombstones are written in batches, which
-        is twice as fast as one by one.
+        The deleted keys may span the whole store, so their values are not read. Tombstones are written in
+        batches, which is twice as fast as one by one.
         """
         if len(found) > _DELETE_BATCH:
             keys = sum([len(stored) for stored, _ in found])

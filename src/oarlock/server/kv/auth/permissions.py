@@ -1,9 +1,9 @@
 """Checks a user's permissions, before a read is served and when a write is applied.
 
-While auth is enabled, `Auth` caches the permissions of each user until users or roles change. The
-checks are those of etcd's latest 3.5 releases. A user needs read permission for what a request returns, and
-write permission for what it changes. To use a lease, a user needs write permission for all keys attached to
-it. In a transaction, the comparisons and the operations of both branches are checked.
+While auth is enabled, `Auth` caches the permissions of each user until users or roles change. The checks are
+those of etcd's latest 3.5 releases. A user needs read permission for what a request returns, and write
+permission for what it changes. To use a lease, a user needs write permission for all keys attached to it. In
+a transaction, the comparisons and the operations of both branches are checked.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ class AccessChecker:
             raise AuthRefused(AuthReason.DENIED)
 
     def _current_permissions(self) -> Permissions:
-        """The caller's permissions, provided that the auth revision is unchanged since authentication.
+        """Return the caller's permissions, if the auth revision is unchanged since the caller logged in.
 
         The revision check keeps a JWT from remaining valid after its user is deleted.
         """
@@ -178,9 +178,10 @@ class AccessChecker:
         self._attached(lease_id, lambda permissions: permissions.read)
 
     def _attached(self, lease_id: int, ranges: Callable[[Permissions], KeyRangeSet]) -> None:
-        """Require that the caller's `ranges` cover all keys attached to a lease.
+        """Require that the caller's permitted `ranges` cover all keys attached to a lease.
 
-        A lease may have many keys, so the cursor skips to the end of each permitted range.
+        A lease may have many keys, so keys inside a permitted range are skipped instead of checked one by
+        one.
         """
         lease = pack_id(lease_id)
         with self._view.txn.cursor(self._tables.attached) as cursor:

@@ -44,14 +44,14 @@ class KeyRangeSet:
     def covers(self, key: bytes, range_end: bytes = b"") -> bool:
         """Whether the set contains every key of a request.
 
-        An empty range (its end does not come after its key) is checked by the key alone; in etcd the result
-        depends on the other permissions.
+        If the request's range is empty (its end does not come after its key), only the key is checked. In
+        etcd, the result for an empty range depends on the user's other permissions.
         """
         end = self.end_from(key)
         return end is not None and (end == UNBOUNDED or (range_end != NO_END and range_end <= end))
 
     def end_from(self, key: bytes) -> bytes | None:
-        """The end of the range that contains `key`; None if the set does not contain it."""
+        """Return the end of the range that contains `key`, or None if `key` is not in the set."""
         at = bisect_right(self._begins, key) - 1
         if at < 0:
             return None

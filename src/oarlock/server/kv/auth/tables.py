@@ -20,7 +20,7 @@ from oarlock.rpc.etcd_pb import auth_pb2
 from oarlock.server.kv.records import stored_key
 
 ROOT = "root"
-"""The user that must exist before auth can be enabled, and the role that has all permissions."""
+"""The name of the root user, which must exist before auth can be enabled, and of the root role."""
 FIRST_AUTH_REVISION = 1
 
 _USER = b"u"

@@ -1,7 +1,7 @@
 """The layout of a bbolt file: pages of equal size, which form a B+ tree for each bucket.
 
-A page starts with a header: page number, type, element count, and the number of *overflow* pages that follow
-it, because an element may be larger than a page. All integers are little-endian.
+A page's header contains the page number, the type, the element count, and the number of *overflow* pages.
+Overflow pages follow the page if an element is larger than one page. All integers are little-endian.
 
 ======== ============================================================================================
 meta     pages 0 and 1: the root bucket, a transaction ID and a checksum; the newer valid page wins
@@ -10,7 +10,7 @@ branch   the first key and the page number of each child
 leaf     keys and values; the value of a bucket points to its own tree
 ======== ============================================================================================
 
-A small bucket is inline: its value contains a leaf page with all of its keys.
+A small bucket is stored inline: the bucket's value contains a leaf page with all of its keys.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from oarlock.errors import StorageError
 
 BRANCH, LEAF, META, FREELIST = 0x01, 0x02, 0x04, 0x10
 BUCKET = 0x01
-"""Marks an element of a leaf whose value is a bucket."""
+"""The flag for a leaf element whose value is a bucket."""
 
 MAGIC = 0xED0CDAED
 VERSION = 2

@@ -61,7 +61,7 @@ class Database:
                     yield each.key, each.value
 
     def _meta(self, number: int) -> tuple[int, int, int, int] | None:
-        """Return transaction, page size, root page and number of pages of a valid meta page, or None."""
+        """Parse a meta page into transaction ID, page size, root page and page count; None if invalid."""
         for page_bytes in layout.PAGE_SIZES:
             begin = number * page_bytes + layout.page_header.size
             fields = self._data[begin : begin + layout.meta.size]

@@ -12,7 +12,7 @@ _FREELIST_PAGE = 2
 _FIRST_PAGE = 3
 Item = TypeVar("Item")
 _Child = tuple[bytes, int]
-"""The first key of a page, and its number."""
+"""The first key of a page, and the page's number."""
 
 
 def write_database(file: BinaryIO, buckets: Iterable[tuple[bytes, Iterable[tuple[bytes, bytes]]]]) -> None:
@@ -20,7 +20,8 @@ def write_database(file: BinaryIO, buckets: Iterable[tuple[bytes, Iterable[tuple
 
     Args:
         file: empty, and open for reading and writing.
-        buckets: the name of each bucket, and its keys and values. Names and keys are sorted, and not empty.
+        buckets: the name of each bucket, and its keys and values. Bucket names and keys must be sorted, and
+            must not be empty.
     """
     writer = _Writer(file)
     roots = [(name, layout.bucket_header.pack(writer.tree(items, 0), 0)) for name, items in buckets]
@@ -37,7 +38,10 @@ def _sorted(items: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes
 
 
 def _batches(items: Iterable[Item], size_of: Callable[[Item], int], at_least: int) -> Iterator[list[Item]]:
-    """Group items into pages. A page overflows rather than hold fewer than `at_least` items."""
+    """Group items into pages.
+
+    Each page gets at least `at_least` items, even if it then needs overflow pages.
+    """
     batch: list[Item] = []
     size = layout.page_header.size
     for item in items:

@@ -13,23 +13,26 @@ import msgspec
 from oarlock.server.kv.records import Tables
 
 VALUE_MAX = 1900
-"""Values above this size live on overflow pages, so moving them frees no space."""
+"""Values above this size are stored on overflow pages, so defragmenting them frees no space."""
 HISTORY_MAX = 64
-"""Keys with more than this many versions have their own subtree, so moving them frees no space."""
+"""Keys with more than this many versions have their own subtree, so defragmenting them frees no space."""
 
 
 class ResumePoint(msgspec.Struct, frozen=True):
     """The key at which defragmentation resumes."""
 
     in_index: bool = False
-    """Whether the pass has reached the table `index`, which comes after `revisions`."""
+    """Whether defragmentation has finished the `revisions` table and moved on to `index`."""
     key: bytes = b""
 
 
 def defragment(
     txn: lmdb.Transaction[memoryview], tables: Tables, place: ResumePoint, at_most: int
 ) -> ResumePoint | None:
-    """Rewrite the records at the next `at_most` keys. Returns the resume point, or None when done."""
+    """Delete and reinsert the records of the next `at_most` keys.
+
+    Returns the resume point, or None when done.
+    """
     table = tables.index if place.in_index else tables.revisions
     found: dict[bytes, list[bytes]] = {}
     following: ResumePoint | None = None if place.in_index else ResumePoint(in_index=True)

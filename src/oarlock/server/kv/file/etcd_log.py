@@ -1,7 +1,7 @@
 """Reads the WAL of a stopped etcd member, mainly to find writes that its database lacks.
 
-etcd commits its database some time after its WAL, so after a crash the last acknowledged writes may be only
-in `member/wal`, and not in `member/snap/db`.
+etcd commits to its database some time after writing the WAL, so after a crash the last acknowledged writes
+may be only in `member/wal`, and not in `member/snap/db`.
 
 The database records the last applied entry as its consistent index. etcd 3.4 only advances that index when an
 entry changes a key, a user or a role, so no-op entries may follow it even after a clean shutdown.
@@ -29,7 +29,10 @@ _SECTOR_BYTES = 512
 _FILE_BYTES = 64_000_000
 """etcd starts a new segment once the current one holds this many bytes of records."""
 _METADATA, _ENTRY, _STATE, _CHAIN, _SNAPSHOT = range(1, 6)
-"""Record types. A segment starts with `_CHAIN`, which holds the running checksum of all earlier data."""
+"""Record types.
+
+Each WAL segment starts with a `_CHAIN` record, which holds the running checksum of all earlier data.
+"""
 _KIND, _CHECKSUM, _DATA = 1, 2, 3
 """Fields of a record."""
 _ENTRY_KIND, _INDEX, _REQUEST = 1, 3, 4
@@ -38,7 +41,7 @@ _MEMBER = 4
 """The field of a configuration change that describes the member."""
 _VARINT, _BYTES = 0, 2
 _VARINT_BITS = 63
-"""A longer varint is corrupt."""
+"""A varint longer than this is corrupt."""
 _NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 _ID = (1 << 64) - 1
 """Lease IDs are signed, but varints in the WAL are decoded as unsigned."""
@@ -49,7 +52,7 @@ _OLD_REQUEST = 2
 """The field for an etcd v2 request, which etcd 3.4 uses to store members. In an entry that is itself a v2
 request, the same field number holds the method, such as PUT."""
 _LEASES = {8: 2, 9: 1}
-"""Maps the field numbers of lease grants and revocations to the field number of their lease ID."""
+"""For lease grants and revocations: maps the request's field number to that of the lease ID inside it."""
 _GRANT = 8
 _ENABLE, _DISABLE = 1000, 1011
 """Fields of a request that enables or disables auth."""
@@ -132,14 +135,14 @@ def restored_cluster(directory: Path) -> RestoredCluster | None:
 
 
 def _files(directory: Path, index: int) -> list[Path]:
-    """Return the segments that may hold entries from `index` on, judging by their names."""
+    """Return the WAL segments that may hold entries from `index` on, judging by their file names."""
     files = sorted(file for file in directory.glob("*.wal") if _NAME.fullmatch(file.name))
     begins = [int(file.stem.partition("-")[2], 16) for file in files]
     return files[max(sum(begin <= index for begin in begins) - 1, 0) :]
 
 
 def _count(requests: Iterable[_Fields], known: Mapping[int, bool]) -> int:
-    """Return how many of the requests have changed something that the database lacks.
+    """Return how many of the WAL's requests made a change that is missing from the database.
 
     Args:
         known: the leases in the database, plus `_ACCESS` for whether auth is enabled.
@@ -159,7 +162,7 @@ def _count(requests: Iterable[_Fields], known: Mapping[int, bool]) -> int:
 
 
 def _records(files: list[Path]) -> Iterator[tuple[int, _Fields]]:
-    """Yield the kind and the content of each record. Raises `StorageError` unless all are intact."""
+    """Yield the kind and the content of each record. Raises `StorageError` if any record is corrupt."""
     checksum = None
     for file in files:
         log = file.read_bytes()
@@ -192,7 +195,7 @@ def _records(files: list[Path]) -> Iterator[tuple[int, _Fields]]:
 
 
 def _size_of(log: bytes, begin: int) -> int:
-    """Return the size of a record according to its first bytes: kind, checksum, and the size of its data."""
+    """Return the size of a WAL record, computed from the fields that precede its data."""
     at = _varint(log, _varint(log, begin + 1)[1] + 1)[1]
     if _varint(log, begin + 1)[0] == _CHAIN:
         return at - begin
@@ -207,7 +210,7 @@ def _number(fields: _Fields, field: int) -> int:
 
 
 def _fields(message: int | bytes | None) -> Iterator[tuple[int, int | bytes]]:
-    """Yield the numbers and values of a protobuf message's fields. A missing message has none."""
+    """Yield the numbers and values of a protobuf message's fields. A missing message yields no fields."""
     if not isinstance(message, bytes):
         return
     at = 0

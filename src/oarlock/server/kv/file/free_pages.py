@@ -1,7 +1,8 @@
 """Finds the free pages of a store's file, for which LMDB has no API.
 
-LMDB lists its free pages in a separate tree. Each key is a transaction's ID. The value says how many pages
-that transaction freed, followed by their page numbers. This module reads the tree from the file.
+LMDB lists its free pages in a separate tree. Each key in LMDB's free-page tree is a transaction ID. The value
+is the number of pages that the transaction freed, followed by their page numbers. This module reads the tree
+from the file.
 
 The layout is that of LMDB 0.9: native byte order, page headers of 16 bytes, nodes with 8 bytes before the
 key. The tree has only a few pages, whatever the size of the file.
@@ -24,13 +25,18 @@ from oarlock.errors import invariant
 _HEADER = 16
 _MAGIC = 0xBEEFC0DE, 1
 _meta = struct.Struct(f"={_HEADER}x II 56x Q 56x Q")
-"""The relevant fields of a meta page: magic, version, root of the free list, and transaction ID. The newer
-meta page wins."""
+"""The relevant fields of a meta page: magic, version, root of the free list, and transaction ID.
+
+Of LMDB's two meta pages, the newer one is used.
+"""
 _flags_and_end = struct.Struct("=10x HH").unpack_from
-"""Fields of a page header: the page's flags, and where the offsets of its nodes end."""
+"""Fields of a page header: the page's flags, and the end of its array of node offsets."""
 _node = struct.Struct("=HHHH").unpack_from
-"""Fields of a node. A leaf node has the value size (low and high half), flags and key size. In a branch node,
-the first three fields hold the child's page number."""
+"""Fields of a node.
+
+A leaf node's header contains the value size (low and high half), the flags and the key size. In a branch
+node, the first three fields hold the child's page number.
+"""
 _number = struct.Struct("=Q").unpack_from
 _NO_PAGE = (1 << 64) - 1
 _BRANCH = 0x01
@@ -38,11 +44,14 @@ _BIG_DATA = 0x01
 """Node flag: the value is on overflow pages, and the node holds the first page number."""
 
 Read = Callable[[int, int], bytes]
-"""Reads the file, with the size and the offset as in `os.pread`."""
+"""A function that reads the file, given a size and an offset as in `os.pread`."""
 
 
 def count(file: Path, page_size: int) -> int:
-    """The number of free pages. Call it between two transactions, on the writing thread. Raises `OSError`."""
+    """The number of free pages.
+
+    Call this function between transactions, on the writing thread. Raises `OSError`.
+    """
     fd = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
     read = partial(os.pread, fd)
     try:
@@ -55,10 +64,13 @@ def count(file: Path, page_size: int) -> int:
 
 
 def freed(read: Read, head: bytes, page_size: int, after: int = -1) -> array[int]:
-    """The numbers of the pages that are free as of `head`, optionally only those freed after a transaction.
+    """Return the numbers of the pages that are free according to the meta pages in `head`.
 
-    Safe in any thread while a read transaction pins that state. With `after`, the state of that transaction
-    must be pinned too, or some pages may have been reused. Raises `OSError`.
+    With `after`, return only the pages freed after that transaction.
+
+    This function is safe in any thread, as long as an open read transaction keeps the state of `head` from
+    being overwritten. If `after` is given, a read transaction must also be open on that transaction's state,
+    or some pages may have been reused. Raises `OSError`.
     """
     root = _root(head, page_size)
     numbers = array("Q")
@@ -83,7 +95,7 @@ def _value(read: Read, offset: int, count: int) -> array[int]:
 
 
 def _places(read: Read, page_size: int, number: int) -> Iterator[tuple[int, int]]:
-    """Yield the transaction and the file offset of each value below this page, newest first."""
+    """Yield the transaction ID and file offset of each free-page list below this page, newest first."""
     page = read(page_size, number * page_size)
     flags, end = _flags_and_end(page)
     for offset in reversed(array("H", page[_HEADER:end])):

@@ -30,10 +30,15 @@ _log = logging.getLogger("oarlock.kv")
 
 DIGEST_BYTES = hashlib.sha256().digest_size
 _SECTOR_BYTES = 512
-"""The size of an etcd database is a multiple of this, so the remainder shows whether a digest follows."""
+"""The size of an etcd database is a multiple of this number.
+
+Any extra bytes in a file show that a checksum is appended.
+"""
 _HASHED_BYTES = 256 << 10
-"""Bytes of a database that `fingerprint` reads. This size must never change, because cluster IDs depend on
-it."""
+"""Number of bytes of a database that `fingerprint` reads.
+
+This size must never change, because cluster IDs depend on it.
+"""
 
 
 def create_store(backup: Path, directory: Path, *, verify: bool = True) -> Store:
@@ -112,7 +117,7 @@ def _database(path: Path) -> Iterator[tuple[Database, mmap.mmap]]:
 
 
 def _check_unused(path: Path, file: BinaryIO) -> None:
-    """Raise `StorageError` if a running etcd member holds the file, and could overwrite it."""
+    """Raise `StorageError` if a running etcd member has the database open, and could overwrite it."""
     try:
         fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -147,7 +152,9 @@ def _check_log(path: Path, database: Database) -> None:
     log = directory / "wal"
     if not any(log.glob("*.wal")):
         if directory.name != "member":
-            _log.warning("%s: has no checksum, so damage may go unnoticed. A complete snapshot has one", path)
+            _log.warning(
+                "%s: has no checksum, so damage may go unnoticed. A complete snapshot has a checksum", path
+            )
             return
         raise StorageError(
             f"{path}: the log of this etcd member is not in {log}, so the last writes may be missing. "
@@ -171,7 +178,10 @@ def _check_log(path: Path, database: Database) -> None:
 
 
 def _pages(path: Path) -> Iterator[bytes]:
-    """Yield everything before the digest. Raises `StorageError` at the end if the digest is wrong."""
+    """Yield the content of the backup, up to the trailing digest.
+
+    Raises `StorageError` at the end if the digest is wrong.
+    """
     left = path.stat().st_size - DIGEST_BYTES
     digest = hashlib.sha256()
     with path.open("rb") as file:

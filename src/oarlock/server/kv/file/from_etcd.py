@@ -47,7 +47,7 @@ _GROWTH = 2
 """Ratio of the store's file size to etcd's, allowing for one index entry per change."""
 _HEADROOM_BYTES = 64 << 20
 _PIECE_BYTES = 32 << 20
-"""Bytes of changes per transaction."""
+"""Bytes of key changes to import per LMDB transaction."""
 _ENTRY_BYTES = 200
 """Memory overhead of one index entry."""
 
@@ -95,7 +95,7 @@ def import_database(
 
 
 def _import(work: _Importer, directory: Path, map_bytes: int, release: Callable[[], None]) -> None:
-    """Write the store in chunks, closing it after each one to release the mapped memory."""
+    """Write the store in chunks, and close it after each chunk to release the mapped memory."""
     complete, used = False, 0
     while not complete:
         with lmdb_env.open_at(directory, map_bytes) as env:
@@ -128,7 +128,7 @@ class _Importer:
         self._index.close()
 
     def write(self, txn: lmdb.Transaction[bytes], tables: Tables) -> bool:
-        """Write the next chunk. Return whether it was the last."""
+        """Write the next chunk. Return whether the import is complete."""
         self._txn, self._tables = txn, tables
         entries: _Pairs = []
         left = _PIECE_BYTES
@@ -163,7 +163,7 @@ class _Importer:
         state.save(self._txn, self._tables.meta, reached)
 
     def _copy(self, batch: _Pairs) -> _Pairs:
-        """Copy changes. Return their entries for the index."""
+        """Copy changes. Return the index entries for these changes."""
         records: _Pairs = []
         entries: _Pairs = []
         for key, record in batch:

@@ -35,7 +35,7 @@ _FILL_CHUNK_BYTES = 1 << 20
 _READAHEAD_BYTES = 128 << 10
 """Linux truncates POSIX_FADV_WILLNEED to the readahead limit, which is usually at least this size."""
 _HEAD_BYTES = 2 << 16
-"""A prefix of the file that contains both LMDB meta pages, whatever the page size."""
+"""Number of bytes at the start of the file that contain both LMDB meta pages, whatever the page size."""
 
 
 class DirtyMarker(Protocol):
@@ -100,7 +100,7 @@ def prefetch(fd: int, start: int, end: int) -> None:
     """Prefetch part of a store's file into the page cache, as single pages.
 
     On sequential access or a large write, Linux caches a file in folios of up to 2 MiB. One dirty page then
-    causes writeback of the whole folio, so a few hundred puts rewrite the whole store.
+    causes writeback of its whole folio, so a few hundred puts can make the kernel rewrite the whole store.
     """
     if hasattr(os, "posix_fadvise"):
         with suppress(OSError):  # advisory only
@@ -124,7 +124,7 @@ def sync_directory(directory: Path) -> None:
 
 
 def _discard_unfinished(file: Path) -> None:
-    """Remove a file whose creation was interrupted: it has a size, but no meta pages."""
+    """Remove a data file whose creation was interrupted, so that it has no meta pages."""
     if file.exists():
         with file.open("rb") as opened:
             head = opened.read(_HEAD_BYTES)
@@ -173,7 +173,7 @@ def _allocate(fd: int, size: int) -> None:
 
 
 def _next_hole(fd: int, start: int, size: int) -> int:
-    """Position of the next hole; `size` if there is none, or if the system cannot tell."""
+    """Return the offset of the next hole in a sparse file, or `size` if none is found."""
     try:
         return os.lseek(fd, start, os.SEEK_HOLE)
     except OSError:

@@ -3,13 +3,15 @@
 **Disk space.** The file is written through a memory map, where a full disk would kill the process with
 SIGBUS. Space is therefore allocated *before* it is mapped, and the map grows before it is full. If the map
 cannot grow and the file has too few free pages, `full` is set, and the server rejects new requests that add
-data (`oarlock.server.api.background.quota`). The remaining headroom is reserved for commands in flight. A
-transaction that exceeds the headroom raises `DiskFull`, and the member cannot continue.
+data (`oarlock.server.api.background.quota`). The remaining space in the file is reserved for commands in
+flight. A transaction that needs more than the remaining space raises `DiskFull`, and the member cannot
+continue.
 
-**Snapshots.** `capture` pins the current state: LMDB does not overwrite the pages of a pinned state. A worker
-thread then copies the file (`oarlock.server.kv.file.snapshot`). Page reuse is delayed during a copy, so the
-file may grow. If the map has to grow during a copy, the copy is aborted, so that writes never wait. To make
-aborts rare, the file gets extra space before a copy.
+**Snapshots.** `capture` opens a read transaction to *pin* the current state: LMDB does not overwrite pages
+that an open read transaction can see. A worker thread then copies the file
+(`oarlock.server.kv.file.snapshot`). Page reuse is delayed during a copy, so the file may grow. If the memory
+map has to grow while a snapshot is being copied, the copy is aborted, so that writes never wait. To make such
+aborts rare, the file is enlarged before a copy starts.
 """
 
 from __future__ import annotations
@@ -33,19 +35,24 @@ from oarlock.server.kv.records import Tables
 from oarlock.server.kv.scan import Index
 
 LARGEST_GROWTH_BYTES = 256 << 20
-"""The map doubles, in steps of at most this size: small stores grow quickly, and large ones waste little
-space."""
+"""The memory map grows by doubling, but by at most this many bytes at a time.
+
+Small stores thus grow quickly, and large ones waste little space.
+"""
 MOST_HEADROOM_BYTES = 64 << 20
-"""The map grows when the space left falls below a quarter of its size or this value, whichever is smaller."""
+"""The memory map grows when its free space is below both this value and a quarter of the map's size."""
 LONG_WRITE_NS = 60_000_000_000
 """Upper bound on the time that a large command takes in its worker thread."""
 FREE_PARTS = 8
-"""One growth step takes at most 1/FREE_PARTS of the free disk space, but at least the headroom."""
+"""One growth step uses at most 1/FREE_PARTS of the free disk space.
+
+The step is never smaller than the free space that the map must keep.
+"""
 _STEP_BYTES = 1 << 20
 PREFETCH_BYTES_MAX = 512 << 20
 """Maximum bytes prefetched at startup, which takes a slow disk a few seconds."""
 BACKOFF_SECONDS = 0.2
-"""How long reader threads back off while the map is waiting to grow."""
+"""How long reader threads pause while the memory map is waiting to be enlarged."""
 
 Result = TypeVar("Result")
 
@@ -67,7 +74,7 @@ class MappedFile:
     size: int
     """The file size in bytes, excluding the preallocated tail."""
     awaits_snapshot = False
-    """Always false: only the log's disk can be waiting for a snapshot."""
+    """Always false, because only the Raft log's disk can be waiting for a snapshot to free space."""
     _env: lmdb.Environment
     _tables: Tables
     _page_size: int
@@ -76,11 +83,14 @@ class MappedFile:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.mark: DirtyMarker = NoDirtyMarker()
-        """Notified of every write to the file."""
+        """The dirty marker, which is notified of every write to the file."""
         self.full = False
-        """Whether the last attempt to grow ahead of need found the disk full."""
+        """Whether the last attempt to enlarge the file in advance failed because the disk was full."""
         self._refused_at = 0
-        """The file size at the last ENOSPC. Growing is not retried until the size has increased."""
+        """The file size at the last ENOSPC.
+
+        Enlarging the file is not retried until its used size has grown beyond this value.
+        """
         self._closed = False
         self._reader: lmdb.Transaction[bytes] | None = None
         # Growing remaps the file, so no thread may be reading at that time. The active reader thread holds
@@ -92,7 +102,7 @@ class MappedFile:
         self._may_read.set()
         self._captures: list[StoreCapture] = []
         self._capture_headroom = 0
-        """Extra headroom for copies, estimated from those that were aborted."""
+        """Extra space to allocate before a snapshot copy, estimated from earlier copies that were aborted."""
         self._busy = False
         """Whether a worker thread is writing."""
         self._reserved = False
@@ -171,8 +181,8 @@ class MappedFile:
     async def _transact_in_thread(self, work: Callable[[], Result], in_thread: InThread) -> Result:
         """Run a write transaction in a worker thread, while the event loop reads the previous state.
 
-        Until the transaction finishes, the file is neither copied nor defragmented, and only grows between
-        attempts.
+        Until the transaction finishes, the file is neither copied nor defragmented. The file is only enlarged
+        between two attempts to run the transaction.
         """
 
         def alone() -> Result:
@@ -227,17 +237,20 @@ class MappedFile:
     def _reserve(self, size: int) -> None:
         """Announce that a transaction is about to write roughly `size` bytes.
 
-        If the space is not available, the transaction is restarted early, after the file has grown.
+        If the file lacks that space, the transaction is aborted now, and restarted after the file has been
+        enlarged.
         """
         lacking = size - (self._map_size - self.in_use)
         if lacking > 0 and not self._reserved:
             raise _MapFull(lacking)
 
     def _grow_again(self, more: int) -> int:
-        """Grow after a transaction filled the map, by `more` if possible. Return the size to try next.
+        """Enlarge the file after a transaction has filled the memory map, by `more` bytes if possible.
 
-        The step doubles with each attempt, because the transaction restarts from scratch and deleting all
-        keys of a large store may take gigabytes.
+        Return the number of bytes to add at the next attempt.
+
+        The increment doubles with each attempt, because the transaction restarts from scratch each time, and
+        deleting all keys of a large store may need gigabytes.
         """
         try:
             self._grow(more)
@@ -248,7 +261,9 @@ class MappedFile:
         return 2 * max(more, LARGEST_GROWTH_BYTES)
 
     def try_to_grow(self) -> bool:
-        """Grow ahead of need if space is tight, and set `full`. Returns whether there is space.
+        """Enlarge the file in advance if little space is left in it, and update `full`.
+
+        Returns whether there is space.
 
         Raises:
             DiskFailure: growing failed for a reason other than a full disk.
@@ -290,7 +305,7 @@ class MappedFile:
         return min(self._map_size // 4, MOST_HEADROOM_BYTES)
 
     def lacks(self, size: int) -> bool:
-        """Always false: only the log's disk needs space for snapshots."""
+        """Always false, because snapshots only need space on the Raft log's disk."""
         return False
 
     def _grow(self, at_least: int = 0) -> None:
@@ -322,10 +337,11 @@ class MappedFile:
     # ---- Copies
 
     def capture(self) -> StoreCapture:
-        """Pin the state as of `applied_index`, to be copied in a worker thread.
+        """Freeze the state at `applied_index` in a read transaction, so that a worker thread can copy it.
 
-        The copy is aborted if the map has to grow meanwhile: its `chunks` then raise `CaptureFailed`. To make
-        that rare, the map is grown in advance, by more after each aborted copy.
+        The copy is aborted if the memory map has to grow in the meantime, and `chunks` then raises
+        `CaptureFailed`. To make aborts rare, the memory map is enlarged before the copy, and the margin
+        increases after each aborted copy.
         """
         invariant(not self._closed, "the store is closed")
         if self._busy:
@@ -349,10 +365,10 @@ class MappedFile:
 
     @property
     def _maintenance_blocked(self) -> bool:
-        """Whether maintenance must wait for a copy or a writer thread.
+        """Whether maintenance must wait, because a snapshot copy or a writer thread is running.
 
-        During a copy, pages freed by maintenance would have to be kept in memory, or would make the file
-        grow.
+        While a snapshot is being copied, pages freed by maintenance would have to be kept in memory, or would
+        make the file grow.
         """
         return self._busy or any(capture.open for capture in self._captures)
 
@@ -373,7 +389,7 @@ class MappedFile:
         return self._view
 
     def _drop_reader(self) -> None:
-        """Close the read transaction, which keeps the pages of an old state from being reused."""
+        """Close the read transaction, so that LMDB can reuse the pages of the old state."""
         if self._reader is not None:
             self._reader.abort()
             self._reader = None
@@ -383,7 +399,7 @@ class MappedFile:
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
-        """Acquire the map for reading. Only one thread reads at a time."""
+        """Lock the memory map for reading. Only one thread reads at a time."""
         with self._readers:
             if not self._may_read.wait(BACKOFF_SECONDS):
                 self._may_read.set()  # no write arrived: stop backing off
@@ -392,7 +408,7 @@ class MappedFile:
 
     @contextmanager
     def _exclusive(self) -> Iterator[None]:
-        """Give the event loop exclusive access to the map, ahead of all queued readers."""
+        """Give the event loop exclusive access to the memory map, ahead of all waiting readers."""
         self._may_read.clear()
         try:
             with self._mapping:

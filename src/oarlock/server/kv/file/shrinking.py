@@ -22,10 +22,12 @@ from oarlock.server.kv.file.snapshot import StagedStore
 from oarlock.server.kv.records import Tables
 
 SHRINK_BYTES = 64 << 20
-"""Minimum free space for which a file is shrunk at startup."""
+"""A file is shrunk at startup only if it has at least this much free space."""
 SIZE_FACTOR = 1.25
-"""Size of the new file, relative to the pages in use. The copy is packed more densely; if it still does not
-fit, the old file is kept."""
+"""Size of the new file, relative to the pages in use.
+
+The copy is packed more densely than the original. If the copy still does not fit, the old file is kept.
+"""
 _STEP_BYTES = 1 << 20
 _STEP_RECORDS = 2_000
 
@@ -33,9 +35,11 @@ _log = logging.getLogger("oarlock.kv")
 
 
 def shrink(path: Path, staging: Path, map_bytes: int, check: Callable[[lmdb.Environment], object]) -> None:
-    """Rewrite the file in directory `path` if worthwhile. Takes a few seconds per million keys.
+    """Rewrite the store's file in directory `path`, if that would free enough space.
 
-    Crash-safe: either the old or the new file is in place.
+    Takes a few seconds per million keys.
+
+    After a crash, either the old or the new file is in place.
 
     Args:
         staging: a directory for the new file, which must not exist.

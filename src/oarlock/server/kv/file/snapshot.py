@@ -2,19 +2,22 @@
 
 **Format.** A snapshot is a point-in-time copy of LMDB's file, up to the last page in use. LMDB never changes
 a page that a read transaction can see, so an open read transaction *pins* the state of that moment. A worker
-thread reads the pages sequentially while the store applies further commands. The two meta pages are an
-exception: LMDB changes them in place, so they are read before the store applies anything else. In place of
-free pages, the copy has zeros, which take no disk space.
+thread reads the pages sequentially while the store applies further commands. LMDB's two meta pages are an
+exception, because they are changed in place. They are therefore read before the store applies any further
+command. In place of free pages, the copy has zeros, which take no disk space.
 
-**Advancing the pin.** LMDB cannot reuse pages freed after the pinned state, and each put frees about one
-page. With a fixed pin, a busy store would grow by gigabytes during a copy. The event loop therefore
-periodically pins a newer state as well. The worker thread *rescues* the pages freed between the two states:
-it keeps in memory those that it has not yet copied. After the rescue, the event loop releases the older pin.
-At any time, each page of the snapshot is either copied, rescued, or protected by the current pin.
+**Advancing the pin.** While a read transaction is open, LMDB cannot reuse pages that are freed later, and
+each put frees about one page. If one read transaction stayed open for the whole copy, a busy store would grow
+by gigabytes. The event loop therefore periodically opens a second read transaction, which pins a newer state.
+The worker thread then *rescues* the pages that were freed between the two states: if it has not copied such a
+page yet, it keeps the page in memory. Once those pages are in memory, the event loop closes the older read
+transaction. At any time, each page of the snapshot is already copied, or is kept in memory, or is protected
+by an open read transaction.
 
 **A write never waits for a copy.** When the memory map has to grow, the event loop aborts the read
-transaction, and the state is no longer pinned. The worker thread checks this after each chunk that it reads,
-and raises `CaptureFailed`. To keep aborts rare, `Store.capture` grows the file before the copy begins.
+transaction, and the state is no longer pinned. After reading each chunk, the worker thread checks whether the
+read transaction was aborted, and raises `CaptureFailed` if so. To keep aborts rare, `Store.capture` grows the
+file before the copy begins.
 
 **Restoring a snapshot** builds a complete store in a separate directory, opens it and checks it. A single
 rename of the data file then installs the new store. Even after a crash, the store's directory contains either
@@ -46,12 +49,18 @@ PIECE_BYTES = 1 << 20
 With smaller chunks, the copying thread would wait for the GIL more often.
 """
 HEADROOM_BYTES = 128 << 20
-"""Maximum headroom in a staged store's file, so that it need not grow right after it is installed."""
+"""Maximum spare space in the file of a newly restored store, so that it need not grow right away."""
 RESCUED_BYTES_MAX = 64 << 20
-"""Memory limit for rescued pages. At the limit, freed pages cannot be reused, so the store's file grows."""
+"""Memory limit for the freed pages that a snapshot copy still needs.
+
+At the limit, freed pages cannot be reused, so the store's file grows.
+"""
 SYNC_BYTES = 8 << 20
-"""Bytes between fsyncs of a staged store. The staged store need not be durable, but one large writeback would
-stall the Raft log's fsync for seconds."""
+"""Bytes written between fsyncs while a store is restored from a snapshot.
+
+The restored store need not be durable yet, but one large writeback would stall the Raft log's fsync for
+seconds.
+"""
 _PIECES_UNTIL_RETRY = 4
 """Chunks to copy before trying again to keep freed pages in memory, if there were too many. Every copied
 chunk leaves fewer pages to keep in memory."""
@@ -61,15 +70,13 @@ META_PAGES = 2
 class StoreCapture:
     """Copies a store's file while the store stays in use; implements `oarlock.machine.ports.Capture`.
 
-    Create it on the event loop's thread, between two batches.
+    Create this object on the event loop's thread, between two batches of applied commands.
 
     Args:
         file: LMDB's data file.
-        pin: a new read transaction, used only for this copy. While it is open, the copied state does not
-            change.
-        size: how many bytes of the file to copy.
-        page_size: the size of LMDB's pages, in bytes.
-        filled: roughly how much disk space the copy will take, in bytes.
+        pin: a new read transaction, used only for this copy. While the transaction is open, the copied state
+            does not change. size: how many bytes of the file to copy. page_size: the size of LMDB's pages, in
+            bytes. filled: roughly how much disk space the copy will take, in bytes.
     """
 
     def __init__(
@@ -88,15 +95,21 @@ class StoreCapture:
         self._head = self._read_head()
         self._newer_pin: lmdb.Transaction[bytes] | None = None
         self._to_rescue: tuple[int, bytes] | None = None
-        """The transaction of `_pin`, and the meta pages as of `_newer_pin`. The event loop sets this, and the
-        worker thread clears it when it no longer needs `_pin`."""
+        """The ID of the transaction `_pin`, and the meta pages as of the newer transaction `_newer_pin`.
+
+        The event loop sets this attribute, and the worker thread clears it once it no longer needs the older
+        read transaction.
+        """
 
     def _read_head(self) -> bytes:
         with self._file.open("rb", buffering=0) as opened:
             return opened.read(META_PAGES * self._page_size)
 
     def move_pin(self, env: lmdb.Environment) -> None:
-        """Let the store reuse the pages that the copy no longer needs. Call it between two batches."""
+        """Let the store reuse the pages that the copy no longer needs.
+
+        Call this method between two batches of applied commands.
+        """
         if self._to_rescue is not None:
             return  # do not wait for the lock, which the worker thread may hold
         with self._ending:
@@ -114,7 +127,7 @@ class StoreCapture:
 
     @property
     def open(self) -> bool:
-        """Whether the capture still pins a state, which keeps the store from reusing freed pages."""
+        """Whether the copy still has a read transaction open, which keeps LMDB from reusing freed pages."""
         return self._pin is not None
 
     def chunks(self) -> Iterator[bytes]:
@@ -140,7 +153,10 @@ class StoreCapture:
             raise DiskFailure(f"{self._file}: cannot read the key-value store: {error}") from error
 
     def _rescue(self, pages: _PageOverlay) -> bool:
-        """Copy the pages freed between the two pins into memory. Return False if there are too many."""
+        """Keep in memory the pages that were freed between the older and the newer read transaction.
+
+        Return False if there are too many.
+        """
         if self._to_rescue is None:
             return True
         after, head = self._to_rescue
@@ -173,7 +189,7 @@ class StoreCapture:
 
 
 class _PageOverlay:
-    """Tracks the pages in which a snapshot differs from the file: free pages and rescued pages.
+    """Tracks the pages in which a snapshot differs from the live file: free ones, and those kept in memory.
 
     Recently used pages are read through a separate mmap. With one system call per page, the thread would wait
     for the GIL thousands of times.
@@ -183,14 +199,14 @@ class _PageOverlay:
         self._fd = fd
         self._page_size = page_size
         self._differs = bytearray(size // page_size)
-        """For each page of the snapshot, whether it was free or is rescued."""
+        """For each page of the snapshot, whether it was free or is kept in memory."""
         for number in free_pages.freed(partial(os.pread, fd), head, page_size):
             if number < len(self._differs):  # unless the free list is corrupt or the pin was released
                 self._differs[number] = True
         self._rescued: dict[int, bytes] = {}
 
     def freed(self, head: bytes, after: int) -> Iterable[int]:
-        """The pages that were freed after a transaction, up to the state of `head`."""
+        """Return the pages freed after a given transaction, according to the meta pages in `head`."""
         with mmap.mmap(self._fd, 0, access=mmap.ACCESS_READ) as file:
             return free_pages.freed(lambda size, at: file[at : at + size], head, self._page_size, after)
 
@@ -209,7 +225,7 @@ class _PageOverlay:
         return True
 
     def as_captured(self, piece: bytes, offset: int) -> bytes:
-        """Return a chunk of the file as of the snapshot: rescued pages restored, and free pages zeroed."""
+        """Return a chunk as it was at the snapshot, with reused pages restored and free pages zeroed."""
         size, first = self._page_size, offset // self._page_size
         if len(piece) % size:
             raise OSError("the file is shorter than it should be")
@@ -233,8 +249,8 @@ class StagedStore:
     def move_to(self, directory: Path) -> lmdb.Environment:
         """Replace the files in `directory`. The old environment stays usable until it is closed.
 
-        The data file is moved last. LMDB resets its lock file whenever no other process has it open, so after
-        a crash between the two moves it does not matter which lock file is there.
+        The data file is moved last. A crash between moving the lock file and moving the data file is
+        harmless, because LMDB resets its lock file whenever no other process has it open.
         """
         env, self.env = self.env, None
         if env is None:
@@ -253,10 +269,10 @@ class StagedStore:
 
 
 def staging_directory(path: Path) -> Path:
-    """Return the directory in which a store for `path` is staged.
+    """Return the directory in which a replacement for the store at `path` is built.
 
     The directory is inside `path`, so it is on the same file system even if `path` is a symlink or a mount
-    point. Anything found there at startup is incomplete.
+    point. Anything found in this directory at startup is an incomplete store.
     """
     return path / "new"
 
@@ -270,8 +286,8 @@ def prepare(
     """Write the chunks of a `StoreCapture` to a directory inside `path`, and open the result.
 
     Args:
-        applied_index_of: reads the applied index from the store. Raises `DataDirError`.
-        map_bytes: minimum size of the map.
+        applied_index_of: reads the applied index from the store. The function may raise `DataDirError`.
+            map_bytes: minimum size of the map.
 
     Raises:
         StorageError: the chunks are not a complete store, or there is no space.

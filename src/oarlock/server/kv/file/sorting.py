@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import IO
 
 _sizes = struct.Struct(">HH")
-"""The sizes of a key and a value, which follow."""
+"""The header of an entry in a temporary file: the sizes of its key and its value."""
 _BUFFER_BYTES = 64 << 10
 
 Entry = tuple[bytes, bytes]

@@ -30,7 +30,7 @@ _lease_id = struct.Struct(">q").pack
 _CLUSTER_VERSION = b"3.5.0"
 """The cluster version in an exported database. Older etcd releases reject the file."""
 _PIECE_BYTES = 32 << 20
-"""Bytes of changes to read before reopening the store."""
+"""Bytes of key changes to read before the store is reopened to release mapped memory."""
 _Pair = tuple[bytes, bytes]
 
 
@@ -112,5 +112,8 @@ def _change(key: bytes, record: bytes) -> _Pair:
 
 
 def _lease_record(lease: Lease) -> bytes:
-    """Encode a lease as leasepb.Lease. This message has the same first two fields: see `from_etcd`."""
+    """Encode a lease as leasepb.Lease.
+
+    `leasepb.Lease` has the same first two fields as the message used here: see `from_etcd`.
+    """
     return rpc_pb2.LeaseCheckpoint(ID=lease.id, remaining_TTL=lease.ttl).SerializeToString()
