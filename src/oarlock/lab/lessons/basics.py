@@ -13,19 +13,20 @@ _ONE_SERVER = Scene(
     steps=(
         Step(
             0.8,
-            "The circle is a *server* named n1. The box is a *client*: a program that wants the server to "
-            "remember a value.",
+            "The circle is a *server* named n1. The box is a *client*: a program that can *write* a value "
+            "to the server under a name, such as x, and *read* it back later.",
             action="Write x = 1",
         ),
         Step(
             1.2,
-            "n1 has stored x = 1 and replied “done”. A single server is simple, as long as it keeps running.",
+            "The request went along the blue line, and n1 has stored x = 1 and replied “done”. A single "
+            "server is simple, as long as it keeps running.",
             action="Stop the server",
         ),
         Step(
             2.2,
-            "n1 has stopped, as every machine does sooner or later. The client can no longer read x. If the "
-            "disk has failed too, x is gone for good.",
+            "n1 has stopped (dashed outline), as every machine does sooner or later. The client can no "
+            "longer read x. If the disk has failed too, x is gone for good.",
         ),
     ),
 )
@@ -44,7 +45,7 @@ _TWO_COPIES = Scene(
         Step(
             0.8,
             "So keep a copy on a second server. The line is a network *link*. n1 replies to each write "
-            "without waiting, and sends it over the link to n2.",
+            "immediately, and sends it on to n2 in a *message* (a moving square).",
             action="Write x = 1",
         ),
         Step(1.3, "Both servers now have x = 1. But networks fail too.", action="Cut the link"),
@@ -57,8 +58,8 @@ _TWO_COPIES = Scene(
         ),
         Step(
             2.4,
-            "The client was told that x = 2 is done, yet it reads 1. The copies disagree. Getting servers "
-            "to agree despite failures is called *consensus*.",
+            "The client was told that x = 2 is done, yet it reads 1. The two copies (highlighted) disagree. "
+            "Getting servers to agree despite failures is called *distributed consensus*.",
             "n1 n2",
         ),
         Step(
@@ -82,8 +83,8 @@ _A_MAJORITY = Scene(
     steps=(
         Step(
             0.8,
-            "*Raft* reaches consensus in a *cluster* of servers, called its *members*. A write is done once "
-            "a *majority*, more than half of the members, has stored it.",
+            "*Raft* is an algorithm for consensus in a *cluster*: a group of servers, called *members* or "
+            "nodes. A write is done once a *majority*, more than half of the members, has stored it.",
             action="Write x = 1",
         ),
         Step(
@@ -104,8 +105,8 @@ _A_MAJORITY = Scene(
         ),
         Step(
             3.8,
-            "n3 cannot reach a majority, so it refuses rather than risk a wrong answer. Any two majorities "
-            "share a member, so no majority can miss a write that is done.",
+            "A read needs a majority too. n3 cannot reach one, so it refuses rather than risk a wrong "
+            "answer. Any two majorities share a member, so a read cannot miss a write that is done.",
             "n3",
             action="Restore the links",
         ),
@@ -136,27 +137,29 @@ _ELECTION = Scene(
         Step(
             0,
             "To agree on the order of writes, the members put one of them in charge: the *leader*. The "
-            "others are *followers*. Choosing the leader is an *election*.",
+            "others are *followers*. All members start as followers, and choose the leader in an "
+            "*election*.",
             reveals="roles",
         ),
         Step(
             0.05,
-            "The shrinking arc around each member is its *election timer*. Each waits a random time, its "
-            "*election timeout*, to hear from a leader.",
+            "The shrinking arc around each member is its *election timer*. Each member waits a random time, "
+            "its *election timeout*, to hear from a leader. If it hears nothing, it tries to become the "
+            "leader itself.",
             reveals="timers",
         ),
         Step(
             0.215,
-            "n1's timer expires first. As a *pre-candidate*, it asks the others (?) whether they would vote "
-            "for it. This trial round is the *pre-vote*.",
+            "n1's timer expires first. As a *pre-candidate*, it asks the others whether they would vote for "
+            "it (the messages marked ?). This trial round is the *pre-vote*.",
             "n1",
             reveals="messages",
         ),
         Step(0.24, "They have no leader either, so they say yes (✓).", "n1"),
         Step(
             0.245,
-            "Elections are numbered. Each starts a new *term*, which has its own colour. The members are in "
-            "term 1, and the replies are about term 2.",
+            "Each election starts a numbered period, a *term*, with its own colour. The members start in "
+            "term 1 (blue). The replies are about the coming term 2 (orange).",
             reveals="terms",
         ),
         Step(
@@ -169,19 +172,21 @@ _ELECTION = Scene(
         ),
         Step(
             0.338,
-            "Three of five are a majority, so n1 is the leader (★) without waiting for the rest. Each "
-            "member has one vote per term, so only one candidate can win.",
+            "A member that votes moves to term 2 and restarts its timer. Three of five are a majority, so "
+            "n1 is the leader (★) without waiting for the rest. With one vote per member and term, only one "
+            "candidate can win.",
             "n1",
         ),
         Step(
             0.755,
-            "The leader sends *heartbeats* (small dots) five times a second. Each one restarts a follower's "
-            "timer, and the follower replies (small rings).",
+            "To show that it is alive, the leader sends *heartbeats* (small dots) five times a second. Each "
+            "one restarts a follower's timer, and the follower replies (small rings).",
             "n1",
         ),
         Step(
             1.9,
-            "As long as heartbeats arrive, no timer expires and n1 remains the leader.",
+            "As long as heartbeats arrive, no timer expires and n1 remains the leader. A term lasts until "
+            "the next election.",
             "n1",
             action="Stop the leader",
         ),
@@ -241,34 +246,37 @@ _REPLICATION = Scene(
         Step(
             1.3,
             "Every write goes through the leader. Each member records the writes in its *log*, a list of "
-            "*entries* numbered by *index*. *Replication* keeps all logs identical.",
+            "*entries*. An entry's position is its *index*. *Replication* keeps all logs identical.",
         ),
         Step(
             1.3,
-            "Here are the logs. Each entry shows the term that created it. Entry 1 lists the *voters*, the "
-            "members that may vote. Entry 2 is a *no-op*, an empty entry that every new leader adds.",
+            "Each row is a member's log, and each entry shows the term that created it. Entry 1 lists the "
+            "*voters*, the members that may vote. Entry 2 is a *no-op*, an empty entry that every new "
+            "leader adds.",
             "1 2",
             reveals="logs",
             action="Write x = 1",
         ),
         Step(
             1.505,
-            "The leader appends the client's *command* as entry 3, and sends it out in *AppendEntries* "
-            "messages (squares; ×2 would be two entries). A dashed entry is not on disk yet.",
+            "The leader appends the write, a *command*, as entry 3 (dashed until it is on disk). It sends "
+            "the entry in *AppendEntries* messages (squares; ×2 would be two entries). A heartbeat is an "
+            "empty AppendEntries.",
             "n1 3",
         ),
         Step(
             1.56,
-            "The followers have written the entry to disk, and their *acknowledgements* (small rings) are "
-            "in flight. When may n1 reply “done”?",
+            "The followers have written the entry to disk, where it survives a restart. Their replies, or "
+            "*acknowledgements* (small rings), are on their way. When may n1 reply “done”?",
             "3",
             choices=("Right now", "After one acknowledgement", "After both"),
             correct=1,
         ),
         Step(
             1.585,
-            "With n2, two of three have the entry. It is now *committed* (filled): it will never be lost. "
-            "The bar marks the *commit index*, the last entry known to be committed.",
+            "n1 now knows that two of three have the entry, counting itself. It is now *committed* "
+            "(filled): it will never be lost. The bar marks the *commit index*, the last entry known to be "
+            "committed.",
             "n1 3",
             reveals="commit",
         ),
@@ -289,15 +297,16 @@ _REPLICATION = Scene(
         Step(
             1.66,
             "The leader tracks two numbers per follower: *match_index*, the last entry that the follower "
-            "has acknowledged, and *next_index*, the next entry to send to it.",
+            "has acknowledged (solid underline), and *next_index*, the next entry to send to it (dotted "
+            "underline).",
             "n1",
             reveals="progress",
         ),
         Step(
             1.66,
-            "These members run production code. Select an event below to see the lines that decided it, "
-            "next to the rule from *Figure 2*, the Raft paper's summary. (§ is a section of the Raft "
-            "dissertation.)",
+            "The list below shows each event and its time. Select one to see the real code that decided it, "
+            "and the rule from *Figure 2*, the summary in the paper that introduced Raft. (§ is a section "
+            "of the Raft dissertation.)",
             "n1",
             reveals="story",
             code="n1 advances",
@@ -316,7 +325,7 @@ _REPLICATION = Scene(
             "4",
             code="n1 advances",
         ),
-        Step(3.95, "Once its own write has finished, n1 applies the entry and replies.", "n1 4"),
+        Step(3.95, "Once the entry is on its own disk too, n1 applies the entry and replies.", "n1 4"),
     ),
 )
 REPLICATION = Lesson(
@@ -342,14 +351,14 @@ _SPLIT_VOTE = Scene(
     steps=(
         Step(
             0.015,
-            "In a *split vote*, candidates share the votes so that none wins. Here are four members, so a "
-            "majority is three. Two of the links are slow.",
+            "In a *split vote*, the votes are divided so that no candidate wins. Here are four members, so "
+            "a majority is three. Messages take longer on the two dashed links.",
             action="Expire two timers together",
         ),
         Step(
             0.11,
             "n1 and n2 both campaign in term 2, and each votes for itself. n3 will hear from n1 first, and "
-            "then from n2. What does it tell n2?",
+            "then from n2. Does it answer n2 with yes (✓) or no (✕)?",
             "n1 n2",
             choices=("Yes, it changes its vote", "Yes, it votes for both", "No"),
             correct=2,
@@ -376,7 +385,8 @@ _SPLIT_VOTE = Scene(
         Step(
             1.74,
             "The *timeline* below has a lane per member, coloured by term and thick while it leads. Red "
-            "marks are faults and client requests. Drag it back to watch the tie again.",
+            "lines mark outside events, such as failures and writes. Drag it back and press play to watch "
+            "the tie again.",
             reveals="time",
         ),
     ),
@@ -433,16 +443,17 @@ _PARTITION = Scene(
         Step(2.9, "The other side is a majority, and elects n3 in term 3.", "n3", action="Write x = 2 to n3"),
         Step(
             3.45,
-            "n3 commits x = 2. The two sides now have different entries at index 3. Which one survives when "
-            "the network is repaired?",
+            "n3 commits x = 2. The two sides now differ at index 3: n1 has x=1, and n3 has the no-op that "
+            "it added as the new leader. Which one survives when the network is repaired?",
             "n3 3 4",
             choices=("x=1, which came first", "n3's entry", "Both"),
             correct=1,
         ),
         Step(
             5.4,
-            "n1 and n2 see the later term and follow n3. They *truncate* their logs, removing x=1, and take "
-            "the leader's entries. x=1 was never reported as done, so nobody was misled.",
+            "Every message carries a term, and the higher term wins, so n1 and n2 follow n3. They "
+            "*truncate* (cut back) their logs, removing x=1, and take n3's entries. x=1 was never reported "
+            "as done, so nobody was misled.",
             "n1 n2 3",
             code="n1 truncates",
         ),
@@ -470,8 +481,8 @@ PARTITION = Lesson(
             ),
             Step(
                 5.4,
-                "The first reply from a later term makes n1 step down, and the logs end up identical as "
-                "before.",
+                "n1's messages are rejected (✕), because its term is out of date. The first such reply "
+                "makes n1 step down, and the logs end up identical as before.",
                 "n1",
                 code="it has seen a later term",
             ),
