@@ -415,7 +415,7 @@ class Connection:
         """Adjust the count of received bytes that the application holds in partial or unread messages.
 
         Raises:
-            StreamFault: the connection holds more than `Limits.max_receive_buffer`. The fault carries
+            Http2StreamError: the connection holds more than `Limits.max_receive_buffer`. The fault carries
                 ``code``.
         """
         self.receive_buffered += change

@@ -296,7 +296,7 @@ class FrameSender:
         """Handle WINDOW_UPDATE for the connection.
 
         Raises:
-            ConnectionFault: the window would exceed 2^31-1.
+            Http2ConnectionError: the window would exceed 2^31-1.
         """
         self.window += increment
         if self.window > MAX_WINDOW:
@@ -307,7 +307,7 @@ class FrameSender:
         """Handle WINDOW_UPDATE for a stream.
 
         Raises:
-            StreamFault: the window would exceed 2^31-1.
+            Http2StreamError: the window would exceed 2^31-1.
         """
         stream.window_delta += increment
         if self.initial_window + stream.window_delta > MAX_WINDOW:
@@ -323,7 +323,7 @@ class FrameSender:
         calls `drain`, because DATA that only fits the new window must not arrive before the acknowledgement.
 
         Raises:
-            ConnectionFault: a window would exceed 2^31-1.
+            Http2ConnectionError: a window would exceed 2^31-1.
         """
         if size > MAX_WINDOW:
             raise Http2ConnectionError(

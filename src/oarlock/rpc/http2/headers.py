@@ -35,7 +35,7 @@ def validate(block: HeaderBlock, role: str) -> None:
     """Check ``block`` as a request, a response or trailers, and record the result on the block.
 
     Raises:
-        StreamFault: PROTOCOL_ERROR, with the reason.
+        Http2StreamError: PROTOCOL_ERROR, with the reason.
     """
     if block.oversize:
         raise Http2StreamError(ErrorCode.ENHANCE_YOUR_CALM, f"header list of a {role} is longer than allowed")

@@ -101,7 +101,7 @@ class Decoder:
         """Decode one complete block, and cache it if that is safe.
 
         Raises:
-            ConnectionFault: COMPRESSION_ERROR, because the two sides' tables may have diverged.
+            Http2ConnectionError: COMPRESSION_ERROR, because the two sides' tables may have diverged.
         """
         version = self._table.version
         try:

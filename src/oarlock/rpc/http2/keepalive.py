@@ -68,7 +68,7 @@ class Keepalive:
         """Check all limits.
 
         Raises:
-            ConnectionFault: a limit for the whole connection is exceeded.
+            Http2ConnectionError: a limit for the whole connection is exceeded.
         """
         if self._was_paused:
             return  # we were paused, not the peer: first read what it has sent in the meantime

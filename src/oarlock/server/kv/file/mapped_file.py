@@ -119,7 +119,7 @@ class MappedFile:
         self._prefetch(self.size)
 
     def _prefetch(self, start: int) -> None:
-        """Prefetch the file from `start` on, including the next unused pages: see `environment.prefetch`."""
+        """Prefetch the file from `start` on, including the next unused pages: see `lmdb_env.prefetch`."""
         self._prefetched_to = self.size + 2 * _STEP_BYTES
         with suppress(OSError), (self.path / DATA_FILE).open("rb", buffering=0) as file:
             lmdb_env.prefetch(file.fileno(), max(start, self.size - PREFETCH_BYTES_MAX), self._prefetched_to)
