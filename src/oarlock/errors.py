@@ -150,13 +150,14 @@ class DiskFailure(StorageError):
 
 
 class DiskFull(DiskFailure):
-    """The disk is full. The failed writes were never acknowledged."""
+    """The disk is full. The writes that failed for lack of disk space were never acknowledged."""
 
 
 class IncompatibleCode(StorageError):
     """The state machine's code is incompatible with the log or the snapshot. The data is intact.
 
-    The message names the command, field or version. The member resumes once it runs compatible code.
+    The message names the command, field or version. The member resumes once it is restarted with a compatible
+    version of the state machine.
     """
 
 
@@ -220,7 +221,10 @@ class RequestTimeout(RequestError):
 
 
 class OutcomeUnknown(RequestError):
-    """The command was sent, but its outcome is unknown. It may have been applied, or may still be."""
+    """The command was sent, but its outcome is unknown.
+
+    The command may have been applied already, or may be applied later.
+    """
 
     outcome_unknown = True
 
@@ -241,7 +245,7 @@ class WrongVersion(RequestError):
     """The cluster's version of the state machine does not allow this request. Nothing was done.
 
     Attributes:
-        needed: The later version that would allow it, or 0.
+        needed: The later version of the state machine that would allow the request, or 0.
     """
 
     def __init__(self, message: str, needed: int = 0) -> None:
@@ -262,7 +266,7 @@ class ChangeReason(enum.IntEnum):
     ALREADY_THERE = 3
     """A member with this ID, name or one of these peer URLs exists."""
     WAS_REMOVED = 4
-    """The member was removed, and its ID cannot return."""
+    """The member was removed, and its ID cannot be reused."""
     NOT_A_LEARNER = 5
     """Only learners can be promoted."""
     NOT_CAUGHT_UP = 6
@@ -278,7 +282,7 @@ class ChangeReason(enum.IntEnum):
     NO_TARGET = 11
     """There is no transfer target: the chosen member is not a voter, not connected, or does not exist."""
     ABORTED = 12
-    """The leadership transfer timed out, and the old leader stays in place."""
+    """The leadership transfer timed out, and the old leader remains the leader."""
 
 
 class ChangeRefused(RequestError):

@@ -191,7 +191,7 @@ _WAITING = {
     "halted": "start the member with a release that can apply the entry: its data is intact",
     "serving": HISTORY_CONFLICT_ADVICE,
 }
-"""Advice for a waiting member, by life cycle state."""
+"""Advice for the operator about a member that does not participate yet, by life cycle state."""
 
 
 def _waiting(view: _ClusterView) -> Iterator[Finding]:
@@ -522,7 +522,7 @@ def _share(progress: PeerProgress) -> str:
 
 
 def _connections(view: _ClusterView) -> Iterator[Finding]:
-    """Find missing connections between members, except to those already reported as unreachable."""
+    """Find missing connections between members, ignoring members already reported as unreachable."""
     dead = {finding.member for finding in _unreachable(view)}
     for status in view.participating:
         for peer in status.peers:

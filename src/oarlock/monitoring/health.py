@@ -1,4 +1,4 @@
-"""Decides whether a member can serve requests, in a form that a web framework can send as a response."""
+"""Checks whether a member can serve requests, and returns the result as an HTTP body and status code."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def health_because(problem: str) -> Health:
 
 
 def stopped(status: Status) -> str:
-    """Return why a member has stopped while its process is still running, or ""."""
+    """Return the reason why a member has stopped inside a running process, or "" if it has not stopped."""
     return f"this member has stopped: {status.failed}" if status.failed else ""
 
 

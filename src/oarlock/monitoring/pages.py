@@ -15,7 +15,7 @@ The other endpoints always return 200, with JSON:
 
 - /status: what this member knows about itself and the others, for `oarlock doctor`
 - /events: this member's recent cluster events, such as elections, votes and lost peers, for `oarlock lab`.
-  ``?since=MARK`` returns only the events since the response that contained the cursor MARK
+  ``?since=MARK`` returns only new events, where MARK is the cursor from an earlier response
 - /version: the version
 
 /livez and /readyz consist of named checks, as in later releases of etcd 3.5: ``?verbose`` lists them,

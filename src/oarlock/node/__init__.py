@@ -2,15 +2,16 @@
 
 The server, the library and the simulator all start their members with `Node`. Read the modules in this order:
 
-- `rules` has the states and all decisions, as pure functions. `bootstrap` and `high_water_marks` are pure,
-  too.
+- `rules` has the states and all decisions, as pure functions. The modules `bootstrap` and `high_water_marks`
+  have no side effects either.
 - `node` drives the state transitions, `instance` assembles a member's components, and `ports` defines what
   they need.
-- `admission` hooks into each handshake, and `history` tracks the history that handshakes compare.
+- `admission` checks each peer during the handshake, and `history` tracks the ID that tells unrelated clusters
+  apart.
 - `suspect_data` records why data must not be used, `replacement` obtains a new member ID, and `quarantine`
   preserves the old data.
 - `force_new_cluster` and `force_flag` let one member continue after a majority was lost. `replace_request`
   lets an operator request a member's replacement.
 
-`docs/internals/life-cycle.md` has the state diagram, the guarantee and its limits.
+`docs/internals/life-cycle.md` has the state diagram, and describes what the life cycle guarantees.
 """

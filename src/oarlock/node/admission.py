@@ -1,17 +1,20 @@
 """Decides whether a member may participate in its cluster, and which peers it accepts.
 
-Only a member's peers can tell whether it has lost data. The check is part of the handshake, so it needs no
-separate connection. Until the member is admitted, its Raft core neither sends nor receives messages.
+Only a member's peers can tell whether it has lost data. The check for data loss is part of the peer
+handshake, so it needs no separate connection. Until the member is admitted, its Raft core neither sends nor
+receives messages.
 
-- **An initial member without data** may be new, or may have lost its data. An empty member participates once
-  enough other initial members confirm that it is new: `oarlock.node.bootstrap` explains the rule. If the
-  other initial members have all been replaced, the empty member is treated as having lost its data.
+- **An initial member without data** may be new, or may have lost its data. A member without data participates
+  once enough other initial members confirm that it has never run before: `oarlock.node.bootstrap` explains
+  the rule. If all other initial members have been replaced, a member without data is assumed to have lost its
+  data.
 - **A member with data** may have a stale data directory: see `oarlock.node.high_water_marks`. A member with
   data waits for replies from its reachable peers, for at most one election timeout.
-- **A peer of another history** is rejected, and its claims about this member are ignored: see
-  `oarlock.node.history`.
+- **A peer with a different history ID** has an unrelated log, so it is rejected and cannot report data loss
+  for this member: see `oarlock.node.history`.
 
-A member that must not use its data fails with `DataLost`. Such a member can then be replaced.
+A member that must not use its data fails with `DataLost`. The failed member can then rejoin the cluster with
+a new ID.
 """
 
 from __future__ import annotations
@@ -44,18 +47,18 @@ WARN_SECONDS = 2.0
 """Delay before the first warning about missing members. The delay doubles up to `WARN_SECONDS_MAX`."""
 WARN_SECONDS_MAX = 60.0
 GRACE_SECONDS = 5.0
-"""Grace period in which an empty initial member awaits confirmation after seeing a member added later."""
+"""How long an initial member without data still waits to bootstrap after it sees a non-initial member."""
 _DIALERS_MAX = 16
 _SKIP = (
     "start it with `--unsafe-skip-bootstrap-check` (server) or `unsafe_skip_founding_check=True` (a Replica)"
 )
 
 _SEEN_BEFORE = (RejectionCode.FORGOTTEN, RejectionCode.REMOVED)
-"""Rejection codes that show that an empty initial member was in the cluster before."""
+"""Handshake rejection codes that show that an initial member without data was in the cluster before."""
 
 
 class IncarnationStore(Protocol):
-    """A member's record of the initial members' *incarnations*: see `oarlock.storage.Incarnations`."""
+    """Stores each initial member's *incarnation* (data directory ID): see `oarlock.storage.Incarnations`."""
 
     @property
     def unconfirmed(self) -> int: ...
@@ -106,19 +109,20 @@ def _no_entries(index: int) -> None:
 
 
 class Admission(HandshakePolicy):
-    """Checks with a member's peers whether it may participate, and answers their checks in turn.
+    """Asks the peers whether this member may participate in Raft, and answers the same question for them.
 
     Args:
         patience: seconds to wait for replies before participating with the existing data.
-        skip: whether to participate without waiting. Skipping the check is unsafe if this member has lost its
-            data.
-        history: this member's history. None: histories are not compared.
+        skip: whether to participate without waiting for the replies. Skipping the check is unsafe if this
+            member has lost its data.
+        history: this member's history. If it is None, history IDs are not compared in handshakes.
         peer_urls: this member's own peer URLs.
 
     Attributes:
         on_admitted: called when this member starts to participate.
         admitted: whether this member participates.
-        fork: set to the reason if this member has left because its leader lacks committed entries.
+        fork: an explanation, which is set if this member stopped participating because its leader lacks
+            committed entries.
     """
 
     def __init__(
@@ -144,19 +148,21 @@ class Admission(HandshakePolicy):
         self._replies: dict[NodeId, HelloAccepted | HelloRejected | None] = {}
         """The latest handshake reply of each peer; None if the peer was unreachable."""
         self._early: dict[NodeId, HelloAccepted | HelloRejected] = {}
-        """Each peer's most informative reply from before `begin`. The peer may have exited since."""
+        """For each peer, the most informative handshake reply received before `begin` was called. The peer
+        may have exited since it sent that reply."""
         self._early_hello: Hello | None = None
-        """The latest inbound `Hello` from before `begin`."""
+        """The latest handshake request (`Hello`) received before `begin` was called."""
         self._raft: Raft | None = None
         self._configuration: Callable[[], Configuration] = Configuration
         self._position: Callable[[], tuple[int, int]] | None = None
         self._has_leader: Callable[[], bool] = lambda: False
         self._fail: Callable[[BaseException], None] | None = None
-        """Called on data loss. None while `begin` is still waiting and can raise errors itself."""
+        """Called on data loss. It is None while `begin` is still running, because `begin` raises errors
+        directly."""
         self._lost: DataLost | None = None
         self._quorum: BootstrapQuorum | None = None
         self._grace_deadline = math.inf
-        """Deadline for confirmation by the other initial members."""
+        """The time by which the other initial members must confirm that this member is new."""
         self._dialers: dict[NodeId, tuple[str, ...]] = {}
         """Peer URLs of the members that have dialed this member's address."""
         self._changed = asyncio.Event()
@@ -179,15 +185,15 @@ class Admission(HandshakePolicy):
         has_leader: Callable[[], bool] = lambda: False,
         raft: Raft | None = None,
     ) -> None:
-        """Call `take_part` as soon as this member may participate, possibly long after this method returns.
+        """Start the admission check, which calls `take_part` once it passes, possibly after this returns.
 
         Args:
             configuration: returns the current configuration.
             position: returns this member's term, and the last index of its log.
             fail: called with the error if data loss is detected later.
             has_leader: returns whether this member knows a leader, possibly itself.
-            raft: this member's core. Without the core, only `position` is compared with the peers' high-water
-                marks.
+            raft: this member's core. If `raft` is None, only `position` is compared with what the peers have
+                seen from this member.
 
         Raises:
             DataLost: this member has lost its data, or its data is stale.
@@ -227,7 +233,7 @@ class Admission(HandshakePolicy):
             self._fail_if_grace_expired()
 
     def committed(self) -> None:
-        """Handle the commit of a new term's first entry, of a configuration, or of a snapshot."""
+        """Called when the first entry of a new term, a configuration or a snapshot is committed."""
         if self._history is not None:
             self._history.update()
         # A replacement that was requested while the volume was missing may commit after it is back.
@@ -309,7 +315,7 @@ class Admission(HandshakePolicy):
         return None if self._history is None else self._history.current()
 
     def _check_hello(self, hello: Hello) -> HelloRejected | None:
-        """Return a rejection if an inbound peer belongs to another history or a fork."""
+        """Return a rejection if a connecting peer's log is unrelated to the local log, or has diverged."""
         tracker = self._history
         if tracker is None:
             return None
@@ -329,7 +335,7 @@ class Admission(HandshakePolicy):
         return self._rejection(tracker, hello.sender, theirs, relation)
 
     def _check_reply(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloRejected | None:
-        """Return a rejection if a peer's reply shows that it belongs to another history or a fork."""
+        """Return a rejection if a handshake reply shows that the peer's log is unrelated or has diverged."""
         tracker, theirs = self._history, answer.history
         if tracker is None:
             return None
@@ -364,7 +370,7 @@ class Admission(HandshakePolicy):
         return HelloRejected(reason, RejectionCode.HISTORY, history=tracker.current())
 
     def _yield_to(self, peer: HandshakeParty) -> None:
-        """Mark this member's data as suspect if a peer's conflicting history takes precedence."""
+        """Mark this member's data as unusable if a peer's log conflicts with it and takes precedence."""
         if self._history is None or self._skip:
             return
         own = HandshakeParty(self._transport.node_id, self._history.current(), self._has_leader())
@@ -405,7 +411,7 @@ class Admission(HandshakePolicy):
                 self._fail_if_grace_expired()
 
     def _on_reply(self, member: NodeId, answer: HelloAccepted | HelloRejected) -> None:
-        """Handle the handshake reply of a peer with the same history."""
+        """Handle the handshake reply of a peer whose log is compatible with this member's log."""
         if not self._skip:
             self._compare(member, answer)
         if isinstance(answer, HelloAccepted):
@@ -522,7 +528,7 @@ class Admission(HandshakePolicy):
             fail(error)
 
     def waiting_for(self) -> str:
-        """Describe the initial members that have yet to confirm this member; "" if there are none."""
+        """List the initial members that have yet to confirm that this member is new, or return ""."""
         statuses = self._transport.peer_status()
         missing = []
         for member_id in () if self._quorum is None else self._quorum.missing:
@@ -554,7 +560,7 @@ class Admission(HandshakePolicy):
             )
 
     def _bind(self, hello: Hello, accepted: HelloAccepted) -> HelloAccepted | HelloRejected:
-        """Record an initial member's incarnation, and reject the member if it has changed."""
+        """Record an initial member's incarnation (data directory ID), and reject the member if it changed."""
         try:
             bound = self._record.bind(hello.sender, hello.incarnation)
             rejection = HelloRejected(

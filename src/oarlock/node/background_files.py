@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 async def to_completion(work: Awaitable[T]) -> T:
-    """Await a thread's work even if cancelled, because the work relies on the caller's directory lock."""
+    """Wait for a thread even on cancellation, so that the data directory stays locked until it finishes."""
     running = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(running)
@@ -31,7 +31,7 @@ async def to_completion(work: Awaitable[T]) -> T:
 class BackgroundFiles:
     """Writes files sequentially in a worker thread.
 
-    Use this only for files whose latest update may be lost in a crash.
+    Use this class only where it is acceptable to lose a file's latest update in a crash.
     """
 
     def __init__(self, files: Files, directory: Path, in_thread: InThread) -> None:

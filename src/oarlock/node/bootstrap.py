@@ -6,22 +6,24 @@ entries (dissertation 3.8).
 
 To distinguish a first start from data loss, each initial member keeps a random number in its data directory,
 its *incarnation*. The other initial members durably record the first incarnation that they see from a member,
-and reject any later one. An empty initial member participates once enough other initial members have recorded
-its incarnation. If a member later loses its directory, it returns with a new incarnation, which its peers
-reject.
+and reject any later one. An initial member without data participates once enough other initial members have
+recorded this random number. If a member later loses its directory, it returns with a new incarnation, which
+its peers reject.
 
 **How many are enough?** Up to f = n - quorum of the n initial members may lose their directories, and with
-them the incarnations that they have recorded. The empty member may itself be one of the f members that lost
-their data. Of the m other initial members that support incarnations, the empty member needs confirmations
-from this many::
+them the incarnations that they have recorded. The member that asks for confirmation may itself be one of the
+f members that lost their data. If m other initial members are able to record incarnations, the required
+number of confirmations is::
 
     (m + f - 1) // 2 + 1
 
-Any two groups of this size overlap in a member with intact data, which rejects a second incarnation. With
-three initial members, the empty member needs both of the others; with five, it needs three of the other four.
+Any two sets of that many members have a common member with intact data, so a member cannot be confirmed as
+new twice. A new member needs two confirmations in a cluster of three, and three confirmations in a cluster of
+five.
 
-**Early builds of 0.1** participate immediately, and do not record incarnations. If too few initial members
-record them, the empty member can never participate.
+**Members that run early builds of release 0.1** skip this bootstrap check, and do not record incarnations. If
+too many initial members run such builds, a member without data never gets enough confirmations to
+participate.
 """
 
 from __future__ import annotations
@@ -51,25 +53,25 @@ class BootstrapQuorum:
         self._losses = (len(everyone) - 1) // 2
         """How many initial members may lose their directories: n - quorum."""
         self._bound: dict[NodeId, bool] = {}
-        """The members that have recorded this incarnation, and whether each already participates."""
+        """The peers that have confirmed that this member is new, and whether each already participates."""
         self._unaware: dict[NodeId, None] = {}
-        """The members that do not record incarnations (compat: 0.1)."""
+        """The peers whose release is too old to confirm that a member is new (compat: 0.1)."""
         self._new: dict[NodeId, None] = {}
         """The members whose messages show that their log ends at the bootstrap entry."""
 
     def bound(self, member: NodeId, takes_part: bool) -> None:
-        """Record that an initial member has confirmed this incarnation."""
+        """Record that another initial member has confirmed that this member is new."""
         if member in self._others:
             self._bound[member] = takes_part or self._bound.get(member, False)
             self._unaware.pop(member, None)
 
     def unaware(self, member: NodeId) -> None:
-        """Record that an initial member does not support incarnations (compat: 0.1)."""
+        """Record that an initial member's release is too old to confirm new members (compat: 0.1)."""
         if member in self._others and member not in self._bound:
             self._unaware[member] = None
 
     def heard(self, message: Message) -> None:
-        """Record a message that shows that its sender participates, as a candidate or leader."""
+        """Record that a message was received from a peer that is a candidate or the leader."""
         if message.sender in self._bound:
             self._bound[message.sender] = True
         match message:
@@ -94,13 +96,13 @@ class BootstrapQuorum:
 
     @property
     def hopeless(self) -> bool:
-        """Whether so many initial members lack incarnations that this member can never participate."""
+        """Whether too many initial members run an old release for this member to ever be confirmed as new."""
         unaware = len(self._unaware)
         return bool(self._others) and len(self._others) - unaware < self._needed(unaware)
 
     @property
     def missing(self) -> list[NodeId]:
-        """The other initial members that have not confirmed this incarnation yet."""
+        """The other initial members that have not yet confirmed that this member is new."""
         return [member for member in self._others if member not in self._bound]
 
     def _needed(self, excused: int) -> int:

@@ -57,7 +57,9 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
         _log.error("--force-new-cluster has no effect: %s", error)
         return
     if recovered.given_up:
-        _log.warning("this member's data was suspect, and may be incomplete: %s", recovered.given_up)
+        _log.warning(
+            "this member's data was marked as unusable, and may be incomplete: %s", recovered.given_up
+        )
     _log.warning(
         "--force-new-cluster: this member is now the only one of the new cluster %x, with its data up to "
         "term %d, index %d. Add the other members again with `oarlock member add`",
@@ -68,8 +70,8 @@ async def apply_force_flag(path: Path, environment: Environment) -> None:
 async def _probe(recovered: RecoveredMember, environment: Environment) -> str:
     """Describe a peer that responds within `PROBE_SECONDS`; "" if none does.
 
-    This member also listens during the probe, so that members started together with the flag detect each
-    other.
+    This member also listens while it probes, so that members that start simultaneously with
+    `--force-new-cluster` detect each other.
     """
     ask = environment.ask or partial(ask_member, ssl_client=environment.ssl_client)
     request = Join(PROTOCOL_VERSION_OLDEST, PROTOCOL_VERSION, (), "")

@@ -5,14 +5,15 @@ effect is as if the member had won an election alone and committed its whole log
 have been committed before, but it is kept, because the lost members may have acknowledged it.
 
 **The new cluster has a new ID**, because the lost members may come back, and a majority of them could elect a
-leader and serve clients as the old cluster. With the same ID, the two clusters would accept each other's
-messages, and acknowledged writes would be lost. The ID is random, because two members may each be recovered.
-The new history records which history it supersedes, so old members that contact the new cluster stop
-participating until they are added again.
+leader and serve clients as the old cluster. If the old and the new cluster had the same ID, they would accept
+each other's messages, and acknowledged writes would be lost. The new cluster ID is random, because an
+operator may run a forced recovery on two different members. The new cluster records which cluster it
+supersedes. A member of the old cluster that contacts it stops participating until that member is added again.
 
 **`--force-new-cluster`** may be left in a unit file, or be part of a template for all members. The flag
-therefore affects only a member with data whose peers do not respond, and only once: the file FORCED disarms
-the flag until a start without the flag removes that file. Restoring a backup also creates the file FORCED.
+therefore takes effect only if the member has data and none of its peers responds. A start with the flag
+creates the file FORCED, and the flag is ignored while that file exists. A start without the flag removes the
+file. Restoring a backup also creates the file FORCED.
 
 **Crash safety.** Replacing the file IDENTITY is the commit point between the old cluster and the new one. The
 new IDENTITY also marks the recovery as incomplete, so that the next start can finish it.
@@ -67,7 +68,7 @@ _CONNECT_SECONDS = 2.0
 
 
 class RecoveredMember(msgspec.Struct, frozen=True):
-    """The result of `recover`: a member that has survived the loss of a majority, and how recent its data is.
+    """The result of `recover`: describes the surviving member, and how recent its data is.
 
     Among several members, the one with the highest `term` has the most recent data; `index` breaks ties.
     """
@@ -82,7 +83,7 @@ class RecoveredMember(msgspec.Struct, frozen=True):
     index: int
     """The index of the last entry in its log."""
     given_up: str = ""
-    """Why this member's data is suspect and may be incomplete; otherwise ""."""
+    """The reason why this member's data may be incomplete, or "" if no problem is known."""
     history: HistoryStatus | None = None
     """How and when its cluster was created; None if its data is from release 0.1."""
 
@@ -168,7 +169,10 @@ def complete_recovery(files: Files, path: Path, random: Random, now: float) -> N
 
 
 def _complete(directory: DataDir, files: Files, identity: Identity, random: Random, now: float) -> None:
-    """Start the new history, and append its configuration. Idempotent, so it can be rerun after a crash."""
+    """Store the new cluster's history ID, and append its single-member configuration to the log.
+
+    This function is idempotent, so it can be rerun after a crash.
+    """
     path = directory.path
     for name in files.list_dir(path):
         if name in (LOST, PEERS, LANDMARKS, RECORD):
@@ -202,14 +206,17 @@ class ForcedFileContent(msgspec.Struct, frozen=True):
 def mark_as_restored(
     files: Files, path: Path, cluster_id: int, member_id: int, random: Random, now: float
 ) -> None:
-    """Start a new history in a restored data directory, and disarm `--force-new-cluster`. Raises OSError."""
+    """Give a restored data directory a new history ID, and make its next start ignore `--force-new-cluster`.
+
+    Raises OSError.
+    """
     incarnations = ((member_id, random.getrandbits(64) or 1),)
     write_history(files, path, member_id, History(cluster_id, 0, Origin.RESTORE, int(now), incarnations))
     write_file(files, path, FORCED, ForcedFileContent())
 
 
 def remember_flag(files: Files, directory: DataDir, given: bool) -> None:
-    """Record whether this start has `--force-new-cluster`. Raises `StorageError`."""
+    """Record on disk whether the member was started with `--force-new-cluster`. Raises `StorageError`."""
     try:
         if given != (FORCED in files.list_dir(directory.path)):
             directory.write(FORCED, ForcedFileContent()) if given else files.remove(directory.path / FORCED)
@@ -223,7 +230,8 @@ class _StoredLog(NamedTuple):
     log: Log
     tail: LogTail | None
     reset: CompactedPrefix | None
-    """The snapshot's last entry, if the log lacks that entry and must be reset."""
+    """The last entry that the snapshot covers. It is set only if the log lacks that entry and must be
+    reset."""
     last: CompactedPrefix
     time: Milliseconds
     """Time on the cluster's clock at the last entry."""
@@ -286,7 +294,10 @@ def _identity(files: Files, path: Path) -> Identity:
 
 
 def examine(files: Files, path: Path) -> RecoveredMember:
-    """Describe a directory's member, and how recent its data is. Raises like `recover`, or OSError."""
+    """Describe a directory's member, and how recent its data is.
+
+    Raises the same exceptions as `recover`, and also `OSError`.
+    """
     identity, stored = _identity(files, path), _read_only(path, files)
     configuration = stored.configuration
     if not configuration.voters:
@@ -313,7 +324,10 @@ def examine(files: Files, path: Path) -> RecoveredMember:
 
 
 def check_owner(path: Path, dry_run: bool) -> None:
-    """Fail if this user would create files that the member cannot open. Raises OSError without access."""
+    """Fail if the current OS user would create files that the data directory's owner cannot open.
+
+    Raises OSError without access.
+    """
     identity = path / "IDENTITY"
     try:
         uid = identity.stat().st_uid

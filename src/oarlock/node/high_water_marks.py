@@ -1,10 +1,11 @@
 """Tracks each peer's *high-water mark*: the latest term, vote and entry that it is known to have stored.
 
 A member that starts with a stale data directory has lost votes and acknowledgements, but cannot detect that.
-Peers can detect a stale directory: every vote and acknowledgement carries a term, an acknowledgement also
-carries an index, and both were durable before they were sent. A leader reports how much of its own log is
-durable. Each handshake reply includes the dialer's mark, which `oarlock.node.rules.is_stale` compares with
-the dialer's data.
+Its peers can detect the loss, because they have seen the terms and indexes in the member's votes and
+acknowledgements. The member had stored those terms and entries durably before it sent the messages. A leader
+reports how much of its own log is durable. Each handshake reply includes the high-water mark of the
+connecting member. The connecting member compares that mark with its own data, in
+`oarlock.node.rules.is_stale`.
 
 High-water marks are not persisted, so a stale directory goes undetected if every peer has restarted since.
 """
@@ -30,7 +31,7 @@ MEMBERS_MAX = 256
 
 
 class HighWaterMark(NamedTuple):
-    """The latest term seen from a member, and its vote and acknowledgements in that term."""
+    """The latest term seen in a peer's messages, with the peer's vote and acknowledged index in that term."""
 
     term: Term = 0
     index: Index = 0  # type: ignore[assignment]  # hides `tuple.index`
@@ -56,7 +57,8 @@ class HighWaterMarks:
         """Advance the high-water marks of the senders of these messages.
 
         Args:
-            term: this member's current term. Acknowledgements in that term refer to this member's log.
+            term: this member's current term. An index that a peer acknowledges in the current term refers to
+                an entry in this member's log.
             term_at: returns the term of an entry in this log; None if it was compacted.
         """
         for message in messages:

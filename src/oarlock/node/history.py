@@ -1,15 +1,18 @@
-"""Tracks which history a member's data belongs to, and which peers belong to a different one.
+"""Tracks the history ID, which identifies the origin of a member's log, and detects peers with another ID.
 
 Cluster IDs and member IDs are derived from flags, so unrelated logs can share them. Each bootstrap, restore
 and forced recovery therefore starts a *history* with a random ID, which every handshake carries. A leader
-commits the ID as part of the configuration, once all members are connected and support it. Until the history
-ID is committed, the incarnations of the initial members identify the history.
+commits the history ID as part of the configuration, once all members are connected and support history IDs.
+Until the history ID is committed, the incarnations (random data directory IDs) of the initial members are
+compared instead.
 
-One history can also *fork*, if a majority starts with stale data. *Landmarks* reveal forks: they are a few
-committed entries of each recent term, which survive log compaction.
+Logs with the same history ID can still diverge (*fork*), if a majority starts with stale data. To detect a
+fork, members compare *landmarks*: records of a few committed entries of each recent term, which are kept
+after log compaction.
 
-The history and its landmarks are stored in the files HISTORY and LANDMARKS. Release 0.1 ignores both files,
-so each records its cluster and member ID, and is disregarded if 0.1 has since changed those IDs.
+The history ID is stored in the file HISTORY, and the records for fork detection in the file LANDMARKS.
+Release 0.1 does not update these two files. Each file therefore contains the cluster ID and the member ID,
+and is ignored if the member's IDs have changed since.
 """
 
 from __future__ import annotations
@@ -44,12 +47,13 @@ T = TypeVar("T")
 
 HISTORY, LANDMARKS = "HISTORY", "LANDMARKS"
 CONFLICT_SECONDS = 5.0
-"""How long a conflict is reported after its latest handshake. Peers dial at least once a second."""
+"""How long a peer with a conflicting log is reported after its latest handshake. Peers dial at least once a
+second."""
 _ORIGINS = {origin.value: origin.name.lower() for origin in Origin}
 
 
 class HistoryFile(msgspec.Struct, frozen=True):
-    """The content of the file HISTORY (everything but the landmarks) or LANDMARKS (only those)."""
+    """The format of the files HISTORY and LANDMARKS, each of which stores one part of a `History`."""
 
     member_id: int
     history: History
@@ -67,10 +71,10 @@ def _checksum(member_id: NodeId, history: History) -> int:
 
 
 def read_history(files: Files, directory: Path, member_id: NodeId, cluster_id: int | None) -> History | None:
-    """Return a member's stored history, with its landmarks; None if there is none for these IDs.
+    """Read the files HISTORY and LANDMARKS; return None if there is no history for this cluster and member.
 
     Args:
-        cluster_id: None for any.
+        cluster_id: the expected cluster ID, or None to accept any cluster.
 
     Raises:
         DataLost: HISTORY is damaged.
@@ -100,7 +104,7 @@ def read_history(files: Files, directory: Path, member_id: NodeId, cluster_id: i
 
 
 def write_history(files: Files, directory: Path, member_id: NodeId, history: History) -> None:
-    """Store a member's history, except for its landmarks. Raises OSError."""
+    """Write the file HISTORY. The file LANDMARKS is written separately. Raises OSError."""
     content = HistoryFile.of(member_id, replace(history, landmarks=()))
     if history.id and history.id != id_of_log(files, directory):
         write_file(files, directory / "wal", HISTORY, content)
@@ -108,7 +112,10 @@ def write_history(files: Files, directory: Path, member_id: NodeId, history: His
 
 
 def id_of_log(files: Files, directory: Path) -> int:
-    """Return the history ID in `wal/`, which may be a swapped volume; 0 if there is none."""
+    """Return the history ID stored in `wal/`, or 0.
+
+    It can differ from HISTORY if the wrong volume is mounted.
+    """
     with suppress(DataLost):
         found = read_file(files, directory / "wal" / HISTORY, HistoryFile)
         if found is not None and found.checksum == _checksum(found.member_id, found.history):
@@ -124,7 +131,7 @@ def check_log_belongs(history: History, log_id: int) -> None:
 
 
 def describe(history: History) -> HistoryStatus:
-    """Convert a history for a status report."""
+    """Convert a `History` to the form that a status report uses."""
     last = history.landmarks[-1] if history.landmarks else Landmark(0, 0)
     return HistoryStatus(
         cluster_id=hexadecimal(history.cluster_id),
@@ -137,7 +144,7 @@ def describe(history: History) -> HistoryStatus:
 
 
 def landmark_at(log: RaftLog, index: Index) -> Landmark | None:
-    """Return the landmark of an entry; None if the log does not have it."""
+    """Return the `Landmark` that identifies a log entry, or None if the log does not have the entry."""
     term = log.term_at(index)
     if term is None or index <= BOOTSTRAP_INDEX:  # initial members may know each other by different addresses
         return None
@@ -166,15 +173,16 @@ def _term_boundaries(log: RaftLog, last: Index) -> Iterator[Index]:
 
 
 class HistoryTracker:
-    """Tracks a member's own history and the histories that its peers have announced.
+    """Tracks the `History` (log origin) of this member, and the one that each peer sent in its handshake.
 
     Args:
         history: the stored history, or a new one.
-        store: writes the history durably, except for its landmarks. Raises OSError.
+        store: writes the file HISTORY durably. Raises OSError.
         store_landmarks: writes the content of LANDMARKS in the background.
 
     Attributes:
-        on_conflict: called with a connected peer that turns out to belong to another history, or to a fork.
+        on_conflict: called when the log of a connected peer turns out to be unrelated to this member's log,
+            or to have diverged from it.
     """
 
     def __init__(
@@ -191,9 +199,9 @@ class HistoryTracker:
         self._store_landmarks = store_landmarks
         self._raft: Raft | None = None
         self._peers: dict[NodeId, History] = {}
-        """The history of each accepted peer, as of its latest handshake."""
+        """The `History` that each accepted peer sent in its latest handshake."""
         self._conflicts: dict[NodeId, tuple[History, HistoryRelation, float]] = {}
-        """The history of each rejected peer, and until when the conflict is reported."""
+        """The `History` that each rejected peer sent, and the time until which the rejection is reported."""
 
     @property
     def id(self) -> int:
@@ -201,7 +209,7 @@ class HistoryTracker:
         return self._history.id
 
     def current(self) -> History:
-        """Return this member's history, with landmarks up to its last committed entry."""
+        """Return this member's `History`, updated to cover the last committed entry."""
         if self._raft is None:
             return self._history
         log = self._raft.log
@@ -209,7 +217,7 @@ class HistoryTracker:
         return replace(self._history, landmarks=rules.thinned((*self._history.landmarks, *found)))
 
     def _committed(self, indexes: Iterator[Index]) -> list[Landmark]:
-        """Return the landmarks of those entries that are committed and in memory."""
+        """Return a `Landmark` for each of the given entries that is committed and still in memory."""
         if self._raft is None:
             return []
         log = self._raft.log
@@ -220,7 +228,7 @@ class HistoryTracker:
         """Attach the member's Raft core, once it has loaded its log.
 
         Raises:
-            DataLost: the log does not belong to the stored history, for example because a different volume is
+            DataLost: the log does not match the file HISTORY, for example because a different volume is
                 mounted at `wal/`.
         """
         log, stored = raft.log, self._history
@@ -241,7 +249,8 @@ class HistoryTracker:
         """Compare a peer's history with this member's, in a handshake.
 
         Args:
-            learn: whether to adopt the history ID and incarnations of a peer with the same history.
+            learn: whether to copy the history ID and the incarnations from the peer, if the two histories
+                match.
         """
         own, raft = HandshakeParty(self._member_id, self.current()), self._raft
         # Entries in memory allow an exact comparison, whichever landmarks the peer has chosen.
@@ -259,7 +268,7 @@ class HistoryTracker:
         return relation
 
     def refuse(self, peer: NodeId, theirs: History, relation: HistoryRelation) -> None:
-        """Record that a peer belongs to another history or to a fork, and disconnect it."""
+        """Record that a peer's log is unrelated to the local log or has diverged, and disconnect the peer."""
         # A superseded member reports its own state, and only needs to be added again.
         if not (self.one_is_empty(theirs) or self._is_superseded_by(theirs)):
             now = asyncio.get_running_loop().time()
@@ -275,9 +284,10 @@ class HistoryTracker:
         return rules.supersedes(theirs, self._history) and not has_leader
 
     def one_is_empty(self, theirs: History) -> bool:
-        """Return whether this member or the peer has no data, so that the conflict needs no operator.
+        """Return whether this member or the peer has no data, in which case no operator has to intervene.
 
-        A peer with only uncommitted data looks empty too, but reports the conflict itself.
+        A peer with only uncommitted entries also appears to have no data, but that peer reports the history
+        conflict in its own status.
         """
         own, raft = self.current(), self._raft
         if own.cluster_id != theirs.cluster_id or _is_blank(own) == _is_blank(theirs):
@@ -289,11 +299,11 @@ class HistoryTracker:
         return self._peers.get(peer)
 
     def forget(self, peer: NodeId) -> None:
-        """Handle a handshake without a history: the peer was rolled back to release 0.1."""
+        """Discard a peer's recorded `History`, because its handshake shows that it was downgraded to 0.1."""
         self._peers.pop(peer, None)
 
     def update(self) -> None:
-        """Update the history from the committed log, and recheck all peers against it."""
+        """Update this member's `History` from the committed log, and compare it with every peer's again."""
         raft = self._raft
         if raft is None:
             return

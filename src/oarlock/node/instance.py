@@ -56,7 +56,7 @@ from oarlock.wire.handshake import History, JoinResponse, Origin
 _log = logging.getLogger("oarlock.node")
 
 SWEEP_SECONDS = 2.0
-"""Interval between checks for quarantines that were deleted or have become redundant."""
+"""Interval between checks for quarantined data that was deleted or is no longer needed."""
 MOUNT_SECONDS = 1.0
 """Interval between checks that no other directory was mounted over the data directory."""
 
@@ -69,10 +69,11 @@ class MemberIds(NamedTuple):
 
 
 class MemberInstance:
-    """The components of a member with one fixed ID, from open to close.
+    """The components of a running member. A member that is reopened or gets a new ID has a new instance.
 
     Args:
-        quarantines: the quarantines in the data directory. The instance keeps this dictionary up to date.
+        quarantines: the directories of quarantined old data in the data directory. The instance keeps this
+            dictionary up to date.
 
     Attributes:
         parts: an exit stack that closes all opened components, even if `open` has failed.
@@ -262,7 +263,7 @@ class MemberInstance:
         return HistoryTracker(member_id, history, store, partial(self._background.write, LANDMARKS))
 
     async def _commit_history_id(self) -> None:
-        """As the leader, commit a history ID once all members are connected and support it."""
+        """As the leader, commit a history ID once all members are connected and support history IDs."""
         runtime, history = self.runtime, self.history
         while not logged_id(runtime.raft):
             if runtime.role is Role.LEADER and all(
@@ -293,7 +294,7 @@ class MemberInstance:
         store(self.runtime.configuration)
 
     async def _watch_mount(self, files: RealFiles, path: Path) -> None:
-        """Stop if a late mount hides the data directory: further writes would be lost at the next start."""
+        """Stop if a volume is mounted over the data directory, because later writes would be lost."""
         while True:
             await asyncio.sleep(MOUNT_SECONDS)
             try:
@@ -304,7 +305,7 @@ class MemberInstance:
                 pass  # the next write reports a failed disk
 
     async def _sweep(self, path: Path) -> None:
-        """Delete provably redundant quarantines, and forget those that an operator has deleted."""
+        """Delete quarantined data that the cluster provably has, and stop tracking data that is gone."""
         runtime, in_thread = self.runtime, self._environment.host().in_thread
         while self._quarantines:
             await asyncio.sleep(SWEEP_SECONDS)

@@ -1,8 +1,8 @@
 """`Node`: drives one member through its life cycle.
 
 A member that must not use its data is closed, and requests a new ID from its cluster. Between attempts, the
-member re-examines its data, because the right volume may have been mounted. The data is quarantined only once
-the cluster has accepted the new ID.
+member re-examines its data, because the right volume may have been mounted. The old data is moved into
+quarantine only after the cluster has accepted the member's new ID.
 """
 
 from __future__ import annotations
@@ -46,7 +46,8 @@ from oarlock.wire.handshake import History, JoinResponse
 _log = logging.getLogger("oarlock.node")
 
 ROUND_SECONDS = 3.0
-"""How long a member requests a new ID before it re-examines its data. Doubles with each round."""
+"""How long a member keeps requesting a new ID before it checks again whether its data is usable. Doubles with
+each round."""
 ROUND_SECONDS_MAX = 30.0
 WARN_SECONDS = 2.0
 """Delay before logging what a member is waiting for."""
@@ -64,7 +65,8 @@ class Node:
     Attributes:
         state: where the member is in its life cycle.
         on_state: called when `state` changes.
-        runtime: runs the member. None until it has loaded its log, and while it is closed.
+        runtime: runs the member. It is None until the member has loaded its log, and while the member is
+            closed.
         instance: the member's components, as of the last time that it was opened.
     """
 
@@ -80,7 +82,8 @@ class Node:
         self._files = environment.files
         self._quarantines: dict[Path, quarantine.QuarantineRecord] = {}
         self._new_id = 0
-        """The proposed ID of this member's replacement. The ID stays the same across retries."""
+        """The new ID with which this member asks to rejoin the cluster. The ID stays the same across
+        retries."""
         self._waiting = ""
         self._logged: dict[str, None] = {}
         """The lines that were logged since this member last participated."""
@@ -90,12 +93,14 @@ class Node:
     # ---- Start, recovery and shutdown
 
     async def start(self) -> Runtime:
-        """Open the member. If its data is unusable, wait until that changes or the member is replaced.
+        """Open the member.
+
+        If the member's data is unusable, wait until the data becomes usable or the member gets a new ID.
 
         Raises:
             UsageError: an address cannot be listened on, or the cluster to join does not know this member.
-            StorageError: the data directory cannot be used. Data that is only lost or damaged is replaced,
-                unless no other member is known.
+            StorageError: the data directory cannot be used. Lost or damaged data raises this error only if no
+                other member is known; otherwise the member rejoins with a new ID.
             Stopped: `stop` was called.
         """
         if (path := self._settings.data_dir) is not None:
@@ -108,8 +113,8 @@ class Node:
         """Reopen the member after a failure. Raises like `start`.
 
         Returns:
-            None if the process has to exit. In that case nothing is closed, because the state of the disk is
-            unknown.
+            None if the process has to exit. If the process has to exit, nothing is closed, because the state
+            of the disk is unknown.
         """
         error = await self._application.diagnose(error)
         if not isinstance(error, _RECOVERABLE):
@@ -182,7 +187,10 @@ class Node:
                     raise
 
     async def _handle(self, error: BaseException) -> SuspectData | None:
-        """Return why an error makes the data suspect. If the member cannot continue, halt or raise."""
+        """Convert an error into the reason why the member must not use its data.
+
+        If the member cannot continue, halt it or raise an exception.
+        """
         if isinstance(error, ReopenRequired):
             _log.error("%s", error)
             return None
@@ -234,7 +242,7 @@ class Node:
             raise Stopped("the member was stopped while waiting")
 
     def _log_once(self, level: int, text: str) -> None:
-        """Log a message, unless an earlier round has already logged it."""
+        """Log a message, unless an earlier attempt to open the member has already logged it."""
         if text not in self._logged:
             _log.log(level, "%s", text)
             self._logged[text] = None
@@ -244,7 +252,7 @@ class Node:
     # ---- Suspicion and replacement
 
     async def _examine(self, path: Path) -> SuspectData | None:
-        """Return why the data must not be opened, based on what earlier starts have recorded."""
+        """Return the reason, recorded by an earlier run, why the member's data must not be opened."""
         files, environment = self._files, self._environment
         force_new_cluster.complete_recovery(files, path, environment.random, environment.date())
         suspicion = stored_suspicion(path, files)
@@ -272,7 +280,9 @@ class Node:
         if rules.still_applies(suspicion.cause, suspicion.mark, position):
             return suspicion
         _log.warning(
-            "%s now holds different data; discarding the earlier finding: %s", path, suspicion.reason
+            "%s now holds different data, so the data loss recorded earlier no longer applies: %s",
+            path,
+            suspicion.reason,
         )
         clear_suspicion(files, path)
         return None
@@ -294,7 +304,10 @@ class Node:
     async def _seek_replacement(
         self, path: Path, suspicion: SuspectData, seconds: float | None
     ) -> JoinResponse | None:
-        """Request a new ID, and then quarantine the data. Return None on timeout."""
+        """Request a new member ID from the cluster, and then move the old data into quarantine.
+
+        Return None on timeout.
+        """
         others = self._others(path, suspicion)
         if not others:
             raise DataLost(suspicion.reason)
@@ -395,7 +408,7 @@ class Node:
         """Determine the member's identity, and open it.
 
         Args:
-            join_response: the member's new ID, if it was just replaced.
+            join_response: the response that contains the member's new ID, if the member was just replaced.
         """
         settings = self._settings
         self.instance = None
@@ -424,7 +437,7 @@ class Node:
         return runtime
 
     async def _find_others(self, instance: MemberInstance) -> None:
-        """Give the transport the other members' addresses, unless a leader sends a configuration first."""
+        """Look up the peers' addresses for the transport, unless a leader sends a configuration first."""
         bootstrap, runtime = self._settings.bootstrap, instance.runtime
         if bootstrap is not None:
             urls = set(self._settings.peer_urls)
@@ -458,7 +471,7 @@ class Node:
         return join_response
 
     def _remember_failure(self, failed: asyncio.Future[BaseException]) -> None:
-        """Mark the data as suspect on disk now, because the process may exit before `recover`."""
+        """Record on disk that the data is unusable, because the process may exit before `recover` runs."""
         path = self._settings.data_dir
         if path is not None and not failed.cancelled() and isinstance(failed.result(), DataLost):
             with suppress(StorageError):  # the next start checks with the peers again

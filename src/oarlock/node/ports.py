@@ -27,13 +27,13 @@ GROUP = 1
 
 
 class Bootstrap(msgspec.Struct, frozen=True):
-    """The cluster that a member without data bootstraps, according to its settings."""
+    """The initial cluster that a member creates if it starts without data."""
 
     cluster_id: int
     member_id: NodeId
     configuration: Configuration
     sole_cluster_id: Callable[[NodeId], int] | None = None
-    """If IDs are derived from addresses: returns the cluster ID of a single-member cluster."""
+    """Returns the ID that a single-member cluster would have. Set only if IDs are derived from addresses."""
 
 
 class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,7 +43,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     peer_urls: tuple[str, ...]
     """The URLs at which peers reach this member."""
     data_dir: Path | None
-    """None: keep everything in memory."""
+    """If it is None, all data is kept in memory."""
     bootstrap: Bootstrap | None
     """None if this member joins an existing cluster when it has no data."""
     join: tuple[str, ...] = ()
@@ -78,7 +78,7 @@ class NodeTransport(Transport, Protocol):
     def set_members(self, group: int, members: Iterable[Member]) -> None: ...
 
     def ask_founders(self, incarnation: int) -> None:
-        """Announce this incarnation in every handshake from now on."""
+        """Send this member's incarnation (data directory ID) in every handshake from now on."""
 
     def answer_joins(self, answer: Callable[[Join], JoinResponse | HelloRejected]) -> None:
         """Set the handler for join requests."""
@@ -103,7 +103,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     host: Callable[[], Host] = Host
     random: Random = msgspec.field(default_factory=SystemRandom)
     new_id: Callable[[], NodeId] | None = None
-    """Chooses the ID of the member's replacement. None: at random."""
+    """Chooses the new ID with which a member rejoins after it has lost its data. None: at random."""
     date: Callable[[], float] = time.time
     """Returns Unix time, which is used only for display."""
     boot_id: str | None = None
@@ -124,8 +124,8 @@ class HaltRequired(StorageError):
 class Application:
     """A member's state machine, and the services around it.
 
-    Its methods are called each time that the member is opened. The methods register their cleanup on the exit
-    stack `parts`.
+    The methods of this protocol are called each time that the member is opened. The methods register their
+    cleanup on the exit stack `parts`.
     """
 
     @property
@@ -141,9 +141,12 @@ class Application:
         """Start the services of a member that has loaded its log."""
 
     def has_started(self, learner: Member) -> bool:
-        """Return whether a learner is known to have run before. If not, the handshake detects data loss."""
+        """Return whether a learner is known to have run before.
+
+        If the answer is unknown, the peer handshake still detects a learner that has lost its data.
+        """
         return False
 
     async def diagnose(self, error: BaseException) -> BaseException:
-        """Before closing, classify an error as `ReopenRequired`, `HaltRequired`, `DataLost` or itself."""
+        """Before closing, convert an error to `ReopenRequired`, `HaltRequired` or `DataLost` if it fits."""
         return error

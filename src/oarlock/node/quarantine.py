@@ -1,9 +1,9 @@
-"""Moves a replaced member's data into quarantine, and deletes it once it is proven to be redundant.
+"""Moves a replaced member's old data aside, and deletes it once the cluster provably has all of it.
 
-A working majority does not prove that the majority has all of a member's data. A replaced member's data is
-therefore moved to `quarantine/NAME` in the data directory. A quarantine is itself a data directory, which
-`oarlock inspect` can read and `oarlock member recover` can use. The file QUARANTINE in each quarantine
-records the cause, and where the log ends.
+Even a cluster with a working quorum may lack some of the data that a replaced member had. A replaced member's
+data is therefore moved to `quarantine/NAME` in the data directory. Each such subdirectory, called a
+*quarantine*, is itself a data directory, which `oarlock inspect` can read and `oarlock member recover` can
+use. The file QUARANTINE in each subdirectory records why the data was moved there, and where its log ends.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ from oarlock.wire.handshake import History, Landmark
 QUARANTINE = "quarantine"
 RECORD = "QUARANTINE"
 _FILES = (LANDMARKS, HISTORY, "FOUNDING", "LAST_USE", "IDENTITY")
-"""The small files that belong to the data, in the order in which they are moved."""
+"""The metadata files of a data directory, in the order in which they are moved into quarantine."""
 _PARTS = ("wal", "snapshots", "kv")
-"""These directories stay where they are, because each may be a volume."""
+"""Only the files in these directories are moved, because each directory may be a mount point."""
 _NO_DATA = (RESERVE_NAME, PREPARED_NAME)
 _OWN_NAME = re.compile(
     r"(\d{20}\.log|[0-9a-f-]{16,}\.(snap|part|tmp)|(data|lock)\.mdb|HISTORY)(\.later|\.tmp)*"
@@ -59,7 +59,10 @@ class QuarantineRecord(msgspec.Struct, frozen=True):
 
 
 def space_shortage(files: Files, directory: Path) -> str:
-    """Return why the disk cannot hold both the data and its replacement, or "". Raises `StorageError`."""
+    """Return an error message if the disk cannot hold both the old data and a fresh copy; otherwise "".
+
+    Raises `StorageError`.
+    """
     try:
         size = 0 if _is_blank(_extent(files, directory, 0)) else _size(files, directory)
         # Data on other volumes is copied to this one, and its replacement needs the space that this frees.
@@ -75,7 +78,9 @@ def space_shortage(files: Files, directory: Path) -> str:
 
 
 def move_to_quarantine(files: Files, directory: Path, suspicion: SuspectData, now: int) -> Path | None:
-    """Move a member's data into quarantine, or finish an interrupted move. The caller holds the lock.
+    """Move a member's data into quarantine, or finish an interrupted move.
+
+    The caller must hold the lock on the data directory.
 
     Args:
         now: Unix time.
@@ -132,7 +137,7 @@ def quarantines(files: Files, directory: Path) -> dict[Path, QuarantineRecord]:
 
 
 def delete(files: Files, quarantine: Path) -> None:
-    """Delete a quarantine. The file QUARANTINE goes last, so an interrupted deletion is retried.
+    """Delete a quarantine. The file QUARANTINE is deleted last, so an interrupted deletion is retried.
 
     Raises:
         StorageError: the quarantine is in use, or has files that no member has written.
@@ -165,7 +170,10 @@ def _has_foreign_files(files: Files, quarantine: Path) -> bool:
 
 
 def _file_system(files: Files, part: str) -> Files:
-    """Return the file system that holds a subdirectory. The store is always on the real one."""
+    """Return the file system that holds a subdirectory.
+
+    The key-value store is always on the operating system's file system, never on a simulated one.
+    """
     return RealFiles() if part == "kv" else files
 
 
@@ -217,7 +225,7 @@ def _data(
 
 
 def _size(files: Files, directory: Path, parts: tuple[str, ...] = _PARTS) -> int:
-    """Return the bytes of the log, the snapshots and the store."""
+    """Return the total size in bytes of the log, the snapshots and the key-value store."""
     size = 0
     for owner, path in _data(files, directory, parts):
         if path.name not in _NO_DATA and (owner is files or isinstance(files, RealFiles)):

@@ -21,7 +21,7 @@ from oarlock.storage.datadir import unusable
 
 
 def request_replacement(path: Path) -> None:
-    """Make a member request a new ID at its next start, from whichever cluster is at its peers' addresses.
+    """Make a member request a new ID at its next start, from any cluster that runs at its peers' addresses.
 
     Raises:
         UsageError: the member knows no peers, or the data belongs to another user.
@@ -61,7 +61,7 @@ def cancel_replacement(path: Path) -> bool:
 
 
 def _is_alone(files: Files, path: Path) -> bool:
-    """Return whether the data lists no other member. False if there is no data."""
+    """Return whether the stored membership contains only this member. False if there is no data."""
     try:
         return not examine(files, path).others
     except (StorageError, UsageError, OSError):

@@ -1,7 +1,8 @@
 """Gives new members their IDs, and replaces members that cannot use their data.
 
-`oarlock.runtime.replacement` explains how a member rejoins with a new ID. A member chooses its new ID itself
-and retries until the cluster has accepted that ID, so the request is idempotent, whichever member handles it.
+`oarlock.runtime.replacement` explains how a member rejoins with a new ID. The rejoining member chooses its
+new ID itself, and retries until the cluster has accepted that ID. The request is therefore idempotent,
+whichever member handles it. `oarlock.node.quarantine` explains what happens to the member's old data.
 """
 
 from __future__ import annotations
@@ -25,8 +26,7 @@ _log = logging.getLogger("oarlock.node")
 RETRY_SECONDS = 30.0
 """How long a new member retries while no member is reachable: the network may not be up yet."""
 REJECTED_SECONDS = 2.0
-"""How long a new member retries after a rejection: the responder may not have applied the membership change
-yet."""
+"""How long a new member retries a rejected join request, because the peer's membership may be stale."""
 _PAUSE_SECONDS = 0.2
 
 _CHECKS_MAX = 64
@@ -38,7 +38,8 @@ async def retry_join(
 ) -> JoinResponse:
     """Retry a join request until a member accepts it.
 
-    There is no timeout while a replacement is in progress, because it has to wait for a quorum.
+    There is no timeout while the cluster is replacing this member, because the membership change has to wait
+    for a quorum.
 
     Args:
         ask: sends the request to each known member once: see `ask_to_join`.
@@ -78,7 +79,7 @@ class MembershipPort(Protocol):
         """Return whether there is a connection to this member."""
 
     def barrier(self) -> Awaitable[None]:
-        """Wait until this member knows everything that was committed before this call."""
+        """Wait until this member has caught up with all entries that were committed before this call."""
 
     def change_membership(self, change: Change) -> Awaitable[object]: ...
 
@@ -89,7 +90,8 @@ class JoinHandler:
     Args:
         member: the running member.
         has_started: returns whether this learner has run before, in which case it has lost its data. By
-            default, learners are never replaced: the peers detect one that returns without its data.
+            default, a learner is assumed to be new, and the peer handshake detects a learner that has lost
+            its data.
         history: returns the member's history, which is included in each join response.
     """
 
@@ -110,10 +112,11 @@ class JoinHandler:
         self._problem = ""
         """Why the latest change failed."""
         self._checks: dict[Join, asyncio.Task[bool]] = {}
-        """The pending read barrier of each first-time join: see `_is_up_to_date`."""
+        """The pending read barrier for each server that joins for the first time: see
+        `_is_up_to_date`."""
 
     def answer(self, join: Join) -> JoinResponse | HelloRejected:
-        """Reply to a join request with the server's identity, or with a rejection."""
+        """Reply to a join request with the IDs that the joining server must use, or with a rejection."""
         configuration, history = self._member.committed_configuration, self._history()
         if self._closed or not configuration.voters:
             return STARTING
@@ -151,7 +154,7 @@ class JoinHandler:
             await asyncio.wait([task])
 
     def _is_up_to_date(self, join: Join) -> bool:
-        """Return whether this member has applied everything committed before the server's first request.
+        """Return whether this member has applied all entries committed before the first join request arrived.
 
         A member with a stale configuration could mistake a voter that lost its data for a new learner.
         """

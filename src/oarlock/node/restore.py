@@ -29,7 +29,8 @@ from oarlock.storage import DataDir, DiskSnapshots, DiskStorage, RealFiles
 T = TypeVar("T")
 
 UNFINISHED = ".oarlock-restoring"
-"""The staging directory. If it exists without IDENTITY, a restore was interrupted."""
+"""The staging directory. If this directory exists but the file IDENTITY does not, a restore was
+interrupted."""
 _PARTS = ("wal", "snapshots", "kv", "LAST_USE", HISTORY, FORCED, "IDENTITY")
 """The parts of a data directory, in the order in which they are moved. The lock file is not moved."""
 TERM = 1
@@ -45,7 +46,7 @@ def create_directory(target: Path, build: Callable[[Path], T], label: str, besid
 
     Raises:
         UsageError: the directory is not empty.
-        StorageError: it cannot be written.
+        StorageError: the directory cannot be written.
     """
     files = RealFiles()
     made = not target.exists()
@@ -93,7 +94,10 @@ def _clear_unfinished(target: Path) -> None:
 def begin_with(
     directory: DataDir, snapshot: Snapshot, chunks: Iterable[bytes], cluster_id: int, member_id: int
 ) -> None:
-    """Store a snapshot, an empty log after it, and a new history. Raises `StorageError` or `OSError`."""
+    """Store a snapshot, an empty log that starts after the snapshot, and a new history ID.
+
+    Raises `StorageError` or `OSError`.
+    """
     snapshots = DiskSnapshots(directory.snapshots_dir)
     snapshots.load()
     snapshots.write(snapshot, chunks)

@@ -107,7 +107,7 @@ def _same_history(own: HandshakeParty, peer: HandshakeParty, known: bool) -> boo
 
 
 def _agreements(one: History, other: History) -> list[bool]:
-    """Return, for each initial member known to both histories, whether the incarnations match."""
+    """For each initial member in both histories, return whether both record the same data directory ID."""
     theirs = dict(other.incarnations)
     return [incarnation == theirs[member] for member, incarnation in one.incarnations if member in theirs]
 
@@ -125,7 +125,7 @@ def has_forked(one: Iterable[Landmark], other: Iterable[Landmark]) -> bool:
 
 
 def merged(own: HandshakeParty, peer: History) -> History:
-    """Merge a peer's view of the same history into a member's own, except for the landmarks."""
+    """Merge a peer's `History` into this member's matching `History`, leaving `landmarks` unchanged."""
     history = own.history
     if history.origin == Origin.UPGRADE != peer.origin and not peer.id:
         return history  # it may be an initial member that has started without its volume
@@ -136,13 +136,13 @@ def merged(own: HandshakeParty, peer: History) -> History:
 
 
 def with_incarnations(history: History, member: NodeId, known: dict[NodeId, int]) -> History:
-    """Return the history with as many of these incarnations as fit, always including the member's own."""
+    """Add as many incarnations to a `History` as its size limit allows, always including this member's."""
     kept = sorted(known.items(), key=lambda item: (item[0] != member, item[0]))[:INCARNATIONS_MAX]
     return replace(history, incarnations=tuple(sorted(kept)))
 
 
 def thinned(landmarks: Iterable[Landmark]) -> tuple[Landmark, ...]:
-    """Keep the first and the last landmark of the most recent terms."""
+    """Return only the first and the last `Landmark` of each recent term, to limit the size of a handshake."""
     by_index = {landmark.index: landmark for landmark in sorted(landmarks)}  # preferably with a checksum
     kept: list[Landmark] = []
     for _, of_term in groupby(by_index.values(), key=lambda landmark: landmark.term):
@@ -166,7 +166,7 @@ def supersedes(new: History, old: History) -> bool:
 
 
 class LossCause(enum.StrEnum):
-    """Why a member does not use its data. The values are stored, and never change."""
+    """Why a member does not use its data. The enum values are stored on disk, so they must never change."""
 
     EMPTY = "empty"
     """The member has no data, but has participated in its cluster before."""
@@ -175,15 +175,16 @@ class LossCause(enum.StrEnum):
     STALE = "stale"
     """The data lacks a vote or an entry that a peer has seen."""
     REPLACED = "replaced"
-    """The data belongs to an ID that the cluster has replaced since."""
+    """The data belongs to an old member ID, which the cluster has since replaced with a new one."""
     SPLIT = "split"
-    """The member is a single-member cluster, although another cluster expects a member at its address."""
+    """The member runs as a single-member cluster, but its address belongs to a member of another cluster."""
     SUPERSEDED = "superseded"
-    """A forced recovery has superseded the member's cluster."""
+    """The member's cluster was replaced by a new one in a forced recovery, such as `--force-new-cluster`."""
     DIVERGED = "diverged"
-    """The state differs from the majority's, or is damaged, even after a rebuild."""
+    """The state machine is damaged or differs from the majority, even after it was rebuilt from the log."""
     MIXED = "mixed"
-    """The log and the other files belong to different histories or forks. An operator has to resolve this."""
+    """The log and the other files in the data directory come from unrelated or diverged clusters. An operator
+    has to resolve this mismatch."""
     ORDERED = "ordered"
     """An operator has requested the member's replacement."""
 
@@ -202,9 +203,9 @@ class LogPosition(NamedTuple):
 def is_stale(own: LogPosition, mark: HighWaterMark) -> bool:
     """Return whether a member's data lacks a term, vote or entry that a peer has seen from it.
 
-    A leader of a later term may have replaced acknowledged entries, so logs are compared only within the term
-    of the high-water mark. Comparing log lengths is not enough, because stale data may have a longer tail
-    that was later truncated.
+    A leader of a later term may have replaced acknowledged entries, so the log is checked only if the member
+    is still in the term in which the peer last saw it. Comparing log lengths is not enough, because stale
+    data may have a longer tail that was later truncated.
     """
     if own.term != mark.term:
         return own.term < mark.term
@@ -216,14 +217,15 @@ def is_stale(own: LogPosition, mark: HighWaterMark) -> bool:
 
 
 def yields_to(own: HandshakeParty, peer: HandshakeParty, *, has_data: bool, alone: bool) -> LossCause | None:
-    """Return why a member must abandon its history for a peer's; None if both only report the conflict.
+    """Return why a member must abandon its data and join a conflicting peer's cluster, or None.
 
-    Only a history that was bootstrapped automatically, or superseded by an operator, is ever abandoned.
+    A member leaves its cluster only if that cluster was bootstrapped automatically, or if an operator has
+    replaced it in a forced recovery.
 
     Args:
         has_data: whether the member has anything but the bootstrap entry.
-        alone: whether its cluster has never had another member. A lone member dials nobody, so any contact
-            shows that the peer's cluster expects a member at its address.
+        alone: whether its cluster has never had another member. A single-member cluster never connects to
+            peers, so any handshake means that another cluster has a member with this address.
     """
     ours, theirs = own.history, peer.history
     if supersedes(theirs, ours):
@@ -240,15 +242,17 @@ def yields_to(own: HandshakeParty, peer: HandshakeParty, *, has_data: bool, alon
 
 
 def is_proven(cause: LossCause) -> bool:
-    """Return whether a suspicion of data loss must be persisted, because peers may forget the evidence.
+    """Return whether detected data loss must be recorded on disk, because only peers have the evidence.
 
-    Any other suspicion is rediscovered at the next start, if it still applies.
+    Other kinds of data loss are detected again at the next start.
     """
     return cause in (LossCause.STALE, LossCause.REPLACED, LossCause.SPLIT, LossCause.ORDERED)
 
 
 def still_applies(cause: LossCause, mark: HighWaterMark, own: LogPosition | None) -> bool:
-    """Return whether a stored suspicion still applies. Different data may have been mounted since.
+    """Return whether the data loss recorded by an earlier run still applies to the current data.
+
+    A different volume may have been mounted since the loss was recorded.
 
     Args:
         own: the data's current position; None if it is unreadable.
@@ -259,14 +263,14 @@ def still_applies(cause: LossCause, mark: HighWaterMark, own: LogPosition | None
 
 
 def history_to_rejoin(cause: LossCause, own: History | None) -> History | None:
-    """Return the history that a member must rejoin under its new ID; None if any is acceptable."""
+    """Return the `History` of the cluster that a member must rejoin, or None if any cluster will do."""
     if own is None or cause in (LossCause.EMPTY, LossCause.SPLIT, LossCause.SUPERSEDED, LossCause.ORDERED):
         return None
     return replace(own, landmarks=())
 
 
 def may_replace(own: History, wanted: History | None) -> bool:
-    """Return whether a cluster may replace a member that asks to rejoin the history `wanted`."""
+    """Return whether this cluster may give a new ID to a member that expects the history `wanted`."""
     return (
         wanted is None
         or supersedes(own, wanted)
@@ -287,7 +291,7 @@ def obeys_force_flag(*, disarmed: bool, others_answer: bool) -> bool:
 
 
 class RecoveryAction(enum.Enum):
-    """The response to a damaged state, or to an entry that fails."""
+    """What a member does if its state machine is damaged, or fails to apply an entry."""
 
     REBUILD = "rebuild"
     """Rebuild the state from the snapshot and the log."""
@@ -299,7 +303,8 @@ def remedy(*, rebuilt: bool, damaged: bool, entry: Index, failed_before: Index) 
     """Choose the response to a state machine failure.
 
     Args:
-        rebuilt: whether the state was rebuilt, and no majority has confirmed it since.
+        rebuilt: whether the state machine was rebuilt and has not passed a consistency check against a
+            majority since.
         damaged: whether the state is unreadable or differs from the majority's, regardless of any entry.
         entry: the entry that failed; 0 if none did.
         failed_before: the entry that failed before the state was rebuilt; 0 if none did.
@@ -328,8 +333,8 @@ def is_redundant(cause: LossCause, extent: LogExtent | None, current: History) -
     """Return whether the cluster is proven to have committed everything that quarantined data has.
 
     Two logs that have an entry with the same index and term are identical up to that entry (dissertation
-    3.5). An uncommitted tail is ignored if a later term has overwritten it, because any follower would have
-    truncated it.
+    3.5). Uncommitted entries are ignored if the cluster has overwritten them in a later term, because Raft
+    would have truncated them anyway.
 
     Args:
         extent: None if the data is too damaged to determine where its log ends.

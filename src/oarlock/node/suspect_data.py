@@ -1,8 +1,9 @@
 """Records why a member must not use its data, and the peer addresses needed to replace it.
 
-The file LOST records that the data is suspect, if the evidence is external, such as a peer's high-water mark.
-Each start re-examines the suspicion (`oarlock.node.rules.still_applies`). The file PEERS holds the addresses
-of the other members, because the log that lists them may be lost, and the settings may be out of date.
+The file LOST records data loss that the data itself does not reveal, for example when a peer has seen a later
+term from this member. At each start, the member checks whether the recorded loss still applies
+(`oarlock.node.rules.still_applies`). The file PEERS holds the addresses of the other members, because the log
+that lists them may be lost, and the settings may be out of date.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from oarlock.storage.files import Files, RealFiles
 
 LOST, PEERS = "LOST", "PEERS"
 _WAS_PROVEN = ("old copy", "data names no other")
-"""compat: 0.1 stored no cause, but these words in the reason indicate a stale data directory."""
+"""compat: 0.1 stored only a message, in which these words indicate a stale data directory."""
 
 
 class SuspectData(msgspec.Struct, frozen=True):
@@ -31,13 +32,14 @@ class SuspectData(msgspec.Struct, frozen=True):
     """Members that are known to be running, in addition to those in the settings."""
     cause: LossCause = LossCause.UNREADABLE
     mark: HighWaterMark = HighWaterMark()
-    """The high-water mark that the stale data falls short of."""
+    """The term and index that a peer has seen from this member, and that the stale data lacks."""
     applied_index: int = 0
-    """The state machine's applied index. An applied entry is committed, whatever the log says."""
+    """The state machine's applied index. An applied entry is known to be committed, even if the stored commit
+    index is lower."""
     quarantine: str = ""
-    """The name of the quarantine to which the data is being moved, once the member has a new ID."""
+    """The name of the quarantine directory for the old data. It is set once the member has a new ID."""
     earlier: SuspectData | None = None
-    """The suspicion that an operator's replacement request has overridden."""
+    """The record that the file LOST held before an operator requested the member's replacement."""
 
 
 class SuspectDataError(DataLost):
@@ -55,7 +57,7 @@ class PeersFileContent(msgspec.Struct, frozen=True):
 
 
 def suspicion_of(error: BaseException) -> SuspectData:
-    """Convert one of the errors in `oarlock.errors.LOST_DATA` to a suspicion."""
+    """Convert one of the errors in `oarlock.errors.LOST_DATA` to a `SuspectData` record."""
     return error.suspicion if isinstance(error, SuspectDataError) else SuspectData(str(error))
 
 
@@ -69,7 +71,7 @@ def store_suspicion(files: Files, directory: Path, suspicion: SuspectData) -> No
 
 
 def clear_suspicion(files: Files, directory: Path) -> None:
-    """Remove the stored suspicion, if there is one. Raises `StorageError`."""
+    """Remove the file LOST, if it exists. Raises `StorageError`."""
     try:
         if LOST in files.list_dir(directory):
             files.remove(directory / LOST)
@@ -80,7 +82,7 @@ def clear_suspicion(files: Files, directory: Path) -> None:
 
 
 def _set_format(files: Files, directory: Path, version: int) -> None:
-    """Set the format version, which keeps out builds that would ignore the file LOST."""
+    """Set the directory's format version, so that builds that would ignore the file LOST cannot open it."""
     with suppress(DataDirError):  # those releases also reject a damaged file
         identity = DataDir.identity(directory, files)
         if identity is not None and identity.format_version != version and not identity.recovering:
@@ -88,7 +90,10 @@ def _set_format(files: Files, directory: Path, version: int) -> None:
 
 
 def stored_suspicion(directory: Path, files: Files | None = None) -> SuspectData | None:
-    """Return the stored suspicion, or None. Raises `StorageError` if it cannot be read."""
+    """Return the content of the file LOST, or None if there is no such file.
+
+    Raises `StorageError` if it cannot be read.
+    """
     try:
         found = read_file(files or RealFiles(), directory / LOST, SuspectData)
     except DataLost as damaged:

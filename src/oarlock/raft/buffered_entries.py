@@ -13,9 +13,9 @@ log::
       InstallSnapshot(75) ──────────────────────────────────▶ installs it, and appends 76…90
       ◀────────── matches up to 90
 
-Safety is unaffected: to Raft, a buffered message is one that the network has delayed, and buffered entries
-never count towards a commit. If a restart loses the buffer, the next heartbeat reveals the loss, and the
-follower needs a newer snapshot. Early builds of 0.1 never request buffered entries.
+Buffering is safe, because it is equivalent to a network delay, and buffered entries never count towards a
+commit. If a restart loses the buffer, the next heartbeat reveals the loss, and the follower needs a newer
+snapshot. Followers that run early builds of release 0.1 never ask for entries to buffer.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _ENTRY_BYTES = 160
 
 
 def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
-    """Send the entries that a follower can buffer, or a heartbeat whose reply shows whether it lost any."""
+    """Send entries for a follower to buffer, or else a heartbeat to check that its buffer is intact."""
     if progress.snapshot_transfer.buffered_index < raft.log.base_index:
         _pause(progress, progress.snapshot_transfer.buffered_index, raft.log.base_index)
     replication.pipeline(raft, peer, progress)
@@ -92,9 +92,9 @@ def must_wait(raft: Raft, message: AppendEntries) -> bool:
 def drain(raft: Raft) -> Iterator[AppendEntries]:
     """Yield the buffered messages that can now be appended to the log.
 
-    The caller must append each message before it requests the next. After a snapshot has replaced the log,
-    draining waits until the new log is durable, because the disk may be full until the old log is deleted.
-    Each disk write is limited in size, so that it does not stall the member.
+    The caller must append each message before it requests the next. After a snapshot has replaced the log, no
+    messages are yielded until the new log is durable. Until then the old log still exists, so the disk may be
+    full. Each disk write is limited in size, so that it does not stall the member.
     """
     buffer, log = raft.snapshots.buffer, raft.log
     buffer.forget_before(raft.term)

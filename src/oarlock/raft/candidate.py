@@ -49,8 +49,8 @@ def campaign(raft: Raft) -> None:
 def request_votes(raft: Raft, **flags: bool) -> None:
     """Send RequestVote to the other voters once this member's own vote is durable.
 
-    A member that sent the requests earlier could forget its vote in a crash, and win the same term again with
-    a shorter log.
+    If a candidate sent RequestVote before its own vote was durable, it could forget its vote in a crash, and
+    win the same term again with a shorter log.
     """
     for peer in raft.other_voters:
         raft.send_after_stored(

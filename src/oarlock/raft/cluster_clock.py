@@ -2,7 +2,8 @@
 
 Client sessions and leases must expire at the same log entry on all members. Local clocks differ, so the
 leader stamps each entry with the cluster time (dissertation 6.3). A new leader continues from the last
-timestamp in its log and adds the elapsed time, excluding leaderless periods, so the time never decreases.
+timestamp in its log, so the time never decreases. It adds the time that has elapsed since, excluding periods
+without a leader.
 
 The clock stops while there is no leader, because clients cannot renew anything then. After an outage, each
 session and lease has as much time left as before.
@@ -20,7 +21,7 @@ class ClusterClock:
         self.time: Milliseconds = time
         """The latest timestamp in the log."""
         self._known_at = now
-        """Local time at which `time` was current."""
+        """The reading of the local clock that corresponds to the cluster time in `time`."""
         self.led_at = now
         """Local time at which the cluster last had a known leader."""
 

@@ -18,19 +18,19 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """This member's ID: between 1 and 2^64 - 1."""
     election_timeout: float = 0.5
     """Seconds without a leader before a member may campaign. Each timeout is drawn at random from
-    [election_timeout, 2 × election_timeout) (dissertation 3.4). Voters that had contact with a leader within
-    this time reject other candidates (4.2.3), and a leader that has lost contact with a quorum for this long
-    steps down (6.2)."""
+    [election_timeout, 2 × election_timeout) (dissertation 3.4). A voter that has heard from a leader within
+    the election timeout rejects other candidates (4.2.3). A leader that has lost contact with a quorum for
+    this long steps down (6.2)."""
     heartbeat_interval: float = 0.05
     """Seconds between a leader's heartbeats. The interval should be at most a fifth of the election
     timeout."""
     commit_delay: float = 0.0
-    """Seconds that a new commit index may wait to be piggybacked on the next entries. A follower whose own
-    clients are waiting for the commit gets it immediately."""
+    """Seconds that a new commit index may wait to be piggybacked on the next entries. If a follower has
+    clients that are waiting for the commit, the leader sends it the commit index immediately."""
     spare_interval: float = 0.0
-    """Minimum seconds between two batches of entries to an *off-quorum* follower: one that was not part of
-    the latest commit quorum. An off-quorum follower thus stores several batches with one write, unless its
-    own clients are waiting."""
+    """Minimum seconds between batches of entries to a follower that was not needed for the latest commit. The
+    delay lets such an *off-quorum* follower store several batches with one disk write. There is no delay if
+    clients of that follower are waiting."""
     append_bytes_max: int = 1024 * 1024
     """Maximum size of the entries in one AppendEntries (10.2.2). An entry that exceeds this limit is sent in
     a message of its own."""
@@ -52,17 +52,17 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     """Size of the applied entries kept in memory. The log is trimmed when it exceeds this limit or
     `log_entries_kept` by 25 %."""
     log_bytes_max: int = 128 * 1024 * 1024
-    """Size up to which a leader retains further entries for responsive followers that still need them. If the
-    leader offers a snapshot that is larger than this limit, the limit grows to the snapshot's size, but at
-    most fourfold."""
+    """Maximum size of the log that a leader retains in memory for responsive followers that lag behind. If
+    the leader offers a snapshot that is larger than this limit, the limit grows to the snapshot's size, but
+    at most fourfold."""
     early_bytes_max: int = 0
     """Size of the buffer in which a follower keeps new entries while it waits for a snapshot, so that the
     leader need not retain them. A size of 0 disables buffering on this member, both as follower and as
     leader."""
     lease_reads: bool = False
-    """Whether a leader serves reads without a confirmation round while it holds a lease (6.4.1), during which
-    a quorum rejects other candidates. Lease reads rely on the members' clocks: see `clock_drift_bound`. All
-    members must have the same `lease_reads` and the same `election_timeout`."""
+    """Whether to use lease-based reads (6.4.1), which skip the heartbeat round of ReadIndex. Lease reads rely
+    on the members' clocks: see `clock_drift_bound`. All members must have the same `lease_reads` and the same
+    `election_timeout`."""
     clock_drift_bound: float = 0.1
     """Maximum relative drift between the clocks of two members, for `lease_reads`."""
     disk_stall_timeout: float | None = None

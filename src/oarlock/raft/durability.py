@@ -2,7 +2,8 @@
 
 The core never waits for the disk. Several writes may be in flight, one per `Ready`, and a crash may lose
 them. So the in-memory state (`Raft.term`, `Raft.voted_for` and the log) may be ahead of the durable state,
-which this module tracks. Peers only learn of durable state: see `Raft.send` and `Raft.send_after_stored`.
+which this module tracks. Messages to peers only report state that is already durable: see `Raft.send` and
+`Raft.send_after_stored`.
 
 ::
 
@@ -50,7 +51,8 @@ class Durability:
         self._log = log
         self._stall_timeout = stall_timeout
         self.disk_full = False
-        """Set by `Raft.set_disk_full`. On a full disk, new entries would pile up in memory unapplied."""
+        """Set by `Raft.set_disk_full`. While the disk is full, new entries could be neither stored nor
+        applied, and would accumulate in memory."""
         self._handed_out = (self.term, self.voted_for)
         """Term and vote of the latest write."""
         self._next_index: Index = log.last_index + 1
@@ -103,8 +105,8 @@ class Durability:
     def truncated(self, index: Index) -> None:
         """Record that the log was truncated from `index` on.
 
-        In-flight writes no longer make the truncated indexes durable, because a later write replaces them,
-        even if identical entries are appended again in the meantime.
+        Writes that are already in flight no longer advance `stored_index` over the truncated entries, because
+        a later write overwrites those entries. This also holds if identical entries are appended again.
         """
         self._next_index = min(self._next_index, index)
         for write in self._writes:

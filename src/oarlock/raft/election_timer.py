@@ -6,8 +6,9 @@ Each message from the leader restarts two timeouts:
   protects the leader from partitioned members.
 - After a random time between one and two election timeouts, the member itself campaigns.
 
-The randomized timeout is shortened if the leader is known to be down, and after startup unless lease reads
-are enabled. An early campaign is harmless, because the followers of a live leader reject the PreVote.
+The election timeout is shortened if the leader is known to be down. The first timeout after startup is
+shortened too, unless lease reads are enabled. An early campaign is harmless, because the followers of a live
+leader reject the PreVote.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from oarlock.raft.reasons import Reason
 class ElectionTimer:
     """The election deadline of one member, and its last contact with the leader.
 
-    The timer is passive: `Raft` and the role modules read it and act.
+    The timer has no callbacks: `Raft` and the role modules check its deadline.
 
     Args:
         random: randomizes each timeout.
@@ -39,8 +40,9 @@ class ElectionTimer:
         self._leader_lost_at = -math.inf
         """When the driver reported the leader as down."""
         self._retry_soon_until = -math.inf
-        """Until this time, a failed candidate retries quickly, because there is probably no leader. Quick
-        retries last at most one election timeout, in case a leader does exist."""
+        """Until this time, a failed candidate retries quickly, because there is probably no leader. A
+        candidate uses the short retry interval for at most one election timeout, in case there is a leader
+        after all."""
         self.lease_granted_until = now + config.election_timeout if config.lease_reads else -math.inf
         """Until this time, a leader may rely on this member to reject other candidates (6.4.1). After a
         restart, the member must assume that it granted a lease just before it stopped."""

@@ -46,7 +46,10 @@ def accept(raft: Raft, message: AppendEntries) -> None:
 
 
 def _store_entries(raft: Raft, message: AppendEntries) -> None:
-    """Append the missing entries. Truncate only on a conflict, so that a delayed message removes nothing."""
+    """Append the missing entries.
+
+    Append new entries, and truncate the log only on a conflict, so that a delayed message is harmless.
+    """
     position, conflict = raft.log.first_conflict(message.entries)
     if position == len(message.entries):
         return
@@ -125,9 +128,9 @@ def _validate(raft: Raft, message: AppendEntries) -> None:
 def _acknowledge(raft: Raft, message: AppendEntries, match_index: Index) -> None:
     """Report the durable match index to the leader.
 
-    Entries are acknowledged once they are stored. A new heartbeat round gets an immediate reply with the
-    index that is already durable, so that a slow disk neither looks like a dead member nor delays reads. A
-    message that only advances the commit index needs no reply.
+    Entries are acknowledged once they are stored. The follower replies to each new heartbeat immediately,
+    with the index that is already durable. A slow disk therefore does not delay reads, or make the follower
+    appear to be down. A message that only advances the commit index needs no reply.
     """
     term, to, round_ = raft.term, message.sender, message.round
     new_round = round_ > raft.answered_round

@@ -197,7 +197,7 @@ def _check_configurations(before: CoreState, after: CoreState) -> None:
 
 
 def _overlap(old: Configuration, new: Configuration) -> bool:
-    """Whether the step is allowed (chapter 4): it changes one voter, or enters or leaves the joint phase."""
+    """Whether a membership change is safe: it changes one voter, or enters or leaves joint consensus."""
     if old.joint:
         return not new.joint and new.voters == old.voters
     if new.joint:

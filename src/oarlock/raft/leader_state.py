@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 _ROUNDS_MAX = 1024
-"""Maximum number of unconfirmed heartbeat rounds to track: without followers, none is ever confirmed."""
+"""Maximum number of unacknowledged heartbeat rounds to track, which bounds memory if no follower replies."""
 
 
 @dataclass
@@ -34,7 +34,7 @@ class LeadershipTransfer:
     timeout_now_sent: bool = False
     """Whether TimeoutNow was sent since the last heartbeat."""
     held: deque[Propose] = field(default_factory=deque)
-    """Forwarded commands, which are appended if the transfer is aborted and rejected if it succeeds."""
+    """Commands forwarded during the transfer. They are appended if it is aborted, and rejected otherwise."""
     held_bytes: int = 0
 
 
@@ -58,14 +58,16 @@ class LeaderState:
         self.round = 1
         """The latest confirmation round."""
         self.round_flushed = 0
-        """The latest confirmation round that was sent. A new read must wait for a later round."""
+        """The number of the latest heartbeat round that was sent to confirm leadership. A new read must wait
+        until a quorum acknowledges a later heartbeat round."""
         self.rounds_begun: deque[tuple[int, float]] = deque(((1, now),), maxlen=_ROUNDS_MAX)
-        """Unconfirmed rounds, as (number, start time). The oldest rounds may have been dropped."""
+        """Heartbeat rounds that no quorum has acknowledged yet, as (number, start time). The oldest rounds
+        are dropped if there are too many."""
         self.lease_from = -math.inf
-        """Start of the read lease: the time at which the latest confirmed round began."""
+        """Start of the read lease: when the latest heartbeat round that a quorum acknowledged was sent."""
         self.lease_given_up = False
-        """Whether TimeoutNow was sent in this term. The transfer's target may then be elected at any time, so
-        the leader stops using read leases."""
+        """Whether TimeoutNow was sent in this term. After TimeoutNow, the target of the transfer may be
+        elected at any time, so the leader stops using read leases."""
         self.reads: deque[tuple[int, int, NodeId, Index]] = deque()
         """Reads awaiting confirmation, as (round, context, requester, commit index on arrival)."""
         self.reads_before_first_commit: list[tuple[int, NodeId]] = []
@@ -77,7 +79,7 @@ class LeaderState:
         self.preferred_at = now
         """When this leader was elected, or last tried a transfer to a member with a higher priority."""
         self.permits: dict[NodeId, float] = {}
-        """Members that may write a snapshot, and when each permit expires."""
+        """The members that the leader has permitted to write a snapshot, and when each permit expires."""
 
     @property
     def deadline(self) -> float:
@@ -92,12 +94,12 @@ class LeaderState:
         return min(self.heartbeat_due, self.transfer.deadline)
 
     def awaited_by(self, peer: NodeId, index: Index) -> None:
-        """Record that a follower's clients wait for `index`, so that its commit is sent without delay."""
+        """Record that a follower's clients wait for `index`, so that the follower is notified on commit."""
         if peer in self.progress:
             self.progress[peer].awaited_index = max(self.progress[peer].awaited_index, index)
 
     def new_round(self, now: float) -> None:
-        """Start a confirmation round, which the next messages to the followers will carry."""
+        """Start a heartbeat round to confirm leadership. The next messages to followers carry its number."""
         self.round += 1
         self.rounds_begun.append((self.round, now))
 

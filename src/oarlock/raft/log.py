@@ -188,7 +188,7 @@ class RaftLog:
         self._totals = array("q", [0])
 
     def surplus(self, limit: Index, entries_kept: int, bytes_kept: int) -> Index:
-        """Return the index up to which to compact, at most `limit`, to meet the two retention limits."""
+        """Return the index to compact to (at most `limit`) to meet the log's count and size limits."""
         index = max(min(limit, self.last_index - entries_kept), self.base_index)
         size = self.bytes - self.bytes_between(self.first_index, index)
         while size > bytes_kept and index < min(limit, self.last_index):
@@ -224,11 +224,11 @@ class RaftLog:
             raise LogForked(f"the leader has another entry at index {entry.index}, of the same term")
 
     def agreement_hint(self, index: Index, term: Term) -> tuple[Index, Term]:
-        """Return the last index at which this log may agree with another one, and this log's term there.
+        """Return the last index at which this log may match a peer's log, and the local term at that index.
 
-        The other log has `term` at `index`. Terms never decrease along a log, so the other log has no later
-        term at or before `index`. The hint therefore skips whole terms instead of single entries
-        (dissertation 3.5).
+        The peer's log has an entry of `term` at `index`. Terms never decrease along a log, so the peer's
+        entries up to `index` all have a term of at most `term`. The hint therefore skips whole terms instead
+        of single entries (dissertation 3.5).
         """
         index = min(index, self.last_index)
         while index > self.base_index and self.entry(index).term > term:

@@ -12,10 +12,10 @@ ones. In the joint phase, agreement needs a majority of the old voters and a maj
 leader can finish the change, because the configuration in its log has everything that the next step needs:
 `outgoing`, `demoted` and `joining`.
 
-**Before any change, the leader must commit an entry of its own term** (an erratum to 4.1). Without this rule,
-two leaders could each change the same configuration by one voter, without knowing of the other's change. The
-two new configurations could then have majorities without a common member. An entry committed in the current
-term proves that no other change is pending.
+**Before any change, the leader must commit an entry of its own term** (an erratum to 4.1). If they did not
+commit such an entry first, two leaders could each change the same configuration by one voter, without knowing
+of the other's change. The two new configurations could then have majorities without a common member. An entry
+committed in the current term proves that no other change is pending.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from oarlock.raft.types import (
 )
 
 MEMBERS_MAX = 64
-"""Maximum number of members. Each member slows the leader down, and a few voters are enough."""
+"""Maximum number of members. Each additional member adds load on the leader."""
 PRIORITY_MAX = 1_000_000
 """Maximum leader priority of a member."""
 REMOVED_MAX = 64
@@ -154,7 +154,7 @@ def without_others(configuration: Configuration, survivor: NodeId) -> Configurat
 
 
 def _remember(removed: Sequence[NodeId], more: Iterable[NodeId]) -> tuple[NodeId, ...]:
-    """Return the most recently removed members, including `more`."""
+    """Add `more` to the removed members, and return the most recently removed ones."""
     return (*removed, *more)[-REMOVED_MAX:]
 
 

@@ -73,14 +73,15 @@ class AppendEntries(_Message, frozen=True, tag=5):
     commit_index: Index
     entries: tuple[Entry, ...] = ()
     round: int = 0
-    """The leader's latest confirmation round. A quorum that echoes the round proves that the sender was still
-    leader when the round started (see `oarlock.raft.reads`)."""
+    """The number of the leader's latest heartbeat round. Once a quorum has echoed this number, the sender
+    knows that it was still the leader when the round started (see `oarlock.raft.reads`)."""
     stored_index: Index = 0
     """The leader's own log is durable up to this index. Peers use this index to detect a later restart from a
-    stale data directory: see `oarlock.node.high_water_marks`. Early builds of 0.1 send 0."""
+    stale data directory: see `oarlock.node.high_water_marks`. Early builds of release 0.1 always leave this
+    field at 0."""
     early_after: Index = 0
     """If not 0, the follower needs a snapshot first, and should buffer the entries after this index: see
-    `oarlock.raft.buffered_entries`. Early builds of 0.1 ignore this field."""
+    `oarlock.raft.buffered_entries`. Early builds of release 0.1 ignore this field."""
 
 
 class AppendEntriesReply(_Message, frozen=True, tag=6):
@@ -95,7 +96,7 @@ class AppendEntriesReply(_Message, frozen=True, tag=6):
     echoes the request's `previous_index`, so that the leader can recognize stale replies. The field is 0 if
     the request's term was stale."""
     round: int = 0
-    """Echoes the round of the request."""
+    """The heartbeat round number, copied from the request."""
     hint_index: Index = 0
     """On rejection, the highest index at which the logs may agree."""
     hint_term: Term = 0
@@ -103,8 +104,8 @@ class AppendEntriesReply(_Message, frozen=True, tag=6):
     early_index: Index = 0
     """On rejection, the last entry that the follower has buffered. Buffered entries are not durable."""
     wants_early: bool = False
-    """On rejection, whether the follower can buffer more: the request left no gap, and the buffer is not
-    full."""
+    """On rejection, whether the follower can buffer more entries while it waits for a snapshot. This is false
+    if the buffer is full, or if entries before the request are missing."""
 
 
 class ReadIndex(_Message, frozen=True, tag=7):
@@ -164,10 +165,10 @@ class InstallSnapshot(_Message, frozen=True, tag=11):
     checksum: int
     """CRC-32C of the state machine's data."""
     round: int = 0
-    """The leader's latest confirmation round, as in `AppendEntries`."""
+    """The number of the leader's latest heartbeat round, as in `AppendEntries`."""
     source: NodeId = NOBODY
-    """The follower that holds the snapshot, or `NOBODY` for the leader. Early builds of 0.1 ignore this
-    field."""
+    """The follower that holds the snapshot, or `NOBODY` for the leader. Early builds of release 0.1 ignore
+    this field."""
 
     @property
     def holder(self) -> NodeId:
@@ -181,11 +182,11 @@ class InstallSnapshotReply(_Message, frozen=True, tag=12):
     match_index: Index
     """The match index, as in a successful `AppendEntriesReply`; 0 until the snapshot is installed."""
     round: int = 0
-    """Echoes the round of the request."""
+    """The heartbeat round number, copied from the request."""
     received: int = 0
     """Bytes received so far, for progress reports."""
     source: NodeId = NOBODY
-    """Echoes the offer's `source`, or is `NOBODY` if the follower cannot fetch from that member."""
+    """The `source` from the InstallSnapshot request, or `NOBODY` if fetching from that member failed."""
 
 
 class TimeoutNow(_Message, frozen=True, tag=13):
@@ -217,15 +218,16 @@ class ChangeMembershipReply(_Message, frozen=True, tag=15):
 
 
 class SnapshotPermit(_Message, frozen=True, tag=16):
-    """Requests or returns a permit to write a snapshot.
+    """Asks the leader for permission to write a snapshot, or releases that permit afterwards.
 
     At most a minority of the voters may write snapshots at the same time (dissertation 5.1.2).
     """
 
     done: bool = False
-    """Whether the sender has finished and returns the permit."""
+    """Whether the sender has finished writing its snapshot, and releases the permit."""
     newest: StoredSnapshot | None = None
-    """The sender's newest snapshot, which other followers can fetch. Set when the permit is returned."""
+    """The sender's newest snapshot, which other followers can fetch. This field is set when the sender
+    releases its permit."""
     in_doubt: bool = False
     """Whether the sender's state machine may be corrupt, in which case it serves no snapshots."""
 
@@ -233,13 +235,15 @@ class SnapshotPermit(_Message, frozen=True, tag=16):
 class SnapshotPermitReply(_Message, frozen=True, tag=17):
     """Grants or denies a `SnapshotPermit`.
 
-    The leader also sends this message unsolicited, with `needed`, if another follower needs a snapshot.
+    The leader also sends this message unprompted, with `needed` set, to obtain a snapshot for another
+    follower.
     """
 
     granted: bool
     needed: Index = 0
-    """If not 0, the receiver should provide a snapshot of at least this index, by reporting an existing
-    snapshot or by requesting a permit to write a new one. Early builds of 0.1 ignore this field."""
+    """If not 0, the leader needs a snapshot that covers at least this index. The receiver should report an
+    existing snapshot, or request a permit to write a new one. Early builds of release 0.1 ignore this
+    field."""
 
 
 Message = (

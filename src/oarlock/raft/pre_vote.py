@@ -58,10 +58,11 @@ def _count(raft: Raft, voter: NodeId, granted: bool) -> None:
 
 
 def reason_to_keep_leader(raft: Raft, message: PreVote | RequestVote) -> Reason | None:
-    """Return why leader stickiness (4.2.3) rejects a candidate whatever its log and term, or None.
+    """Return the reason to reject all candidates because a leader may be active (4.2.3), or None.
 
-    With lease reads, a previous leader may still rely on this member, even if that leader was deposed or this
-    member has just started (6.4.1). The target of a leadership transfer is exempt.
+    With lease reads, a previous leader's lease may still depend on this member not voting (6.4.1). That is
+    possible even if the leader was deposed, or if this member has just restarted. Leader stickiness does not
+    apply to the target of a leadership transfer.
     """
     if isinstance(message, RequestVote) and message.transfer:
         return None
@@ -71,7 +72,7 @@ def reason_to_keep_leader(raft: Raft, message: PreVote | RequestVote) -> Reason 
 
 
 def has_live_leader(raft: Raft) -> bool:
-    """Whether this member heard from its leader within an election timeout, or leads with a quorum."""
+    """Whether this member heard from a leader within an election timeout, or is a leader with a quorum."""
     if raft.role is Role.LEADER:
         return leader.has_quorum(raft)
     return raft.now - raft.timer.heard_leader_at < raft.config.election_timeout

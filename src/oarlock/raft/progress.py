@@ -44,7 +44,7 @@ state, and they enforce this table."""
 
 @dataclass
 class CatchUpTracker:
-    """Measures in rounds whether a learner keeps up with the log (dissertation 4.2.1).
+    """Decides whether a learner has caught up, by timing rounds of replication (dissertation 4.2.1).
 
     A round is the replication of all entries that the leader had when the round began. The learner has caught
     up when a round takes less than an election timeout. Promoting such a learner delays commits by at most
@@ -52,10 +52,10 @@ class CatchUpTracker:
     """
 
     target: Index
-    """Last index of the current round."""
+    """The index that the learner must reach to finish the current round of replication."""
     began: float
     done: bool = False
-    """Whether the previous round was fast enough."""
+    """Whether the previous round of replication took less than an election timeout."""
 
     def acknowledged(self, match_index: Index, last_index: Index, now: float, limit: float) -> None:
         """Start the next round if the learner has finished the current one.
@@ -91,7 +91,7 @@ class Progress:
         self.probe_sent = False
         """Whether a probe is in flight."""
         self.round = 0
-        """The latest confirmation round that the follower has echoed."""
+        """The latest heartbeat round that the follower has acknowledged."""
         self.round_sent = 0
         self.commit_sent: Index = 0
         self.entries_sent_at = -math.inf
@@ -100,7 +100,8 @@ class Progress:
         self.awaited_index: Index = 0
         """The last index that the follower's own clients are waiting for: see `send_policy`."""
         self.off_quorum = False
-        """Whether the follower was outside the latest commit quorum: see `send_policy`."""
+        """Whether this follower was not needed for the latest commit: see
+        `send_policy`."""
         self.leaving_until = math.inf
         """When the leader stops trying to notify a removed member of its removal."""
         self.catch_up = CatchUpTracker(next_index - 1, now)

@@ -31,9 +31,9 @@ def majority(size: int) -> int:
 def agreed(configuration: Configuration, values: Mapping[NodeId, Value], default: Value) -> Value:
     """Return the highest value that a quorum has reached. A voter without a value counts as `default`.
 
-    Given match indexes, the result is the index that can be committed. Given confirmation rounds, the result
-    is the latest confirmed round. Given the voters' last response times, the result is the last time at which
-    a quorum was responsive.
+    Given match indexes, the result is the index that can be committed. Given heartbeat round numbers, the
+    result is the latest round that a quorum has acknowledged. Given the voters' last response times, the
+    result is the last time at which a quorum was responsive.
     """
     value = _agreed_half(configuration.voters, values, default)
     if configuration.outgoing:

@@ -118,7 +118,7 @@ class Raft:
         self.trace = trace
         self.on_turning_point = on_turning_point
         self.now = now
-        """The time of the latest call."""
+        """The time that the driver passed in its latest call."""
         self.term: Term = hard_state.term
         self.voted_for: NodeId = hard_state.voted_for
         if covered.term > self.term:
@@ -142,15 +142,15 @@ class Raft:
         self.role = Role.FOLLOWER
         self.leader_id: NodeId = NOBODY
         self.leaderless_because = ""
-        """Why this member last lost its leader, for display. Empty if a new leader took over without a
-        gap."""
+        """Why this member last lost its leader, for display. The text is empty if the member went directly
+        from one leader to the next."""
         self.leader_silence = 0.0
         """Seconds for which the previous leader had been silent when it was lost. The value is 0 if this
-        member was that leader, and infinity if the leader was reported down."""
+        member was the previous leader, and infinity if the leader was reported down."""
         self.answered_round = 0
-        """The latest confirmation round of the current leader that this member has echoed."""
+        """The current leader's latest heartbeat round that this member has acknowledged."""
         self.forwarded_reads: dict[int, float] = {}
-        """The send time of each read that was forwarded to the leader, by context, oldest first."""
+        """When each pending ReadIndex request was sent to the leader, by request ID, oldest first."""
         self.votes: dict[NodeId, bool] = {}
         """Replies in this member's current election or pre-vote."""
         self.leading: LeaderState | None = None
@@ -224,7 +224,7 @@ class Raft:
         return self.leading.progress if self.leading is not None else {}
 
     def may_stand(self) -> bool:
-        """Whether this member may campaign: it is a voter, or its removal is not committed (4.2.2)."""
+        """Whether this member may campaign: it is a voter, or a voter with an uncommitted removal (4.2.2)."""
         return self.configuration.is_voter(self.id) or self.committed_configuration.is_voter(self.id)
 
     # ---- Input from the driver
@@ -326,9 +326,9 @@ class Raft:
         """Append commands to the log and replicate them, if this member is the leader.
 
         Returns:
-            The index of the first command; the others follow. The commands are committed when a Ready returns
-            them with the current term. If a Ready returns an entry of another term at a command's index, the
-            command is lost.
+            The log index of the first command. The other commands have consecutive indexes. The commands are
+            committed once they appear in `Ready.committed` with the current term. If a Ready returns an entry
+            of another term at a command's index, the command is lost.
 
         Raises:
             NotLeader: this member is not the leader, or is transferring leadership. Nothing was appended.
@@ -361,8 +361,9 @@ class Raft:
         once they have caught up, unless `Change.learners` is set.
 
         Returns:
-            The index of the new configuration. The first step is complete when this entry is committed in the
-            current term. If an entry of another term appears at this index, the change is lost.
+            The index of the new configuration. The first step of the change is complete when the
+            configuration entry is committed in the current term. If an entry of another term appears at this
+            index, the change is lost.
 
         Raises:
             NotLeader: this member is not the leader. Nothing was appended.
@@ -426,7 +427,7 @@ class Raft:
             self.timer.lost_leader(now, self.may_stand())
 
     def set_disk_full(self, full: bool) -> None:
-        """Report whether the disk is too full to apply entries, so that the member stops accepting them."""
+        """Report whether the disk is full. While it is full, the member accepts no new entries."""
         self.durable.disk_full = full
 
     def set_unverified(self, unverified: bool) -> None:
@@ -434,7 +435,7 @@ class Raft:
         self.snapshots.unverified = unverified
 
     def expedite(self, peer: NodeId, entries: int) -> None:
-        """On a leader, send this many further entries and their commits to a follower without delay."""
+        """On a leader, send a follower the next `entries` entries and their commits without any delay."""
         if self.leading is not None:
             self.leading.awaited_by(peer, self.log.last_index + entries)
 
@@ -442,7 +443,8 @@ class Raft:
         """Request an index at which a read is linearizable (ReadIndex, dissertation 6.4).
 
         The result appears in `Ready.reads`. If the leader changes or does not reply within an election
-        timeout, the context appears in `Ready.rejected_reads` instead: retry with a new context.
+        timeout, the read's `context` appears in `Ready.rejected_reads` instead. The caller should then retry
+        with a new `context`.
 
         Args:
             context: a unique number for this read.
@@ -611,7 +613,7 @@ class Raft:
         self.tell(trace.RoleChanged(self.id, self.role.value, self.term, self.leader_id, text, cause))
 
     def tell(self, event: trace.Event) -> None:
-        """Emit a cluster event: a trace event that is rare in a healthy cluster, regardless of load.
+        """Emit a trace event for something rare, such as an election or a membership change.
 
         Per-command events only go to `trace`, so `on_turning_point` adds nothing to the hot path.
         """

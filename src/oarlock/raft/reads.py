@@ -1,15 +1,17 @@
 """Linearizable reads without log entries (dissertation 6.4): the leader confirms its leadership.
 
-Each heartbeat or read starts a numbered **confirmation round**. Every AppendEntries carries the latest round,
-and the reply echoes it. Once a quorum has echoed round r or a later one, the leader knows that it was still
-leader when r started. The leader therefore records its commit index when a read arrives, and replies once a
-quorum has confirmed a round that was sent after the read arrived.
+To confirm its leadership, the leader numbers its rounds of heartbeats, and each read starts a new **round**.
+Every AppendEntries carries the number of the latest heartbeat round, and the reply echoes that number. Once a
+quorum has echoed round r or a later one, the leader knows that it was still leader when r started. The leader
+therefore records its commit index when a read arrives. It replies once a quorum has acknowledged a heartbeat
+round that started after that moment.
 
-A **read lease** (6.4.1), a period in which no other member can be elected, avoids the confirmation round.
-After contact with the leader, and after its own startup, a voter rejects all other candidates for an election
-timeout on its own clock. A confirmed round therefore grants a lease of one election timeout from the *start*
-of that round, less a margin for clock drift. Only a leadership transfer overrides the voters' rejection, so a
-leader that has sent TimeoutNow uses no leases for the rest of its term.
+A **read lease** (6.4.1) is a period in which no other member can be elected, so reads need no heartbeat
+round. After contact with the leader, and after its own startup, a voter rejects all other candidates for an
+election timeout on its own clock. A heartbeat round that a quorum acknowledges therefore grants a lease. The
+lease lasts one election timeout from the *start* of the round, minus a margin for clock drift. Voters do
+grant votes during a lease if the candidate is the target of a leadership transfer, so a leader that has sent
+TimeoutNow uses no leases for the rest of its term.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ def first_entry_committed(raft: Raft) -> None:
 
 
 def _register(raft: Raft, context: int, requester: NodeId) -> None:
-    """Serve a read immediately if that is safe, or add it to the next confirmation round."""
+    """Serve a read immediately if that is safe, or make it wait for the next heartbeat round."""
     leading = leading_of(raft)
     if raft.alone or has_lease(raft):
         answer(raft, context, requester, raft.commit_index)
@@ -67,7 +69,7 @@ def has_lease(raft: Raft) -> bool:
 
 
 def confirm(raft: Raft) -> None:
-    """Release the reads of all rounds that a quorum has echoed."""
+    """Release the reads whose heartbeat round a quorum has acknowledged."""
     leading = leading_of(raft)
     if not leading.reads and not raft.config.lease_reads:
         return

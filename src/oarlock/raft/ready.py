@@ -15,14 +15,14 @@ For each `Ready`, the driver does the following, in this order:
    changed or a message was lost: retry them, or report the failure.
 6. Handle the replies to forwarded requests: `rejected_batches` were definitely not appended, and `changes`
    has the results of membership changes.
-7. If `fetch` has a leader's offer of a snapshot, get the snapshot from its `holder`, verify it and make it
-   durable. Then call `Raft.snapshots.fetched` or `Raft.snapshots.fetch_failed`. A new offer replaces the
-   previous one.
+7. If `fetch` contains an InstallSnapshot request, download the snapshot from the member `fetch.holder`,
+   verify it and make it durable. Then call `Raft.snapshots.fetched` or `Raft.snapshots.fetch_failed`. A new
+   InstallSnapshot request supersedes the previous one.
 8. If `take_snapshot` is set, write a snapshot of the applied state, then call `Raft.snapshots.taken`.
 
-Steps 4 to 8 need not wait for step 3, and several Readys may be in progress. After a restart, replies to
-earlier requests may still arrive. The driver must therefore not reuse the number of an earlier read, batch or
-change.
+Steps 4 to 8 need not wait for the disk write, and the driver may process several Readys concurrently. After a
+restart, replies to earlier requests may still arrive. The driver must therefore not reuse the number of an
+earlier read, batch or change.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Ready(msgspec.Struct, frozen=True, gc=False):
     committed: tuple[Entry, ...]
     reads: tuple[ReadState, ...]
     rejected_reads: tuple[int, ...]
-    """The contexts that were passed to `Raft.read`."""
+    """The reads that could not be confirmed, each given as the `context` that was passed to `Raft.read`."""
     rejected_batches: tuple[ProposeReply, ...]
 
     changes: tuple[ChangeMembershipReply, ...] = ()

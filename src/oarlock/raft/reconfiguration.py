@@ -108,7 +108,7 @@ def forget_removed(raft: Raft) -> None:
 
 
 def _removal_known(raft: Raft, progress: Progress) -> bool:
-    """Whether a follower was removed, and has either received its removal or timed out."""
+    """Whether a removed follower has learned of its removal, or the time to notify it has run out."""
     if progress.leaving_until == math.inf:
         return False
     return raft.now >= progress.leaving_until or (
@@ -155,7 +155,7 @@ def _check_quorum(raft: Raft, configuration: Configuration) -> None:
 
 
 def _step_down(raft: Raft) -> None:
-    """Step down after this voter's removal, and tell the best successor to campaign (4.2.2)."""
+    """Step down because this leader is no longer a voter, and tell the best successor to campaign (4.2.2)."""
     target = transfer.best_target(raft)
     if target != NOBODY:
         leading_of(raft).lease_given_up = True

@@ -1,10 +1,11 @@
 """Decides which AppendEntries a leader may delay, to save messages and writes under load.
 
 - A new commit index can wait to be piggybacked on the next entries (`Config.commit_delay`).
-- An *off-quorum* follower, one outside the latest commit quorum, can get several batches of entries in one
-  message (`Config.spare_interval`).
+- A follower that was not needed for the latest commit (an *off-quorum* follower) can get several batches of
+  entries in one message (`Config.spare_interval`).
 
-Nothing is delayed while a follower's own clients are waiting. Safety does not depend on this module.
+Messages to a follower are never delayed while clients of that follower are waiting for a result. Safety does
+not depend on this module.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 LARGE_COMMIT = 200
-"""A commit of this many entries is announced immediately, so that followers apply them in parallel with the
-leader instead of delaying their next acknowledgement."""
+"""If the commit index advances by this many entries, the leader sends it immediately. Followers then apply
+the entries in parallel with the leader, so that their next acknowledgement is not delayed."""
 
 
 class SendPolicy:
@@ -36,7 +37,7 @@ class SendPolicy:
         """When the entries that the current flush has delayed are due."""
 
     def delays_entries(self, raft: Raft, leading: LeaderState, progress: Progress) -> bool:
-        """Whether to delay the entries for an off-quorum follower, because no request depends on them."""
+        """Whether to delay new entries for a follower that neither the quorum nor a client waits for."""
         if not progress.off_quorum or progress.next_index > raft.log.last_index:
             return False
         due = progress.entries_sent_at + raft.config.spare_interval

@@ -1,9 +1,9 @@
 """Snapshot permits, which let only a minority of the voters write snapshots at a time (dissertation 5.1.2).
 
 Writing a snapshot slows a member down. If only a minority is slow, the other members can commit without
-waiting for it. Fetching a snapshot is slow too, and also takes a permit. The leader keeps the permits only in
-memory: they expire, and a new leader starts without any. Losing permits is harmless, because safety does not
-depend on them.
+waiting for it. Downloading a snapshot also slows a member down, so the downloading member holds a permit too.
+The leader keeps the permits only in memory: they expire, and a new leader starts without any. Losing permits
+is harmless, because safety does not depend on them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finds and offers a snapshot for each follower that needs one, offloading the leader (dissertation 5.1).
+"""Chooses the member from which a lagging follower downloads a snapshot (dissertation 5.1).
 
 A busy leader slows down all clients, so the snapshot preferably comes from another follower, which writes one
 first if necessary::
@@ -8,16 +8,17 @@ first if necessary::
       ◀── SnapshotPermit(done, newest)
       InstallSnapshot(source=2) ────────────────────────────────▶ fetches it from follower 2
 
-The leader falls back to its own snapshot if no follower provides one in time, or if the recipient cannot
-fetch it from there. The fallback also covers early builds of 0.1, which ignore `needed` and `source`.
+The leader falls back to its own snapshot if no follower provides one in time, or if the lagging follower
+cannot download the other follower's snapshot. The leader's own snapshot is also used with early builds of
+release 0.1, which ignore the fields `needed` and `source`.
 
-A snapshot covers only committed entries, and the leader only offers a snapshot whose last entry is in its own
-log, or was before compaction. The follower's log then matches the leader's up to the snapshot's index (3.5),
-whichever member wrote the snapshot.
+A snapshot covers only committed entries, and the leader only offers a snapshot whose last entry matches the
+leader's own log, including the compacted part. The follower's log then matches the leader's up to the
+snapshot's index (3.5), whichever member wrote the snapshot.
 
 Snapshots could spread a corrupt state to a majority. A member whose state may be corrupt (an *unverified*
-member) therefore provides no snapshot. An unverified leader waits longer for a follower's snapshot before it
-sends its own.
+member) therefore provides no snapshot. A leader whose own state may be corrupt waits longer for a follower to
+provide a snapshot, before it sends its own.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
 
 
 def send(raft: Raft, peer: NodeId, progress: Progress) -> None:
-    """Once per heartbeat round, send a follower its snapshot offer and the entries to buffer."""
+    """Send a follower InstallSnapshot once per heartbeat round, and the later entries for it to buffer."""
     if progress.state is not ProgressState.SNAPSHOT:
         progress.become_snapshot()
     round_, transfer = leading_of(raft).round, progress.snapshot_transfer
@@ -118,7 +119,10 @@ def _seek_for(raft: Raft, peer: NodeId, transfer: SnapshotTransfer) -> None:
 
 
 def _offer(raft: Raft, peer: NodeId, stored: StoredSnapshot | None, source: NodeId) -> None:
-    """Offer a snapshot. The recipient holds a snapshot permit for the duration of the fetch."""
+    """Offer a snapshot.
+
+    While the follower downloads the snapshot, it counts towards the limit on concurrent snapshot writers.
+    """
     leading = leading_of(raft)
     leading.progress[peer].snapshot_transfer.offer(stored, source)
     leading.permits[peer] = raft.now + snapshot_permits.PERMIT_SECONDS

@@ -22,8 +22,8 @@ class SnapshotTransfer:
         self.last_size = 0
         """Size of the last snapshot that was offered. The value is kept after the transfer ends."""
         self.buffered_round = 0
-        """The confirmation round in which `buffered_index` last increased. Only a reply to a later round may
-        decrease `buffered_index`."""
+        """The heartbeat round in which `buffered_index` last increased. Only a reply to a later heartbeat
+        round may decrease `buffered_index`."""
         self.reset()
 
     def reset(self) -> None:
@@ -43,7 +43,10 @@ class SnapshotTransfer:
         """Whether the follower has reported that it can buffer more."""
 
     def offer(self, snapshot: StoredSnapshot | None, source: NodeId = NOBODY) -> None:
-        """Set the snapshot to offer. None withdraws the offer until a suitable snapshot is found."""
+        """Set the snapshot to offer.
+
+        With None, no InstallSnapshot is sent until a suitable snapshot is found.
+        """
         self.offered = snapshot
         self.source = source
         """The follower that holds the snapshot, or `NOBODY` for the leader."""
@@ -60,5 +63,5 @@ class SnapshotTransfer:
             self.needs_leader = True
 
     def continues_after(self, base_index: Index) -> Index:
-        """Return the index after which every entry is available: buffered, or still in the leader's log."""
+        """Return the index after which all entries are in the follower's buffer or in the leader's log."""
         return self.buffer_after if self.buffered_index >= base_index else base_index

@@ -55,7 +55,7 @@ class SnapshotState:
         self.describing: Index = 0
         """Index of the snapshot that is being written, or 0."""
         self.fetching: InstallSnapshot | None = None
-        """The offer of the snapshot that the driver is fetching."""
+        """The InstallSnapshot request for the snapshot that the driver is downloading."""
         self.fetched_bytes = 0
         """Number of bytes that the driver has fetched."""
         self.unavailable: tuple[NodeId, Index, int] | None = None
@@ -108,7 +108,7 @@ class SnapshotState:
             raft.tell(trace.SnapshotTaken(raft.id, stored.snapshot.index, stored.size))
 
     def return_permit(self, now: float) -> None:
-        """Return the permit, because the snapshot was written or has failed."""
+        """Release the leader's permit to write a snapshot, because the write has finished or failed."""
         self._raft.now = now
         self.describing = 0
         snapshot_permits.request(self._raft, done=True)
@@ -131,7 +131,9 @@ class SnapshotState:
         self.fetched_bytes = received
 
     def fetch_failed(self, now: float) -> None:
-        """Record that the snapshot cannot be fetched. The leader's next offer starts another attempt.
+        """Record that the snapshot cannot be fetched.
+
+        The leader's next InstallSnapshot starts another attempt.
 
         If the source was another follower, the leader is notified, and then sends its own snapshot.
         """
@@ -141,7 +143,10 @@ class SnapshotState:
         self.fetching = None
 
     def fetched(self, stored: StoredSnapshot, now: float) -> None:
-        """Record that the fetched snapshot is durable. If still needed, it appears in `Ready.install`."""
+        """Record that the fetched snapshot is durable.
+
+        If the snapshot is still needed, it appears in `Ready.install`.
+        """
         raft, snapshot = self._raft, stored.snapshot
         raft.now = now
         self.fetching = None
@@ -207,7 +212,10 @@ def _bytes_max(raft: Raft) -> int:
 
 
 def _needed_after(raft: Raft) -> Index:
-    """Return the index after which responsive followers still need entries. Silent followers do not count."""
+    """Return the index after which responsive followers still need entries.
+
+    Followers that have stopped responding are ignored.
+    """
     needed = raft.log.last_index
     for progress in leading_of(raft).progress.values():
         transfer = progress.snapshot_transfer
@@ -229,7 +237,7 @@ def _needed_after(raft: Raft) -> Index:
 
 
 def install_snapshot(raft: Raft, message: InstallSnapshot) -> None:
-    """Handle the leader's offer: have the driver fetch the snapshot, unless the log already covers it."""
+    """Handle InstallSnapshot: have the driver download the snapshot, unless the log already covers it."""
     snapshots, offered = raft.snapshots, message.snapshot
     raft.answered_round = max(raft.answered_round, message.round)
     match_index = 0

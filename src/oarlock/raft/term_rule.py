@@ -69,7 +69,10 @@ def handle_later_term(raft: Raft, message: Message) -> bool:
 
 
 def handle_earlier_term(raft: Raft, message: Message) -> bool:
-    """Reject a request from an earlier term, or drop a reply. Return True if the message is exempt."""
+    """Reject a request from an earlier term, or drop a reply.
+
+    Return True if the message should be processed despite its earlier term.
+    """
     if isinstance(message, RequestVote | AppendEntries):
         reject_stale(raft, message)
     elif isinstance(message, PreVote):

@@ -34,12 +34,14 @@ if TYPE_CHECKING:
     from oarlock.raft.raft import Raft
 
 _PREFERENCE_TIMEOUTS = 4
-"""Election timeouts that a leader waits, after its election or last attempt, before it transfers leadership
-to a member with a higher priority."""
+"""Delay, in election timeouts, before a leader transfers leadership to a member with a higher priority. The
+delay starts at the leader's election, and again after each attempt."""
 
 
 def begin(raft: Raft, target: NodeId, gone: Collection[NodeId] = (), *, disk_stalled: bool = False) -> NodeId:
-    """Start a transfer and return the target. `NOBODY` picks the best voter outside `gone`.
+    """Start a transfer and return the target.
+
+    If the target is `NOBODY`, the best voter that is not listed in `gone` is chosen.
 
     Raises:
         ChangeRefused: no member is suitable, or another transfer is in progress.

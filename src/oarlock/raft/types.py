@@ -101,8 +101,8 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, gc=False):
     learners: tuple[NodeId, ...] = ()
     members: tuple[Member, ...] = ()
     demoted: tuple[NodeId, ...] = ()
-    """Members of `outgoing` that become learners when the joint phase ends. The other voters that are only in
-    `outgoing` leave the cluster."""
+    """Members of `outgoing` that become learners when the joint phase ends. Any other member that is in
+    `outgoing` but not in `voters` is removed from the cluster."""
     joining: tuple[NodeId, ...] = ()
     """Learners that the leader promotes automatically once they have caught up (4.2.1)."""
     removed: tuple[NodeId, ...] = ()
@@ -245,7 +245,7 @@ class Recovered(msgspec.Struct, frozen=True):
     left_out: SkippedEntries | None = None
 
     def includes(self, snapshot: Snapshot) -> bool:
-        """Return whether the log has a snapshot's last entry, without which the snapshot replaces the log.
+        """Return whether the log contains a snapshot's last entry. If it does not, the log must be discarded.
 
         Raises:
             DataLost: the log starts after the snapshot, so that entries between them are missing.

@@ -1,11 +1,11 @@
 """Runs one consensus core on asyncio, together with its storage, transport and state machine.
 
-`Runtime` is the entry point, and `oarlock.Replica` builds on it. `ready_loop` drives the core, in an order
-that safety depends on, and `applier` feeds the state machine. `proposals`, `reads` and `changes` track
-pending requests. `recovery` loads the stored state, `snapshot_writer` writes snapshots, and
+`Runtime` is the entry point, and `oarlock.Replica` builds on it. `ready_loop` processes each `Ready` from the
+Raft core, and `applier` applies committed entries to the state machine. `proposals`, `reads` and `changes`
+track pending requests. `recovery` loads the stored state, `snapshot_writer` writes snapshots, and
 `snapshot_fetcher` downloads them from peers. `status` and `cluster_events` provide diagnostics.
-`consistency_checks` compares the members' data over `out_of_band` messages. `ports` defines the interfaces to
-storage and transport.
+`consistency_checks` compares the members' data, using the messages of `out_of_band`, which bypass the Raft
+log. `ports` defines the interfaces to storage and transport.
 """
 
 from oarlock.runtime.ports import LogStorage, SnapshotStorage, Transport

@@ -41,8 +41,8 @@ class PeerAddresses:
         self._known: dict[NodeId, Member] = {}
         """The members in the transport's list."""
         self._initialized = False
-        """Whether the transport has a member list. The transport needs one, even if empty, to reply to a
-        leader."""
+        """Whether the transport has a member list. The transport cannot reply to a leader until it has a
+        member list, which may be empty."""
         self._leaving: dict[NodeId, asyncio.TimerHandle] = {}
         self._removed: tuple[NodeId, ...] = ()
 
@@ -89,7 +89,7 @@ class PeerAddresses:
         self._set_members(self._known.values())
 
     def _set_members(self, members: Iterable[Member]) -> None:
-        """Pass the members with usable addresses to the transport, for the Raft and out-of-band groups."""
+        """Give the transport the peers' usable addresses, for both Raft and out-of-band messages."""
         self._transport.set_members(out_of_band_group(self._group), self._set_usable(list(members)))
 
     def _set_usable(self, members: list[Member]) -> list[Member]:

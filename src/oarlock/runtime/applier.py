@@ -85,7 +85,7 @@ class Applier:
         self._task: asyncio.Task[None] | None = None
         """Applies a slow batch."""
         self._waiting: deque[Ready] = deque()
-        """Readys queued behind the slow batch."""
+        """The Readys that wait while a worker thread applies a slow batch of entries."""
         self._stopped = False
         self.halted: OarlockError | None = None
         self._held: list[Ready] = []
@@ -93,7 +93,7 @@ class Applier:
         self._held_bytes = 0
 
     def add(self, ready: Ready) -> None:
-        """Process a `Ready` now, or queue it behind a slow batch."""
+        """Process a `Ready` now, or queue it if earlier entries are still being applied."""
         if self._task is None:
             self._process(ready)
         elif ready.install is not None or ready.committed or ready.fetch is not None or ready.take_snapshot:
@@ -133,7 +133,7 @@ class Applier:
         return True
 
     def _resume(self, snapshot: Snapshot) -> None:
-        """Install a snapshot that the log already covers, and apply the held entries after it."""
+        """Resume a halted member: restore its state from a snapshot, then apply the later entries."""
         if self.halted is None or self._stopped or self.raft.snapshots.installing:
             return
         held = self._held
@@ -204,7 +204,7 @@ class Applier:
     async def _apply_later(
         self, ready: Ready, commands: list[Command], ours: Ours, began: float, obstacle: TakesLong | DiskFull
     ) -> None:
-        """Finish a slow or blocked batch, then process the queued Readys."""
+        """Finish applying a batch that is slow or waits for disk space, then process the queued Readys."""
         try:
             results = await self._apply_blocked(obstacle, commands, ready.committed[-1].index)
             self._task = None

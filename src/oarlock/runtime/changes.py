@@ -5,8 +5,8 @@ A membership change is complete when its final configuration is committed, and a
 and leader changes from the caller. Retries are safe, because a leader rejects a change that is already in
 effect. If an earlier attempt made the change, the rejection of the retry counts as success.
 
-The request is also retried while another change is in progress, and for up to two election timeouts if too
-few members respond to the leader. All other rejections are raised to the caller.
+The request is also retried while another change is in progress. If too few members respond to the leader, the
+request is retried for up to two election timeouts. All other rejections are raised to the caller.
 """
 
 from __future__ import annotations
@@ -258,7 +258,7 @@ class ChangeRequests:
     # ---- This member's own entry
 
     async def publish(self, own: MemberAttributes) -> None:
-        """Update this member's entry in the configuration to match its settings, retrying indefinitely."""
+        """Publish this member's name and addresses in the configuration, retrying indefinitely."""
         raft = self.raft
         delay = 2 * raft.config.election_timeout
         refused = ""
@@ -293,8 +293,9 @@ class ChangeRequests:
     def _own_entry_applied(self) -> bool:
         """Return whether this member's entry in the configuration is committed and applied.
 
-        An applied entry is durable locally, so a published name proves that the member once had data. If a
-        member with a published name starts with an empty data directory, it has lost its data.
+        A member stores entries durably before it applies them, so a member that has published its name must
+        have had data. If a member with a published name starts with an empty data directory, it has lost its
+        data.
         """
         raft = self.raft
         applied = raft.configuration_index <= raft.applied_index
@@ -305,7 +306,7 @@ class ChangeRequests:
         return complete_replacement(self.raft.configuration, self.raft.id, self._peer_urls)
 
     async def replace_lost_voters(self) -> None:
-        """Once caught up, take over the voter slot of the member being replaced, or reclaim this member's."""
+        """Once caught up, replace this member's old ID as a voter, or cancel an unneeded replacement."""
         raft = self.raft
         delay = raft.config.election_timeout
         while True:
@@ -316,7 +317,7 @@ class ChangeRequests:
                     return
                 await self.change(change, 2 * delay)
                 own, other = "its own voter slot back", "the voter slot of its lost predecessor"
-                _log.info("this member has taken %s", own if change.update else other)
+                _log.info("this member is now a voter: it has taken %s", own if change.update else other)
             except TimeoutError:
                 continue
             except Stopped:
@@ -331,7 +332,7 @@ class _AlreadyApplied(Exception):
 
 
 def is_made(change: Change, configuration: Configuration) -> bool:
-    """Return whether the configuration is the result of the change."""
+    """Return whether the configuration already reflects the membership change."""
     ids = {*configuration.ids}
     updated = [member for member in change.update if member.id not in change.remove]
     return (

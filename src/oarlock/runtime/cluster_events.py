@@ -78,7 +78,7 @@ class ClusterEvents:
         self._name = name
         self._clock = clock
         self._process = f"{int(clock() * 1000):x}"
-        """Distinguishes this process's cursors from those issued before a restart."""
+        """Identifies this process in each cursor, so that cursors from before a restart are recognized."""
         self._points: deque[ClusterEvent] = deque(maxlen=EVENTS_MAX)
         self._changed = 0
         self._leader = NOBODY

@@ -5,7 +5,8 @@ such as a checksum. Every other member then broadcasts its own value for the sam
 collects all values, and can determine whether it has diverged (`oarlock.runtime.divergence`). Members that
 are down, or run an early build of 0.1, do not respond.
 
-The state machine defines parts and their values, which must be equal for equal data.
+The state machine decides how its data is divided into parts, and how each part's value is computed. Equal
+data must yield equal values.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class CheckParticipant(Protocol):
 
 
 class _ValueReport(msgspec.Struct, frozen=True, array_like=True):
-    """The message in which a member broadcasts its value for one part of the data."""
+    """The message in which a member broadcasts its value, such as a checksum, for one part of the data."""
 
     part: bytes
     value: bytes
@@ -57,7 +58,7 @@ class ConsistencyChecks:
         read: returns the value of a part of this member's data, or None if it is not available yet, for
             example because this member lags. A read that returns None is retried until the timeout.
         found: called once for each part, with the values of all members that have reported one. The values
-            always include this member's own.
+            passed to `found` always include this member's own value.
     """
 
     member: CheckParticipant
@@ -69,7 +70,7 @@ class ConsistencyChecks:
         self._open: dict[bytes, dict[NodeId, bytes]] = {}
         """The values received so far for each check in progress, by part."""
         self._finished: deque[bytes] = deque(maxlen=_CHECKS_MAX)
-        """Recently finished parts, so that late values do not restart their checks."""
+        """The IDs of recently finished checks, so that a late report does not start the same check again."""
         self._unread: asyncio.Queue[bytes] = asyncio.Queue()
         self.member.out_of_band.on_payload = self._on_payload
 
@@ -80,7 +81,8 @@ class ConsistencyChecks:
     def ask(self, part: bytes, value: bytes | None = None) -> bool:
         """Compare a part of the data with all other members. Return whether a check was started.
 
-        Each part is only compared once. To compare the same data again, add a nonce to the part.
+        A part whose ID was already checked is not compared again. To compare the same data again, add a nonce
+        to the part's ID.
 
         Args:
             value: this member's value, if it is known already.

@@ -21,16 +21,17 @@ Value = TypeVar("Value", bound=Hashable)
 
 
 class Verdict(enum.Enum):
-    """Whether one member's data is correct, judging by the values of several members."""
+    """Whether one member's data is correct, based on values (such as checksums) from several members."""
 
     RIGHT = "right"
-    """A quorum agrees with the member. Other members may still have diverged."""
+    """A quorum has reported the same value, such as a checksum, as the member. Other members may still have
+    diverged."""
     WRONG = "wrong"
-    """A quorum agrees on another value."""
+    """A quorum agrees on a value that differs from the member's value."""
     DISPUTED = "disputed"
     """The values differ and none has a quorum, so it is unknown which members have diverged."""
     UNCONFIRMED = "unconfirmed"
-    """All values so far are equal, but too few for a quorum."""
+    """All values reported so far are equal, but fewer than a quorum of the voters have reported."""
 
 
 def judge(configuration: Configuration, member: NodeId, values: Mapping[NodeId, Value]) -> Verdict:

@@ -50,7 +50,7 @@ class LeaderChangeLogger:
         self._previous = name
 
     def _voters(self) -> str:
-        """List the members that elected this member, or return "" unless it won with the votes of others."""
+        """List the members that voted for this leader. Return "" on a follower, or if no peer voted."""
         raft = self._raft
         others = [
             voter

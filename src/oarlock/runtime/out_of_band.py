@@ -1,7 +1,8 @@
 """Out-of-band messages: small, best-effort messages between members that bypass the log.
 
-Release 0.1 closes the connection on an unknown message type, but ignores unknown groups (compat: 0.1). Each
-payload is therefore sent as the only command of a `Propose` in a separate Raft group.
+Release 0.1 closes the connection on an unknown message type, but ignores messages for unknown Raft groups
+(compat: 0.1). Each out-of-band payload is therefore wrapped in a `Propose` message with a separate Raft group
+ID.
 """
 
 from __future__ import annotations

@@ -48,7 +48,10 @@ class LogStorage(Protocol):
 
     @property
     def full(self) -> bool:
-        """Whether the disk has no space for more log files. The current log file still has space."""
+        """Whether the disk has no space for more log files.
+
+        Appends to the current log file can still succeed.
+        """
 
     @property
     def lacks_snapshot_space(self) -> bool:
@@ -56,7 +59,7 @@ class LogStorage(Protocol):
 
     @property
     def awaits_snapshot(self) -> bool:
-        """Whether a snapshot is due now, because the disk barely has space for one."""
+        """Whether a snapshot should be written now, while the disk still has just enough space for one."""
 
     @property
     def blocked(self) -> bool:
@@ -177,10 +180,13 @@ class AdmissionCheck(Protocol):
         fail: Callable[[BaseException], None],
         raft: Raft,
     ) -> None:
-        """Call `take_part` once this member is admitted, or else raise `DataLost` or call `fail`."""
+        """Call `take_part` once this member may participate.
+
+        On data loss, raise `DataLost` or call `fail`.
+        """
 
     def committed(self) -> None:
-        """Handle the commit of a new term's first entry, of a configuration, or of a snapshot."""
+        """Called when the first entry of a new term, a configuration or a snapshot is committed."""
 
     def forked(self, leader: NodeId, error: LogForked) -> None:
         """Handle a leader that lacks committed entries: its messages must no longer be delivered."""
@@ -255,7 +261,7 @@ class Transport(Protocol):
 
         Raises:
             SnapshotUnavailable: the source does not have this snapshot.
-            OSError: the connection failed. Retry from the last offset.
+            OSError: the connection failed. The caller can retry from the last offset that it received.
             WireError: the source does not speak our protocol.
         """
 

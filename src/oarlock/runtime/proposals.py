@@ -11,14 +11,14 @@ Each proposal has a tag: a random number that identifies the process, and a sequ
 process recognize its own proposals when it applies the log.
 
 The receiver appends a proposal only in the term in which it was sent, and the terms in the log never
-decrease. If an entry of a later term is applied first, the proposal cannot be in the log, and can safely be
-sent again. The outcome remains unknown if the caller times out while the proposal is SENT, or if this member
-gets a snapshot in place of entries that may include the proposal.
+decrease. If an entry of a later term is applied before the proposal, the proposal can never be committed, so
+it is safe to send it again. The outcome of a proposal is unknown if the caller times out after the proposal
+was sent. It is also unknown if this member installs a snapshot that may include the proposal.
 
 Consecutive proposals with the same timeout are grouped into a *bundle*, which grows until it is sent or
-reaches the batch size limit. A bundle passes through these states as a whole, so a busy member does its
-bookkeeping per bundle instead of per command. A bundle's commands are contiguous in the log. If only a prefix
-is applied, the bundle is split.
+reaches the batch size limit. All proposals in a bundle are queued, sent and completed together, which saves
+bookkeeping under load. Commands that are bundled together get consecutive log indexes. If only the first few
+commands of a bundle are applied, the bundle is split in two.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from oarlock.runtime.deadlines import DeadlineTimer, report
 
 OnDone = Callable[[Any, BaseException | None], None]
 Ours = dict[int, bytes]
-"""Maps positions in a batch of committed commands to the tags of the local bundles that start there."""
+"""Maps positions in a committed batch to the IDs of this member's proposal bundles that start there."""
 
 _TAG = struct.Struct(">QQ")
 TAG_BYTES = _TAG.size
@@ -71,10 +71,13 @@ def settle(future: asyncio.Future[Any], result: Any, error: BaseException | None
 
 
 class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.close` ends any cycle
-    """A group of proposals that share one state and one deadline, identified by the first proposal's tag."""
+    """A group of proposals that are sent together and share a deadline.
+
+    The first proposal's tag is its ID.
+    """
 
     commands: list[bytes]
-    """The commands, each prefixed with its tag."""
+    """The commands, each prefixed with its tag (a unique proposal ID)."""
     callers: list[OnDone]
     requests: list[Any]
     timeout: float
@@ -83,7 +86,7 @@ class _ProposalBundle(msgspec.Struct, gc=False):  # its deadline or `Proposals.c
     """The only term in which the bundle may be appended."""
     sent_in: Term = _QUEUED
     batch: int = 0
-    """The latest batch in which the bundle was forwarded; 0 if this member appended it as the leader."""
+    """The number of the last `Propose` that carried these proposals; 0 if they were appended locally."""
 
     def tag(self, place: int) -> bytes:
         return self.commands[place][:TAG_BYTES]
@@ -122,16 +125,17 @@ class Proposals:
         self.failed = 0
         """Number of proposals that failed or whose outcome is unknown."""
         self._waiting: dict[bytes, _ProposalBundle] = {}
-        """All unanswered bundles by tag."""
+        """All pending bundles of proposals, keyed by the ID of their first proposal."""
         self._queue: deque[bytes] = deque()
-        """Tags of the QUEUED bundles, including stale tags of bundles that have since completed."""
+        """IDs of the proposal bundles that wait to be sent. IDs of completed bundles may remain in this
+        queue."""
         self._open: _ProposalBundle | None = None
-        """The newest bundle, if it still accepts proposals."""
+        """The newest bundle of proposals, if more proposals can still be added to it."""
         self._open_capacity = 0
-        """Remaining capacity of the open bundle, in bytes."""
+        """Number of bytes that can still be added to the newest bundle of proposals."""
         self._batch = first_batch
         self._batches: dict[int, tuple[bytes, ...]] = {}
-        """The bundles in each forwarded batch, in case it is rejected."""
+        """The proposals in each batch forwarded to the leader, kept in case the batch is rejected."""
         self._applied_term: Term = 0
         self._refused_in: Term = 0
         """The latest term in which a batch was rejected. A rejection means that the term's leader has stepped
@@ -148,7 +152,9 @@ class Proposals:
     def add(
         self, data: bytes, on_done: OnDone, request: Any, timeout: float, now: float, only_in: Term = ANY
     ) -> None:
-        """Queue a proposal, as the first of a new bundle. `on_done` is called exactly once, later.
+        """Queue a proposal, and start a new bundle (a group of proposals that are sent together).
+
+        `on_done` is called exactly once, later.
 
         Args:
             only_in: a term in which this member leads. In any later term, the proposal fails with
@@ -179,7 +185,10 @@ class Proposals:
             self._expiry.watch(deadline)
 
     def join(self, data: bytes, on_done: OnDone, request: Any, timeout: float, only_in: Term) -> bool:
-        """Queue a proposal in the bundle of the last `add`, if that is possible. Return whether it was."""
+        """Try to append a proposal to the group of proposals that the last `add` call started.
+
+        Return whether it was.
+        """
         bundle = self._open
         if bundle is None or timeout != bundle.timeout or only_in != bundle.only_in:
             return False
@@ -197,7 +206,7 @@ class Proposals:
         return True
 
     def _seal(self) -> None:
-        """Close the open bundle, and restart its timeout so that later proposals do not expire early."""
+        """Stop adding to the newest bundle, and restart its timeout so that no proposal expires early."""
         bundle, self._open = self._open, None
         if bundle is not None and len(bundle.commands) > 1:
             bundle.deadline = asyncio.get_running_loop().time() + bundle.timeout
@@ -242,9 +251,12 @@ class Proposals:
                 self._queue.appendleft(tag)
 
     def commands(self, entries: Sequence[Entry]) -> tuple[list[Command], Ours]:
-        """Return the commands among committed entries. Local commands carry their request object.
+        """Return the commands among committed entries.
 
-        A partly committed bundle is split, so that `applied` only completes whole bundles.
+        Commands that this member proposed are returned with the caller's request object.
+
+        If only some proposals of a bundle are committed, the bundle is split, so that `applied` always
+        completes whole bundles.
         """
         entries = [entry for entry in entries if entry.kind is COMMAND]
         requests: list[Any] = [None] * len(entries)
@@ -287,7 +299,9 @@ class Proposals:
             self._lost_before(term)
 
     def skipped(self, term: Term) -> None:
-        """Fail the proposals whose outcome is hidden by an installed snapshot that ends in `term`.
+        """Fail the proposals that an installed snapshot may include.
+
+        The snapshot's last entry is from `term`.
 
         The snapshot may cover anything that was sent in that term or earlier, so a retry could apply it
         twice.
@@ -309,7 +323,7 @@ class Proposals:
             self._fail(tag, partial(error, bundle.sent_in != _QUEUED))
 
     def _lost_before(self, term: Term) -> None:
-        """Requeue, in order, the bundles that were sent before `term` and can no longer be applied."""
+        """Requeue, in order, the proposals that were sent before `term` and can no longer be applied."""
         self._applied_term = term
         lost = [tag for tag, bundle in self._waiting.items() if 0 < bundle.sent_in < term]
         for tag in sorted(lost, reverse=True):  # the rest of a split bundle comes last in `_waiting`
@@ -317,7 +331,10 @@ class Proposals:
             self._queue.appendleft(tag)
 
     def _next_batch(self, term: Term) -> tuple[dict[bytes, _ProposalBundle], list[bytes]]:
-        """Take bundles from the queue. Return the bundles by tag, and their commands."""
+        """Take the next batch of proposals from the queue.
+
+        Return the proposal bundles, keyed by ID, and the list of their commands.
+        """
         bundles: dict[bytes, _ProposalBundle] = {}
         commands: list[bytes] = []
         size = 0

@@ -1,7 +1,7 @@
 """Delays linearizable reads until the local state is recent enough (ReadIndex, dissertation 6.4).
 
-Reads that arrive together share a *context*: a numbered request to the leader, which replies with a read
-index. Once this member has applied the log up to that index, these reads are served from its local state.
+Reads that arrive together share one ReadIndex request to the leader, whose ID is called the *context*. Once
+this member has applied the log up to the read index in the reply, the reads are served from its local state.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ class Reads:
         self._count = 0
         self._queue: list[_Read] = []
         self._requested: dict[int, tuple[float, list[_Read]]] = {}
-        """Unconfirmed contexts, each with the time of the request and its reads."""
+        """Pending ReadIndex requests by ID, each with its send time and the reads that wait for it."""
         self._confirmed: list[tuple[Index, float, list[_Read]]] = []
         """Reads that wait until an index is applied, each group with the time of its request."""
         self.fresh_at = -math.inf
         """The local state includes everything that was committed before this time, on the core's clock."""
         self.late = 0
-        """Number of contexts that timed out and were retried."""
+        """Number of ReadIndex requests that timed out and were retried."""
         self.failed = 0
         """Number of reads that timed out."""
         self._expiry = DeadlineTimer(self._expire)
@@ -89,13 +89,13 @@ class Reads:
         self._expiry.watch(now + self._retry_after)
 
     def confirmed(self, context: int, index: Index) -> None:
-        """Let the reads of a context wait until `index` is applied."""
+        """Handle a ReadIndex reply: the reads of that request now wait until `index` is applied."""
         asked, waiters = self._requested.pop(context, (0.0, []))
         if waiters:
             self._confirmed.append((index, asked, waiters))
 
     def rejected(self, context: int) -> None:
-        """Requeue the reads of a context, because the leader changed."""
+        """Requeue the reads of a ReadIndex request, because the leader changed."""
         _, waiters = self._requested.pop(context, (0.0, []))
         self._queue = [waiter for waiter in waiters if not waiter.done] + self._queue
 

@@ -1,6 +1,7 @@
 """Drives one core: takes each `Ready`, and does the storing, sending and applying that it calls for.
 
-Safety depends on this file. The steps follow the order defined in `oarlock.raft.ready`:
+Raft's safety depends on the order of the steps in this module. The steps follow the order defined in
+`oarlock.raft.ready`:
 
 - A `Ready` has two kinds of messages. `Ready.messages` are sent immediately. `Ready.messages_after_stored`,
   such as votes and acknowledgements, wait until this `Ready` and all earlier ones are durable.
@@ -41,13 +42,13 @@ _log = logging.getLogger("oarlock.runtime")
 
 _VOTES = (PreVoteReply, RequestVoteReply)
 _TIMER_LOST_SECONDS = 0.1
-"""A timer that is overdue by this much is re-armed: it would never fire if a test moved the loop's clock."""
+"""A timer that is overdue by this long is re-armed, because a test may have changed the loop's clock."""
 _TIMER_SECONDS_MIN = 0.001
 """The shortest timer. uvloop rounds shorter ones down to zero, which would busy-wait."""
 _ITERATIONS_TO_READ = 4
-"""Event loop iterations to wait before the core may time out a silent peer. Each iteration reads up to 256
-KiB per socket, so together they can read a leader's largest message. Idle iterations take well under a
-millisecond."""
+"""Number of event loop iterations spent reading sockets before the core may treat a peer as unresponsive.
+Each iteration reads up to 256 KiB per socket, so this many iterations are enough to read the largest message
+from a leader. Idle iterations take well under a millisecond."""
 
 
 @dataclass(eq=False)
@@ -89,7 +90,7 @@ class ReadyLoop:
         self._scheduled = False
         self._stopped = False
         self._iterations_read = 0
-        """Iterations that have passed since a peer's timeout became due."""
+        """Number of event loop iterations for which an expired timeout was postponed to read the sockets."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = math.inf
 
@@ -171,7 +172,7 @@ class ReadyLoop:
             self.fail(error)
 
     def _must_read_first(self, now: float) -> bool:
-        """Return whether to read the sockets before the core times out a peer that seems silent.
+        """Return whether to postpone an expired timeout, because a peer's message may still be unread.
 
         When a suspended process resumes, its timers fire before it has read the messages that arrived during
         the pause. All other work is deferred too, because a leader may have been deposed during the pause.

@@ -8,12 +8,12 @@ old ID again. The member picks a new ID, and two ordinary membership changes rep
     voters a, b, c; learner d    d gets the name and the addresses of c, which remains a voter
     voters a, b, d               d has caught up, and replaces c in one joint change (4.3)
 
-The *lost voter* never responds again, but counts towards the quorum size until the last step. The quorum thus
-never shrinks, and the replacement needs a majority of intact members.
+The old ID, called the *lost voter*, never responds again, but it remains a voter until the replacement is
+complete. The quorum thus never shrinks, and the replacement needs a majority of intact members.
 
-Both steps are ordinary membership changes, so they are safe whatever caused the data loss. If the old member
-still has its data, for example because its disk was only mounted late, it reclaims its voter slot, and the
-replacement is removed.
+Replacement uses only ordinary membership changes, so it is safe whatever caused the data loss. The old member
+may turn out to have its data after all, for example because its disk was mounted late. It then continues as a
+voter under its old ID, and the replacement is removed.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def add_replacement(configuration: Configuration, lost: Member, successor: NodeI
 
 
 def replaced_voters(configuration: Configuration, member_id: NodeId) -> tuple[NodeId, ...]:
-    """Return the lost voters that this member replaces once it has caught up."""
+    """Return the old voter IDs whose data was lost, and that this member replaces once it has caught up."""
     return tuple(voter for voter in _predecessors(configuration, member_id) if voter in configuration.voters)
 
 
@@ -61,7 +61,7 @@ def is_lost_voter(voter: Member) -> bool:
 def complete_replacement(
     configuration: Configuration, member_id: NodeId, peer_urls: tuple[str, ...] = ()
 ) -> Change | None:
-    """Return the change that swaps a replacement for its lost voters, or reinstates the original member.
+    """Return the change that makes a member's new ID a voter in place of its old IDs, or restores the old ID.
 
     Args:
         peer_urls: the member's own peer URLs when it started. If the replacement has different URLs, the
@@ -87,5 +87,8 @@ def complete_replacement(
 
 
 def _lost_voter_name(name: str, lost: NodeId) -> str:
-    """Return the name that marks a lost voter and links it to its replacement. Stored: never reword it."""
+    """Return the placeholder name for a voter that has lost its data.
+
+    The name identifies its replacement. Stored: never reword it.
+    """
     return f"{name} (data lost, {lost:x})"

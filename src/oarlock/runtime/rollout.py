@@ -1,11 +1,12 @@
 """`Rollout`: switches a cluster to a new version of its state machine, once every member has that version.
 
-Each member announces the version of its code in out-of-band messages. Members that announce nothing, because
-they run 0.1 or are down, block the switch. Learners can block the switch as well, because they apply the log,
-too.
+Each member announces the version of its code in out-of-band messages. The cluster cannot switch versions
+while any member is down or runs release 0.1, because such members announce no version. Learners must have the
+new version too, because they also apply the log.
 
-An announcement can be stale, because its sender may just have been rolled back. A stale announcement is safe:
-a rolled-back member applies neither the version switch nor a later snapshot, and reports why.
+An announced version can be out of date, because the member may just have been downgraded. Switching anyway is
+safe, because the downgraded member reports an error instead of applying the version switch or any later
+snapshot.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ _decode = msgspec.msgpack.Decoder(VersionReport).decode
 
 
 class Rollout:
-    """Announces one member's version, and proposes the switch while this member is the leader.
+    """Announces a member's state machine version and, on the leader, proposes switching to a new version.
 
     Args:
         automatic: if False, the cluster only switches when `switch` is called.
@@ -101,7 +102,7 @@ class Rollout:
         return any(said is not None and not said.automatic for said in self._announced().values())
 
     def obstacle(self, version: int) -> str:
-        """Return why the cluster is not switching to a version, or "" if it is about to."""
+        """Return what prevents the cluster from switching to a version, or "" if nothing does."""
         if late := [name for name, has in self.versions().items() if has < version]:
             return f"these members have not announced version {version}: {', '.join(late)}"
         return "the switch is left to the operator: call `upgrade`" if self.manual else ""

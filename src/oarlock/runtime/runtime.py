@@ -48,7 +48,7 @@ class Runtime:
     Args:
         machine: the state machine. `machine.applied_index` is the last entry that it has applied.
         config: the core's settings. `config.id` is this member's ID. If `config.log_entries_kept` is None,
-            the value follows from `policy`.
+            its value is derived from the snapshot policy.
         initial: the configuration with which to bootstrap the cluster if the storage is empty. If None, this
             member joins a cluster, and waits until a leader sends it the log.
         snapshots: stores the snapshots. If None, this member neither writes nor accepts snapshots, and keeps
@@ -139,7 +139,7 @@ class Runtime:
         """Resolves when this member is removed from the cluster, with a description of how the removal was
         detected. The caller should then close the runtime, because a removed ID can never rejoin."""
         self.configuration_observers: list[Callable[[Configuration], None]] = []
-        """Called with each new configuration in effect."""
+        """Called whenever a new configuration takes effect."""
 
     # ---- Start and shutdown
 
@@ -360,7 +360,7 @@ class Runtime:
     def read_barrier(
         self, on_ready: OnReady, timeout: float | None = None, max_staleness: float = 0.0
     ) -> None:
-        """Call back when the local state includes everything that was committed before this call (6.4).
+        """Call `on_ready` once the local state includes everything that was committed before this call (6.4).
 
         Args:
             on_ready: called once, with None on success or with an error such as `Busy` or `Stopped`. On
@@ -370,8 +370,8 @@ class Runtime:
             max_staleness: seconds. The read may miss commands that were committed up to this long before the
                 call. A recent read index can then be reused without contacting the leader. Staleness is
                 measured on this member's own clock from when the read index was requested, so the bound does
-                not depend on the network or on other clocks. Commands that completed on this member are
-                always included.
+                not depend on the network or on other clocks. The read always reflects commands that have
+                already completed on this member.
         """
         try:
             ready_loop = self._running()
@@ -668,7 +668,7 @@ class Runtime:
         return self._fetching.offer is not None
 
     def all_peers_support(self, capability: str) -> bool:
-        """Whether every other member is connected, and has set this flag of its `PeerStatus`."""
+        """Whether every peer is connected and supports a feature, given as a flag of `PeerStatus`."""
         status = self._transport.peer_status()
         return all(getattr(status.get(member), capability, False) for member in self.others)
 

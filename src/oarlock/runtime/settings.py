@@ -13,13 +13,14 @@ from oarlock.machine import InThread
 from oarlock.raft.trace import Event
 
 COMMIT_DELAY = 0.002
-"""The core's `commit_delay` in every running member. Under load, the commit index can nearly always be
-piggybacked within this delay, which saves one message and one system call per follower."""
+"""The value that the runtime uses for `Config.commit_delay`. Under load, the commit index can nearly always
+be piggybacked within this delay, which saves one message and one system call per follower."""
 SPARE_INTERVAL = 0.005
-"""The core's `spare_interval` in every running member. The fixed cost of one message, including the disk
-write and the reply, equals that of about fifty entries."""
+"""The value that the runtime uses for `Config.spare_interval`. The fixed cost of one message, including the
+disk write and the reply, equals that of about fifty entries."""
 EARLY_BYTES_MAX = 256 * 1024 * 1024
-"""The core's `early_bytes_max` in every running member: about twenty seconds of puts at full load."""
+"""The runtime's value for `Config.early_bytes_max`: enough for about 20 seconds of puts at full
+load."""
 
 
 class RuntimeLimits(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,7 +60,7 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
     trailing_entries: int = 10_000
     """Number of entries before the snapshot that are kept for followers that lag a little."""
     trailing_bytes: int = 256 * 1024 * 1024
-    """Maximum size of the trailing entries."""
+    """Maximum size of the entries that are kept in the log although a snapshot covers them."""
     retry_after: float = 5.0
     """Seconds until the next attempt after a failure. The delay doubles with each failure, up to a minute."""
 

@@ -7,9 +7,10 @@
                  └──────┘ resume after the last byte                                         ▼
                                                        Ready.install: log and state are replaced
 
-One snapshot is fetched at a time, and a newer offer replaces an older one. Received bytes stay on the disk,
-so that an interrupted transfer resumes where it ended, even from another member that offers the same
-snapshot. Slow work is done in worker threads, so this member keeps voting and responding to heartbeats.
+One snapshot is fetched at a time, and a newer InstallSnapshot request supersedes an older one. Received bytes
+stay on the disk, so that an interrupted transfer resumes where it ended, even from another member that offers
+the same snapshot. Slow work is done in worker threads, so this member keeps voting and responding to
+heartbeats.
 """
 
 from __future__ import annotations
@@ -50,9 +51,9 @@ newest snapshot."""
 _RETRY_SECONDS = 0.05
 _RETRY_SECONDS_MAX = 2.0
 _NEXT_OFFER_SECONDS = 1.0
-"""How long to wait after a failure before the leader may make another offer."""
+"""How long to wait after a failed download before accepting another InstallSnapshot request."""
 _NEXT_OFFER_SECONDS_DISK = 5.0
-"""How long to wait for the next offer after a disk error, such as a full disk, or a state machine error."""
+"""How long to wait before the next download after a state machine error or a disk error, such as ENOSPC."""
 
 
 @dataclass(eq=False)
@@ -74,7 +75,7 @@ class SnapshotFetcher:
 
     def __post_init__(self) -> None:
         self.offer: InstallSnapshot | None = None
-        """The offer that is being fetched."""
+        """The InstallSnapshot request whose snapshot is being fetched."""
         self.received = 0
         """Bytes of the offered snapshot received so far."""
         self._task: asyncio.Task[None] | None = None
@@ -159,7 +160,7 @@ class SnapshotFetcher:
             self.host.fail(error)
 
     async def _fetch_and_prepare(self, storage: SnapshotStorage, offer: InstallSnapshot) -> tuple[str, float]:
-        """Return an error message ("" on success), and the seconds to wait before the next offer."""
+        """Return an error message ("" on success), and the seconds to wait before the next attempt."""
         index = offer.snapshot.index
         try:
             fetched = self._stored is not None and _content(self._stored) == _content(offer)
@@ -221,7 +222,7 @@ class SnapshotFetcher:
             raise ConnectionError(f"it ended after {receiver.received} of {offer.size} bytes")
 
     def _stale(self, offer: InstallSnapshot) -> bool:
-        """Whether a newer offer has replaced `offer`, or the member is stopping."""
+        """Whether a newer InstallSnapshot request has superseded `offer`, or the member is stopping."""
         return self.offer is not offer or self._closed
 
     def _add(self, receiver: SnapshotReceiver, chunk: bytes) -> None:
@@ -233,7 +234,10 @@ class SnapshotFetcher:
         self.raft.snapshots.fetch_progress(received)
 
     async def _in_thread(self, function: Callable[..., Any], *args: Any) -> Any:
-        """Call a function in a worker thread. If cancelled, wait for the call, which may use the file."""
+        """Call a function in a worker thread.
+
+        On cancellation, wait for the function to return, because it may still be using the snapshot file.
+        """
         call = asyncio.ensure_future(self.host.in_thread(function, *args))
         try:
             return await asyncio.shield(call)

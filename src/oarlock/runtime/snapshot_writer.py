@@ -11,7 +11,8 @@ If a snapshot cannot be written, because the disk is full or the user's code rai
 retries later, and the log grows until then. Any other failure of the disk stops the member.
 
 If there is little space for the log, snapshots are written more often than usual. If the log has nearly
-reached its maximum size, or the disk is full, the member does not wait for a permit.
+reached its maximum size, or the disk is full, the member writes a snapshot without waiting for the leader's
+permission.
 """
 
 from __future__ import annotations
@@ -46,7 +47,8 @@ _RETRY_SECONDS_MAX = 60.0
 _FULL_DISK_DIVISOR = 4
 """On a full disk, the size threshold for a snapshot is divided by this number."""
 _PERMIT_RETRY_TIMEOUTS = 2.0
-"""Number of election timeouts after which a permit is requested again."""
+"""Election timeouts to wait before the member asks the leader again for permission to write a
+snapshot."""
 
 
 def is_due(policy: SnapshotPolicy, entries: int, log_bytes: int, previous_size: int) -> bool:
@@ -88,14 +90,14 @@ class SnapshotWriter:
         self._failed = False
         """Whether the last attempt failed, and the next one is not due yet."""
         self._timer: asyncio.TimerHandle | None = None
-        """Fires to request a permit again, or to retry after a failure."""
+        """The timer for asking the leader again for a snapshot permit, or for retrying after a failure."""
         self._writing: asyncio.Task[None] | None = None
         self._pruning: asyncio.Task[None] | None = None
         self._closed = False
         self._loop = asyncio.get_running_loop()
         self._served = ServedSnapshots(self._clock, self._on_damage)
         self._space_timer: asyncio.TimerHandle | None = None
-        """When to check the log's space again."""
+        """When to check again whether the log is running out of disk space."""
         if self.storage is not None:
             self._space_timer = self._loop.call_later(self.policy.retry_after, self._check_space)
 
@@ -129,7 +131,7 @@ class SnapshotWriter:
             self._request_if_due()
 
     def _request_if_due(self) -> None:
-        """Request a permit if a snapshot is due, and schedule a retry in case none is granted."""
+        """If a snapshot is due, ask the leader for permission to write it, and schedule a retry."""
         size = 0 if self.newest is None else self.newest.size
         if self._log_needs_space():
             self.take()
@@ -152,13 +154,13 @@ class SnapshotWriter:
         return (log.full or log.lacks_snapshot_space) and self._bytes >= enough
 
     def _check_space(self) -> None:
-        """Poll for space: a member whose log is out of space applies nothing, so `applied` is not called."""
+        """Periodically write a snapshot if the log is out of space, when no applied entry can trigger one."""
         self._space_timer = self._loop.call_later(self.policy.retry_after, self._check_space)
         if self._writing is None and self._log_needs_space():
             self.take()
 
     def _newest_is_damaged(self) -> bool:
-        """Return whether the newest snapshot is corrupt, and enough was applied to write another one."""
+        """Return whether the newest snapshot is corrupt, and entries after it have been applied."""
         newest, raft = self.newest, self.raft
         return newest is not None and newest.snapshot.index == raft.snapshots.damaged < raft.applied_index
 
@@ -240,7 +242,11 @@ class SnapshotWriter:
             self._writing = None
 
     def _chunks(self, capture: Capture, urgent: bool = False) -> Iterator[bytes]:
-        """Yield the captured state. End early when the member stops, so that `close` need not wait."""
+        """Yield the captured state.
+
+        The iteration ends early if the member is stopping, so that `close` need not wait for the whole
+        snapshot.
+        """
         for chunk in capture.chunks():
             if self._closed:
                 raise OarlockError("the member stops")

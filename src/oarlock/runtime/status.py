@@ -173,12 +173,12 @@ class Difference(msgspec.Struct, frozen=True, kw_only=True):
     """A divergence between the replicas of a state machine, caused by a command."""
 
     command: str
-    """The first command whose results differed. If only the states differ, this field lists the commands that
-    ran since the states last matched."""
+    """The first command whose results differed. If all results matched but the states differ, this field
+    lists the commands that ran since the states last matched."""
     index: int
     """The log index of the diverging command, or an index at which the states differ."""
     state: bool
-    """Whether the states differ, but not the results."""
+    """Whether the members' states differ, although their commands returned the same results."""
     members: tuple[tuple[str, ...], ...]
     """The member names, grouped by identical data, with the largest group first."""
     wrong: bool
@@ -216,7 +216,7 @@ class MachineStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The cluster history that a member's data belongs to: its origin, start time and commit position."""
+    """Describes the origin of a member's log: how and when the cluster was created, and what is committed."""
 
     cluster_id: str
     id: str
@@ -244,14 +244,14 @@ class Conflict(msgspec.Struct, frozen=True, kw_only=True):
 
     member: str
     forked: bool
-    """Whether both members share a history ID but have different committed entries. Such a fork means that a
-    majority had stale data."""
+    """Whether both members share a history ID but have different committed entries. Committed entries can
+    only differ if a majority of the members was started with stale data."""
     own: HistoryStatus
     theirs: HistoryStatus
 
     @property
     def text(self) -> str:
-        """Describe both members' histories in one sentence."""
+        """Describe in one sentence how the origin of the peer's log differs from that of the local log."""
         what = "has other committed entries, so acknowledged writes are missing on one side"
         return (
             f"member {self.member} {what if self.forked else 'belongs to another history'}: it has "
@@ -264,7 +264,7 @@ HISTORY_CONFLICT_ADVICE = (
     "Otherwise, choose a side: stop each member of the other one, run `oarlock member replace --data-dir "
     "DIR`, and start it again. Its data is then kept in quarantine"
 )
-"""The advice for a `Conflict`."""
+"""What an operator should do about a peer whose log is incompatible with this member's log."""
 
 
 class QuarantineStatus(msgspec.Struct, frozen=True, kw_only=True):

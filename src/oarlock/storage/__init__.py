@@ -7,7 +7,8 @@ Read the modules in this order:
   commit).
 - For snapshots: `snapshot_file` (one file), `snapshots` (the directory).
 - Then `datadir` (lock, identity, and whether the key-value store is intact) and `space` (disk budget).
-- For a server's store: `dirty_marker` (whether it survived a kill), `write_back` (background writeback).
+- For a server's key-value store: `dirty_marker` (whether the store is intact after SIGKILL), `write_back`
+  (background writeback).
 
 All file access goes through `files`; `memory_files` simulates a disk for tests. `docs/internals/storage.md`
 describes the formats and each kind of crash.

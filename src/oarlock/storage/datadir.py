@@ -18,8 +18,8 @@
     the state machine's store, derived from log and snapshot; only synced when it is closed
 
 **The store** in kv/ is kept after a clean shutdown, or if the process was killed but the machine stayed up
-(`oarlock.storage.dirty_marker` checks this). After any other shutdown, `DataDir.open` deletes the store, and
-the member rebuilds it from the newest snapshot and the log, which retains every entry after that snapshot.
+(`oarlock.storage.dirty_marker` checks this). In all other cases, such as a power cut, `DataDir.open` deletes
+the key-value store. The member then rebuilds the store from the newest snapshot and the log entries after it.
 
 **The IDs** of the member and its cluster do not change while it belongs to this cluster. An existing member
 reads its IDs from IDENTITY, because its command-line flags may be out of date.
@@ -49,7 +49,7 @@ FORMAT_VERSION = 1
 GUARDED_VERSION = 2
 """Format version of a directory whose data is quarantined, or whose forced recovery was interrupted.
 
-Builds that predate these features reject such a directory.
+Builds that support neither quarantine nor forced recovery refuse to open a directory with this version.
 """
 T = TypeVar("T")
 
@@ -71,8 +71,8 @@ class Identity(msgspec.Struct, frozen=True):
     token: str = ""
     """The cluster token given at bootstrap, or ""."""
     checksum: int | None = None
-    """CRC-32C of the fields above: a member with a corrupted ID would vote as another member. May be None in
-    files written by 0.1."""
+    """CRC-32C of the fields above: a member with a corrupted ID would vote as another member. The checksum
+    may be None in files that release 0.1 wrote."""
     recovering: bool = False
     """Whether a forced recovery has started but is not yet recorded in the log
     (`oarlock.node.force_new_cluster`)."""
@@ -152,8 +152,8 @@ class DataDir:
         Args:
             token: the cluster token given at bootstrap. Stored only if the directory is new.
             create: create the directory if it does not exist or is empty.
-            boot_id: the machine's boot ID. Only tests and the simulator pass a boot ID; the store is then
-                trusted whenever it matches.
+            boot_id: the machine's boot ID. Only tests and the simulator pass a boot ID; the key-value store
+                is then trusted whenever that ID matches the stored boot ID.
             files: the file system, except for `kv_dir`; None for the real one.
 
         Raises:
@@ -240,9 +240,9 @@ class DataDir:
         return found
 
     def mark_store(self) -> DirtyMarkerFile:
-        """Return the store's dirty marker, which must be notified of every write from now on.
+        """Return the key-value store's `DirtyMarkerFile`, which the caller must notify of every write.
 
-        Without a marker, the next start trusts the store only after a clean shutdown.
+        Without a dirty marker file, the key-value store is rebuilt after any unclean shutdown.
         """
         if self._marker is None:
             self._marker = DirtyMarkerFile(self.kv_dir, self._boot_id)
@@ -260,8 +260,8 @@ class DataDir:
         """Unlock the directory. Idempotent.
 
         Args:
-            clean: whether the log is closed, and the store is synced and closed. False is always safe: at
-                worst, the next start rebuilds the store.
+            clean: whether the log is closed, and the store is synced and closed. Passing False is always
+                safe: at worst, the next start rebuilds the store.
         """
         if self._lock is None:
             return
@@ -465,7 +465,10 @@ def unusable(path: Path, error: OSError, problem: str = "cannot use this data di
 
 
 def current_boot_id() -> str:
-    """Return the machine's boot ID, or "" if the system has none. An empty ID never counts as a match."""
+    """Return the machine's boot ID, or "" if the system has none.
+
+    An empty boot ID never matches the stored one, so a reboot is assumed.
+    """
     try:
         return _BOOT_ID.read_text().strip()
     except OSError:

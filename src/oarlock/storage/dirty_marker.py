@@ -9,8 +9,8 @@ if:
 - The machine has not rebooted, and the store's file system was not unmounted.
 - The store's file has not changed since the last process exited, for example by a restore from backup.
 - The kernel reports no writeback error for the store's file.
-- The last process was killed from outside. If a process crashed in LMDB, the same store could crash the next
-  process too.
+- The previous process was killed externally, and did not crash. If a process crashed in LMDB, the same store
+  could crash the next process too.
 
 A store that cannot be trusted is rebuilt from the snapshot and the log, which costs only time.
 """
@@ -33,14 +33,16 @@ from oarlock.storage.write_back import WritebackError, wait_for_pages
 STORE_FILE = "data.mdb"
 """The store's file, which is never synced."""
 MARKS_MAX = 256
-"""Maximum number of markers per user, so that those of deleted data directories do not accumulate."""
+"""Maximum number of marker files per user, so that the markers of deleted data directories do not pile up."""
 MEMORY = ("/dev/shm", "/run")
-"""Usually tmpfs mounts. A persistent file system is harmless, because a marker includes the boot ID."""
+"""Usually tmpfs mounts. It is harmless if a marker file survives a reboot, because the file contains the boot
+ID."""
 
 TRANSACTION_NS = 1_000_000_000
 """Maximum duration of a transaction that was in progress when the process was killed."""
 _MARKER_BYTES = 256
-"""Size of the marker. A traceback or a reason from `DirtyMarkerFile.doubt` may be appended."""
+"""Size of the marker. A crash traceback, or the reason passed to `DirtyMarkerFile.doubt`, may follow in the
+marker file."""
 _CRASH_BYTES = 4096
 _CRASH_LINES = 8
 """Lines of a traceback to report: the signal and the innermost frames."""
@@ -83,7 +85,7 @@ class DirtyMarkerFile:
             self.remove()
 
     def writing(self, nanoseconds: int = TRANSACTION_NS) -> None:
-        """Record that the store's file is about to change, for at most this long."""
+        """Record that the store's file is about to be modified, and the longest that the write may take."""
         self._written[0] = time_ns() + nanoseconds
 
     def written(self) -> None:
@@ -106,7 +108,10 @@ class DirtyMarkerFile:
             self.remove()
 
     def close(self) -> None:
-        """Release the marker but leave it in place, as after an unclean shutdown. Idempotent."""
+        """Close the marker file without deleting it, so that the next start sees an unclean shutdown.
+
+        Idempotent.
+        """
         if self._records_crashes:
             faulthandler.disable()
             self._records_crashes = False
@@ -195,7 +200,10 @@ def _evict_oldest(place: Path) -> None:
 
 
 def _name(directory: Path) -> str:
-    """Return a marker's file name. The name derives from the inode, because the directory may be moved."""
+    """Return a marker's file name.
+
+    The name is derived from the inode number instead of the path, because the directory may be moved.
+    """
     found = directory.stat()
     return f"{found.st_dev:x}-{found.st_ino:x}"
 

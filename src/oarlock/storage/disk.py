@@ -38,7 +38,7 @@ BATCH_BYTES_MAX = 64 << 20
 RETRY_SECONDS = 1.0
 """Retry interval while the disk is full."""
 FEW_APPENDS = 8
-"""Number of appends that can be merged without a size check, since the core bounds each one."""
+"""Number of appends that can be merged without a size check, because the Raft core limits each one's size."""
 
 
 class Append(msgspec.Struct, frozen=True):
@@ -95,14 +95,14 @@ class DiskStorage:
         self._compact_to: Index = 0
         """Owned by the worker.
 
-        The compaction index, which advances only as appends are written. Compacting ahead of a queued append
-        could leave a gap in the log.
+        The index up to which the log may be compacted. It advances only after earlier appends are written.
+        Compacting ahead of a queued append could leave a gap in the log.
         """
         self._space = space
         usual = SEGMENT_BYTES if space is None else space.segment_bytes
         self._segment_bytes = usual if segment_bytes is None else segment_bytes
         self._held: list[Append] = []
-        """Owned by the worker: appends that failed with ENOSPC."""
+        """The appends that failed with ENOSPC. Only the worker thread accesses them."""
         self._retry: asyncio.TimerHandle | None = None
         self._files: Files = RealFiles() if files is None else files
         self._worker: Worker[Append] = ThreadWorker() if worker is None else worker
@@ -111,10 +111,10 @@ class DiskStorage:
         self._started = False
         self._closed = False
         self.full = False
-        """Whether there is no space for the next segment. The rest of the current segment is for requests in
-        flight, so new requests should be rejected until `try_to_grow` succeeds."""
+        """Whether there is no space for the next segment. The space left in the current segment is reserved
+        for requests in flight, so new requests should be rejected until `try_to_grow` succeeds."""
         self.lacks_snapshot_space = False
-        """The latest result of `lacks`."""
+        """Whether the latest check (`lacks`) found too little disk space for a snapshot."""
         self._failure: BaseException | None = None
         """The worker's first fatal error, with which all later appends fail."""
 
@@ -246,7 +246,10 @@ class DiskStorage:
         return partial(_deliver, appends, self._failure)
 
     def _hold(self, appends: list[Append], written: int, error: OSError) -> Callable[[], None]:
-        """Keep the appends that hit ENOSPC: all but the first `written`. Called by the worker."""
+        """After ENOSPC, keep the unwritten appends for a retry.
+
+        The first `written` appends succeeded. Called by the worker.
+        """
         if not self._held:
             _log.error(
                 "%s: disk full: pausing until space is freed (%s)",
@@ -291,9 +294,9 @@ class DiskStorage:
 def batches(appends: Sequence[Append], bytes_max: int) -> Iterator[Sequence[Append]]:
     """Yield the appends in groups, each of which becomes one record with at most `bytes_max` of data.
 
-    There is usually one group, but a leader's log keeps growing while its disk is stalled, and a record's
-    size is limited. After ENOSPC, small records are better: once one is stored, its entries can be applied
-    and snapshotted, which frees space for the next.
+    All appends usually fit into one record. More records are needed if a leader has queued many entries while
+    its disk was stalled. Small records are used after ENOSPC. Once a record is stored, its entries can be
+    applied and covered by a snapshot, which frees space for the next record.
     """
     if len(appends) <= FEW_APPENDS and bytes_max == BATCH_BYTES_MAX:
         yield appends

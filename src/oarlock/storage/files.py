@@ -240,7 +240,7 @@ class RealFiles:
 
     def __init__(self) -> None:
         self._locked: dict[Path, os.stat_result] = {}
-        """The locked directories, as they were when the lock was taken."""
+        """The identity of each locked directory at the time when its lock was taken."""
 
     def check_in_place(self, path: Path) -> None:
         """Raise `DirectoryReplaced` if the path is in a locked directory that has been replaced."""

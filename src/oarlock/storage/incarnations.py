@@ -1,4 +1,4 @@
-"""Records the *incarnations* of a cluster's initial members, in the file FOUNDING.
+"""Records the *incarnations* (data directory IDs) of a cluster's initial members, in the file FOUNDING.
 
 An incarnation is a random number in an initial member's data directory. A member that returns with a
 different incarnation has lost its data, and is rejected: `oarlock.node.bootstrap` explains the rule.
@@ -30,7 +30,7 @@ class _IncarnationsFile(msgspec.Struct, frozen=True):
 
     incarnation: _Number
     bound: dict[_Number, Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{0,16}$")]]
-    """The first incarnation seen of each other initial member, or ""."""
+    """For each other initial member, the first incarnation (data directory ID) seen from it, or ""."""
     takes_part: bool = False
     """Whether this member has started to participate."""
 
@@ -64,7 +64,7 @@ class Incarnations:
 
     @property
     def unconfirmed(self) -> int:
-        """This member's incarnation while it waits for the other initial members; 0 once it participates."""
+        """This member's incarnation (data directory ID) until bootstrap completes, and 0 afterwards."""
         content = self._content
         return 0 if content is None or content.takes_part else int(content.incarnation, 16)
 
@@ -85,7 +85,7 @@ class Incarnations:
             self._store(msgspec.structs.replace(self._content, takes_part=True))
 
     def bind(self, founder: NodeId, incarnation: int) -> bool:
-        """Record an initial member's incarnation on first sight, and return whether it matches the record.
+        """Store a peer's incarnation if none is stored yet, and return whether it equals the stored one.
 
         Args:
             incarnation: 0 for a member that already participates. A member that later loses its data returns

@@ -7,7 +7,8 @@ anything from them. This raises two questions.
 all its entries. `Segment.covered` explains the exception.
 
 **Was a missing file lost, or deleted on purpose?** Each summary records the number of the first segment that
-the log needs. A missing file with a lower number was deleted on purpose; any other was lost.
+the log needs. A missing segment before that first segment was deleted by compaction, and any other missing
+segment was lost.
 """
 
 from __future__ import annotations
@@ -45,7 +46,8 @@ class Segment:
     covered: Index | None
     """Earlier segments can be deleted once a snapshot covers this index.
 
-    None if the log can never start here, because the last entry before this segment was later overwritten.
+    It is None if this segment can never become the log's first segment, because the last entry before this
+    segment was later overwritten.
     """
 
 
@@ -129,7 +131,7 @@ def decode_summary(payload: bytes) -> SegmentSummary:
 
 
 def encode_base(base: CompactedPrefix) -> bytes:
-    """Encode the index and term after which a log reset starts."""
+    """Encode the index and term that precede the first entry after a log reset."""
     return _BASE.pack(base.index, base.term)
 
 

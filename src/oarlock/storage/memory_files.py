@@ -1,8 +1,8 @@
 """Simulates a disk in memory that can lose whatever was not synced.
 
-Each file has durable content and a list of writes since its last sync. Each directory has durable names and a
-list of changes since its last `sync_dir`. `crash` keeps or drops each unsynced sector and name at random.
-Synced data is never lost.
+Each file has durable content and a list of writes since its last sync. Each directory has a durable list of
+file names, and a list of changes since its last `sync_dir`. `crash` randomly keeps or drops each unsynced
+sector and each unsynced directory entry. Synced data is never lost.
 
 The disk outlives the simulated processes that use it. `MemoryFiles.for_process` gives each process its own
 view of the disk, with its own locks and its own simulated errors.

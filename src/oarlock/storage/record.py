@@ -11,9 +11,9 @@
 
 All numbers are little-endian. The payload checksum covers the payload and its padding. The header checksum
 covers the fields after it in the header, the segment's salt (a random number at the start of the file) and
-the record's offset in the file. A record is therefore valid only at its original position, and a stray copy,
-such as one in a reused disk block, is not. Recovery relies on position-dependent checksums when it scans for
-a valid record after an invalid one.
+the record's offset in the file. A record is therefore valid only at its original position. A stray copy, for
+example in a reused disk block, fails the checksum. Recovery relies on position-dependent checksums when it
+scans for a valid record after an invalid one.
 
 The header has its own checksum, so that it can be trusted even if the payload is damaged.
 """
@@ -57,7 +57,8 @@ class RecordKind(enum.IntEnum):
     CLOSED = 2
     """The log was closed cleanly here, so everything before this record is complete. No payload."""
     SUMMARY = 3
-    """The state after all earlier records (`oarlock.storage.log_state`). The first record of each segment."""
+    """A summary of the log's state after all earlier records (`oarlock.storage.log_state`). Each segment
+    starts with such a summary record."""
     RESET = 4
     """Replaces the whole log with a new base index and term, followed by a batch of entries."""
 

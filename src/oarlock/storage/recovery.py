@@ -2,8 +2,8 @@
 
 The writer syncs each record before it writes the next. Two rules follow:
 
-1. An invalid record that is followed by a valid one, or by another segment, was durable once. Such a record
-   indicates **corruption**, and recovery leaves the files untouched.
+1. If an invalid record is followed by a valid record or by another segment, it must once have been completely
+   written and synced. Such a record indicates **corruption**, and recovery leaves the files untouched.
 2. An invalid record with nothing valid after it is treated as **torn**: a crash interrupted the write, so it
    was never acknowledged. A torn record is zeroed, with a warning.
 
@@ -61,7 +61,7 @@ class Log:
     state: LogState = field(default_factory=LogState)
     kept: EntryCache = field(default_factory=EntryCache)
     begun: bool = False
-    """Whether the first summary was read."""
+    """Whether the summary record at the start of the first segment has been read."""
     closed: bool = False
     """Whether the last record says that the log was closed cleanly."""
 
@@ -103,7 +103,9 @@ def recover(
     *,
     repair: bool = True,
 ) -> tuple[Log, LogTail | None]:
-    """Read all segments, remove a torn write, and return what is stored. The tail is None without segments.
+    """Read all segments, remove a torn write, and return what is stored.
+
+    The returned end of the log is None if there are no segment files.
 
     Args:
         durable_index: last entry known to be durable. If that entry is missing, the log is corrupt, unless a
@@ -203,7 +205,7 @@ def find_end(files: Files, directory: Path) -> tuple[CompactedPrefix, Index] | N
 
 
 def _last_segment(files: Files, path: Path) -> tuple[_Segment, int]:
-    """Return the last segment, and the number of the first segment according to the last valid summary.
+    """Return the last segment, and the number of the first segment as given in the last valid summary record.
 
     Raises `CorruptLog` if the segment's header or summary is damaged.
     """
@@ -222,7 +224,7 @@ def _last_segment(files: Files, path: Path) -> tuple[_Segment, int]:
 
 
 def _load(file: File, path: Path) -> _Segment:
-    """Read a segment. Raises `CorruptLog` if its header is damaged."""
+    """Read a segment. Raises `CorruptLog` if the segment's header is damaged."""
     data = file.read(0, file.size())
     return _Segment(decode_segment_header(data, path), data)
 
@@ -256,7 +258,7 @@ def _check_continuity(segment: _Segment, path: Path, log: Log, before: LogTail |
 
 
 def _segments(directory: Path, numbers: list[int]) -> list[Path]:
-    """Return the paths of the segments. Raises `CorruptLog` if one is missing between them."""
+    """Return the paths of the segments. Raises `CorruptLog` if there is a gap in the segment numbers."""
     for expected, number in enumerate(numbers, start=numbers[0] if numbers else 1):
         if number != expected:
             raise CorruptLog(directory / segment_name(expected), 0, "the file is missing")
@@ -290,7 +292,10 @@ def _read_segment(segment: _Segment, path: Path, log: Log) -> tuple[int, int, st
 
 
 def _add(record: RecordHeader, payload: bytes, log: Log) -> str | None:
-    """Add a valid record to the log. Return why it is inconsistent with earlier records, or None."""
+    """Add a valid record to the log.
+
+    Return an error message if the record is inconsistent with earlier records, or else None.
+    """
     if record.sequence != log.state.next_sequence:
         return f"record {record.sequence} instead of {log.state.next_sequence}"
     log.state.next_sequence += 1
@@ -308,7 +313,7 @@ def _add(record: RecordHeader, payload: bytes, log: Log) -> str | None:
 
 
 def _add_summary(payload: bytes, log: Log) -> str | None:
-    """Initialize the state from the first summary, and verify each later one against the state."""
+    """Handle a segment's summary: the first one initializes the log state, and later ones must match it."""
     summary, state = decode_summary(payload), log.state
     if log.begun and (summary.hard_state, summary.last) != (state.hard_state, state.last):
         return f"a summary that contradicts earlier records: {summary.hard_state}, {summary.last}"
@@ -363,7 +368,7 @@ def _cut(file: File, path: Path, offset: int, broken: str, torn: int) -> None:
 
 
 def _rewrite_last_record(file: File, data: bytes, begin: int, end: int) -> None:
-    """Rewrite and sync the last record, which, unlike earlier ones, may exist only in the page cache.
+    """Rewrite and sync the last record, which is the only one that may exist just in the page cache.
 
     The last record may be unsynced if the previous process was killed during its last write, or exited
     because fsync failed. Linux may then consider the pages clean, so fsync alone would do nothing.

@@ -6,16 +6,16 @@ Segments are named ``00000000000000000001.log`` and so on, without gaps. Each se
             | magic | version | crc | salt | number | first sequence | first index | size | zeros |
               8       u32       u32   u64    u64      u64              u64           u64    8
 
-A segment gets its final name only when its header, its first record and all earlier records are durable. An
-invalid header or first record, or an invalid record at the end of the previous segment, therefore always
-means corruption.
+A segment gets its final name only when its header, its first record and all earlier records are durable. A
+torn write therefore cannot affect a segment's header, its first record or any earlier segment, so damage
+there always means corruption.
 
 The first record is a summary of all earlier records (`oarlock.storage.log_state`). Earlier segments can
 therefore be deleted when a snapshot covers them.
 
-Each segment is preallocated with fallocate, so that a full disk is detected early. Zeros are also written
-slightly ahead of the log: otherwise the first write to each block would change the file's metadata, and syncs
-would take about twice as long.
+Each segment is preallocated with fallocate, so that a full disk is detected early. The segment is also filled
+with zeros a little beyond the write position. Otherwise, the first write to each block would change the
+file's metadata, and syncs would take about twice as long.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ FORMAT_VERSION = 2
 """The segment format version. Version 1 was never released."""
 SEGMENT_HEADER_BYTES = 64
 ZEROS_AHEAD = 1 << 20
-"""How far ahead of the log zeros are written, at most."""
+"""Maximum number of bytes beyond the write position that are filled with zeros in advance."""
 PREPARED_NAME = "next.tmp"
 """Name of the next segment until it is complete. Recovery deletes this file."""
 
@@ -57,7 +57,8 @@ class SegmentHeader(NamedTuple):
     first_index: int
     """Index after the log's last entry when the segment was created. For debugging only."""
     size: int
-    """File size in bytes. Segments are preallocated before they are named, so a shorter file is damaged."""
+    """File size in bytes. A segment is preallocated to its full size before it gets its final name, so a
+    shorter file is damaged."""
 
 
 def segment_name(number: int) -> str:
@@ -98,7 +99,7 @@ def decode_segment_header(data: bytes, path: Path) -> SegmentHeader:
 
 
 class SegmentAllocator:
-    """Creates segment files. `prepare` preallocates the next, to detect a full disk early.
+    """Creates segment files. `prepare` preallocates the next segment, to detect a full disk early.
 
     Args:
         space: keeps a reserve on the disk, which is freed if a new file does not fit. None: no reserve.

@@ -51,7 +51,7 @@ class DiskSnapshots:
         directory: created if it does not exist. Only one process may use the directory: `DataDir` holds the
             lock.
         files: the file system.
-        block_bytes: size of a checksummed block in new snapshots. Set only by tests.
+        block_bytes: size of a checksummed block in new snapshots. Only tests set the block size.
         space: keeps a reserve on the disk, which is freed if a snapshot does not fit. None: no reserve.
     """
 
@@ -148,7 +148,7 @@ class DiskSnapshots:
                 self._files.remove(self._directory / name)
 
     def check_space(self, size: int) -> None:
-        """Raise `DiskFull` if a snapshot of `size` bytes would not fit, even without the reserve."""
+        """Raise `DiskFull` if a snapshot of `size` bytes would not fit even in the reserved disk space."""
         if self._space is None:
             return
         try:

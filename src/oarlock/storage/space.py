@@ -24,7 +24,7 @@ from oarlock.storage.files import FULL, Files
 _log = logging.getLogger(__name__)
 
 RESERVE_NAME = "ffffffffffffffff.tmp"
-"""Named like an unfinished snapshot, so that versions without a reserve delete the file at startup."""
+"""The ballast file is named like an unfinished snapshot, so that older versions delete it at startup."""
 SEGMENT_BYTES = 64 << 20
 """Segment size, as in etcd.
 
@@ -34,9 +34,9 @@ thousand batches that it holds.
 SEGMENT_BYTES_MIN = 1 << 20
 USUAL_LOG_SHARE = 4
 USUAL_LOG_BYTES = 1 << 30
-"""Upper bound on the log's usual size, which is otherwise a quarter of its limit."""
+"""The log's target size is a quarter of its maximum size, but no more than this many bytes."""
 LONG_LOG_SEGMENTS = 4
-"""Number of segments above which a snapshot can shorten the log."""
+"""A snapshot can only free disk space if the log has more than this many segments."""
 SEGMENTS_MIN = 64
 """Minimum number of segments per disk. Small disks get smaller segments."""
 RESERVE_BYTES_MAX = 64 << 20
@@ -78,11 +78,11 @@ class DiskSpace:
 
     @property
     def free(self) -> int:
-        """Free bytes on the disk, without the reserve. Raises OSError."""
+        """Free bytes on the disk, not counting the space that the ballast file holds. Raises OSError."""
         return self._files.space(self._directory).free
 
     def lacks(self, snapshot: int, log: int) -> bool:
-        """Return whether the disk has too little space for the next snapshot, more log, and the reserve.
+        """Return whether the disk is too small for the next snapshot plus log growth and the ballast file.
 
         While a snapshot is being written, free space is not meaningful, so the previous result is returned.
         Raises OSError.
@@ -101,7 +101,10 @@ class DiskSpace:
         return self._lacking
 
     def refill(self) -> bool:
-        """Create the ballast file, if the disk has twice its size free. Return whether it exists."""
+        """Create the ballast file, if the free disk space is at least twice the file's size.
+
+        Return whether it exists.
+        """
         if not self.has_reserve:
             try:
                 if self.free < 2 * self.reserve_bytes:
@@ -132,7 +135,7 @@ def begin(files: Files, directory: Path) -> None:
 
 
 def remove_reserve(files: Files, snapshots: Path) -> bool:
-    """Delete the reserve. Return whether there was one."""
+    """Delete the reserve. Return whether the ballast file existed."""
     try:
         files.remove(snapshots / RESERVE_NAME)
         return True

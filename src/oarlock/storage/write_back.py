@@ -4,7 +4,8 @@ The store need not be durable, but the kernel writes its dirty pages back anyway
 30 seconds. The log's syncs queue behind the kernel's writeback, which stalls every client. A background
 thread therefore flushes the file continuously.
 
-The thread's share of disk time is limited. The kernel writes back whatever the thread cannot keep up with.
+The flushing thread only keeps the disk busy for a limited fraction of the time. The kernel writes back
+whatever the thread cannot keep up with.
 """
 
 from __future__ import annotations
@@ -33,14 +34,14 @@ whole folio.
 ENTRIES_PER_SECOND_MAX = 5000
 """Rate above which the flushing thread pauses, because it would only slow down clients."""
 POLL_SECONDS = 0.25
-"""Minimum interval between two passes."""
+"""Minimum interval between two flushes of the whole file."""
 FEW_BYTES = 512 << 10
-"""A pass is skipped unless more than this many bytes are dirty."""
+"""The file is flushed only if more than this many bytes are dirty."""
 STEP_SECONDS = 0.001
-"""Target duration of a step: about that of one log sync."""
+"""Target duration for flushing one range of the file: about as long as one fsync of the log."""
 STEP_BYTES_MIN, STEP_BYTES_MAX = 256 << 10, 8 << 20
 PAUSE_SECONDS_MAX = 2.0
-"""Maximum pause after a step, so that one disk stall cannot idle the thread for a minute."""
+"""Maximum pause after flushing one range, so that one disk stall cannot idle the thread for a minute."""
 
 _WRITE, _WAIT_AFTER = 2, 4
 """Flags of sync_file_range."""
@@ -55,8 +56,8 @@ class WritebackError(OSError):
 class WriteBack:
     """A thread that flushes a store's dirty pages. Has no effect except on Linux.
 
-    Create this object in the thread that modifies the store: passes are triggered by that thread's I/O
-    counters.
+    Create this object in the thread that modifies the store, because that thread's I/O counters determine
+    when to flush.
 
     Args:
         file: the store's file. A snapshot may replace the file at any time.

@@ -31,7 +31,7 @@ from oarlock.wire.entries import encode_batch
 _log = logging.getLogger(__name__)
 _SUMMARY_RECORD_BYTES = record_bytes(SUMMARY_BYTES)
 _HEADROOM_BYTES = _SUMMARY_RECORD_BYTES + record_bytes(0)
-"""Space that batches leave free in each segment, so that the log can be compacted and closed on a full
+"""Space reserved in each segment, so that the log can be compacted and closed on a full
 disk."""
 
 
@@ -64,7 +64,7 @@ class LogWriter:
         self._state = log.state
         self._closed_cleanly = log.closed
         self.full = False
-        """Whether there was no space for the next segment, or for zeros, at the latest check."""
+        """Whether the latest attempt to preallocate or zero-fill a segment failed for lack of disk space."""
         self._tried_preallocating = self._lacks_segment = False
         self._torn = 0
         """End of the region that may hold fragments of a record that hit ENOSPC; 0 if there is none."""
@@ -148,7 +148,7 @@ class LogWriter:
         return True
 
     def prepare(self) -> None:
-        """Zero-fill ahead of the log, and preallocate the next segment once this one is half full.
+        """Write zeros beyond the write position, and preallocate the next segment once this one is half full.
 
         Raises:
             OSError: zeros could not be written. Such an error is fatal, as in `append`.

@@ -1,7 +1,7 @@
 """Carry messages between members: over TCP between processes, or over channels within one process.
 
-Both transports pass `oarlock.testing.transport_suite`. Neither guarantees delivery: Raft tolerates lost
-messages, and a queue for an unreachable peer would only deliver stale messages.
+Both transports pass `oarlock.testing.transport_suite`. Neither transport guarantees delivery: Raft tolerates
+lost messages, and a queue for an unreachable peer would only deliver stale messages.
 """
 
 from __future__ import annotations

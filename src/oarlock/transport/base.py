@@ -41,7 +41,10 @@ class BaseTransport(Generic[Route]):
         on_lost: Callable[[NodeId], None] | None = None,
         on_removed: Callable[[NodeId], None] | None = None,
     ) -> None:
-        """Register a group. Its callbacks run from the event loop, never from within a transport method."""
+        """Register a group.
+
+        The group's callbacks run from the event loop, never from within a transport method.
+        """
         self._callbacks[group] = _Callbacks(on_messages, on_lost, on_removed)
 
     def unregister(self, group: int) -> None:
@@ -69,7 +72,7 @@ class BaseTransport(Generic[Route]):
         return reader
 
     def peer_stopped(self, peer: NodeId) -> None:
-        """Notify a peer's groups, in the next loop iteration, that its process has exited."""
+        """Report a peer's exit to the Raft groups that it belongs to, in the next loop iteration."""
         for group in self._groups_of(peer):
             asyncio.get_running_loop().call_soon(self._run_callback, group, "on_lost", peer)
 
@@ -85,7 +88,7 @@ class BaseTransport(Generic[Route]):
             self._notify_removed(group, peer)
 
     def _notify_removed(self, group: int, peer: NodeId) -> None:
-        """Notify a group, in the next loop iteration, that a peer rejects this member as removed."""
+        """Notify a group, in the next loop iteration, that a peer says this member was removed."""
         asyncio.get_running_loop().call_soon(self._run_callback, group, "on_removed", peer)
 
     def _run_callback(self, group: int, name: str, peer: NodeId) -> None:

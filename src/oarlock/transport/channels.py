@@ -63,7 +63,8 @@ class ChannelTransport(BaseTransport[None]):
         self._queue_bytes_max = queue_bytes_max
         super().__init__()
         self._inbound_peers: dict[NodeId, None] = {}
-        """Peers that have sent us a message. They get replies even if they are not in our configuration."""
+        """Peers that have sent us a message. These peers get replies even if they are not in our
+        configuration."""
         self._inbox: deque[tuple[int, Message]] = deque()
         self._inbox_bytes: dict[NodeId, int] = {}
         """Bytes queued by each sender: in effect, each sender has a queue of its own."""

@@ -28,7 +28,7 @@ from oarlock.wire.handshake import (
 )
 
 HANDSHAKE_SECONDS_MAX = 5.0
-"""Handshake timeout: from dial to reply for the dialer, from accept to `Hello` for the listener."""
+"""How long the connecting side waits for the handshake reply, and the accepting side for the `Hello`."""
 SOCKET_BUFFER_BYTES = 1 << 20
 """High-water mark of the write buffer. Sending pauses while the buffer is above this mark."""
 UNACKNOWLEDGED_SECONDS_MAX = 10
@@ -101,7 +101,10 @@ class OutboundConnection(asyncio.Protocol):
         return self._transport.is_closing()
 
     def write(self, data: bytes) -> None:
-        """Send bytes. Must not be called while `closing`, or uvloop raises."""
+        """Send bytes.
+
+        Do not call this method while `closing` is true, because uvloop would raise an exception.
+        """
         self._transport.write(data)
 
     def close(self) -> None:
@@ -184,7 +187,7 @@ async def connected(address: Address, seconds: float) -> socket.socket:
 
     Raises:
         ConnectionRefusedError: every address refused the connection.
-        OSError: no address could be reached. The message has the reason for each.
+        OSError: no address could be reached. The error message gives the reason for each address.
     """
     loop = asyncio.get_running_loop()
     problems: list[OSError] = []
@@ -203,7 +206,7 @@ async def connected(address: Address, seconds: float) -> socket.socket:
 
 
 async def _connected(raw: socket.socket, place: Any, seconds: float) -> socket.socket:
-    """Return the socket once it is connected. If that fails, close it."""
+    """Return the socket once it is connected. Close the socket if the connection attempt fails."""
     try:
         raw.setblocking(False)
         async with asyncio.timeout(seconds):

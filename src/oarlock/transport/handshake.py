@@ -26,7 +26,7 @@ class HandshakePolicy:
         return usual
 
     def review(self, peer: NodeId, answer: HelloAccepted | HelloRejected) -> HelloAccepted | HelloRejected:
-        """Return the effective result of our handshake, given the peer's reply."""
+        """Inspect the peer's reply to this member's `Hello`, and return the reply to act on."""
         return answer
 
     def unreachable(self, peer: NodeId) -> None:
@@ -44,9 +44,8 @@ class Handshaker:
         has_member_at: returns whether there is another member with one of these peer URLs.
 
     Attributes:
-        incarnation: this member's incarnation while it waits for the other initial members to admit it;
-            otherwise 0.
-        unlogged_renewals: whether this member renews leases outside the log, which its peers must know.
+        incarnation: this member's random data directory ID until bootstrap completes, and 0 afterwards.
+        unlogged_renewals: whether this member renews leases without writing to the Raft log.
     """
 
     def __init__(

@@ -66,7 +66,8 @@ class InboundHandler:
         self.failures: Counter[int] = Counter()
         """How often each peer sent invalid data."""
         self._logged_reasons: dict[str, None] = {}
-        """Reasons that were already logged. The set is bounded, because any client can add to it."""
+        """The reasons for rejecting connections that were already logged. The set is bounded, because any
+        client can add to it."""
 
     def accept(self) -> asyncio.Protocol:
         """Create the protocol for a new connection."""
@@ -102,7 +103,10 @@ class InboundHandler:
                 connection.abort()
 
     def opened(self, connection: InboundConnection) -> bool:
-        """Register a new connection. Return False if there are too many, or if we are closing."""
+        """Register a new connection.
+
+        Return False if too many handshakes are in progress, or if the transport is closing.
+        """
         if self._closed or len(self._unidentified) >= HANDSHAKES_MAX:
             return False
         self._unidentified[connection] = None
@@ -282,7 +286,10 @@ class InboundConnection(asyncio.Protocol):
         self._transport.write(encode_handshake(answer))
 
     def _answer(self, answer: HelloRejected | JoinResponse) -> None:
-        """Send a final reply and close. The deadline stays armed, because the peer may never read it."""
+        """Send a final reply and close.
+
+        The handshake timeout stays active, because the peer may never read the reply.
+        """
         routine = RejectionCode.UNAVAILABLE, RejectionCode.BUSY
         if isinstance(answer, HelloRejected) and answer.code not in routine:
             self._inbound.warn_once(self._address, answer.reason)

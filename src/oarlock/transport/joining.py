@@ -3,10 +3,10 @@
 The operator first adds the server to the membership, along with its peer URLs (`oarlock member add`). The
 server then requests the cluster ID, its own ID and the member list from any member.
 
-Only learners are given their identity, and every new member starts as a learner. A voter that asks to join
-has lost its data, and must not rejoin with its old ID, because it could vote twice in one term. Each join
-request therefore also proposes a new ID, in case the server has lost its data: see
-`oarlock.node.replacement`.
+A join request only returns an existing member ID if that member is a learner, as every new member is at
+first. A voter that asks to join has lost its data, and must not rejoin with its old ID, because it could vote
+twice in one term. Each join request therefore also proposes a new ID, in case the server has lost its data:
+see `oarlock.node.replacement`.
 """
 
 from __future__ import annotations
@@ -68,19 +68,19 @@ async def ask_to_join(
     Args:
         addresses: peer URLs of members.
         peer_urls: this server's peer URLs, as registered by the operator.
-        name: the name of this server. Used only if there are no `peer_urls`.
+        name: the name of this server. The name is used only if `peer_urls` is empty.
         ssl_client: for https addresses.
         timeout: seconds for each address.
         successor: the new ID to use if the member with these URLs has lost its data.
         lost: whether this server knows that it has lost its data.
         ask: sends the request to one member. The default connects over TCP.
-        history: the only history that this server may rejoin; None for any.
+        history: identifies the cluster that this server must rejoin; None accepts any cluster.
 
     Raises:
         RetryLater: a member is not ready, or is still replacing this server's previous ID.
         AddressTaken: the member with these peer URLs is running.
-        UsageError: an argument is invalid, or a member rejected the request (with `lost`: all members did).
-            The message includes each reply.
+        UsageError: an argument is invalid, or a member rejected the request. If `lost` is set, all members
+            must have rejected it. The message includes each reply.
         ConnectionError: no member was reachable; retry later. The message has the reason for each address.
     """
     urls = tuple(_canonical_url(url) for url in peer_urls)

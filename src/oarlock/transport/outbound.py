@@ -12,8 +12,9 @@ messages in one direction only; the peer dials its own connection for replies.
 
 **Detecting that a peer's process has exited.** A closed connection proves little, because the network may
 have dropped it. Once a process has exited, however, its host refuses new connections immediately. After
-losing a connection, the link therefore redials without backoff. If all of the peer's addresses refuse, the
-process is gone, and an election need not wait for a timeout. Any other result of the redial is inconclusive.
+losing a connection, the link therefore redials without backoff. If all of the peer's addresses refuse the
+connection, its process has exited, and an election need not wait for a timeout. Any other result of the
+redial is inconclusive.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ _log = logging.getLogger(__name__)
 
 BACKOFF_SECONDS_MIN = 0.05
 BACKOFF_SECONDS_MAX = 1.0
-"""Upper bound on the time to find a restarted peer. A peer that dials us is found immediately."""
+"""The maximum backoff, which bounds the time to reconnect to a restarted peer. If the peer connects to this
+member first, this member reconnects immediately."""
 PROBES_MAX = 5
 """Number of immediate redials after a lost connection.
 
@@ -169,7 +171,10 @@ class Link:
         self._wake.set()
 
     def inbound_lost(self) -> None:
-        """Handle the loss of the peer's inbound connection. Probe it unless the outbound one is open."""
+        """Handle the loss of the peer's inbound connection.
+
+        Check whether the peer has exited, unless the outbound connection is still open.
+        """
         if self._connection is None:
             self._probe()
 

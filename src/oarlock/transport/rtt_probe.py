@@ -14,7 +14,7 @@ from oarlock.host.clock import monotonic
 from oarlock.wire.framing import FrameKind, encode_frame
 
 ECHO_SECONDS = 5.0
-"""Interval between a reply and the next echo: sixty samples in a typical five-minute alert window."""
+"""Interval between two measurements. It gives sixty samples in a typical five-minute alert window."""
 ECHO = encode_frame(FrameKind.ECHO, 0, b"")
 
 OnRoundTrip = Callable[[float], None]

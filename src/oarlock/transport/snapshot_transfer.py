@@ -42,7 +42,8 @@ BUFFER_BYTES = 2 * CHUNK_BYTES
 TRANSFERS_MAX = 4
 """Maximum concurrent outbound transfers.
 
-More transfers would compete for bandwidth, and each may block a thread while the disk hangs.
+Concurrent transfers are limited, because they compete for bandwidth, and each may block a thread on a hung
+disk.
 """
 CONNECT_SECONDS_MAX = 5.0
 IDLE_SECONDS_MAX = 30.0
@@ -60,7 +61,9 @@ class SnapshotReader(Protocol):
 
 
 async def read_chunks(reader: SnapshotReader, offset: int) -> AsyncGenerator[bytes, None]:
-    """Yield the bytes from `offset` on, read in a worker thread. No read outlives the generator.
+    """Yield the bytes from `offset` on, read in a worker thread.
+
+    The generator waits for any pending disk read before it exits.
 
     Raises:
         StorageError: the disk failed, or the file is shorter than its size says.
@@ -146,7 +149,8 @@ async def fetch(
 ) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of a snapshot from `request.offset` on, for `TcpTransport.fetch_snapshot`.
 
-    `opened` receives the connection, so that the caller can abort it, which makes the generator raise.
+    The callback `opened` receives the connection, so that the caller can abort the transfer. The generator
+    then raises an exception.
     """
     try:
         async with asyncio.timeout(CONNECT_SECONDS_MAX):

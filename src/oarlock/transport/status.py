@@ -29,4 +29,4 @@ class PeerStatus(NamedTuple):
     receive_failures: int = 0
     """Connections from the peer that were closed because it sent invalid data."""
     unlogged_renewals: bool = False
-    """Whether the peer is connected, and renews leases outside the log."""
+    """Whether the peer is connected, and renews leases without writing to the Raft log."""

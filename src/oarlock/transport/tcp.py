@@ -42,7 +42,8 @@ from oarlock.wire.handshake import (
 from oarlock.wire.messages import encode_messages
 
 QUEUE_BYTES_MAX = 64 << 20
-"""Size limit of each peer's send queue, which bounds memory use. It must fit the largest frame."""
+"""Size limit of each peer's send queue, which bounds memory use. The queue must be able to hold the largest
+frame."""
 PEER_URLS_MAX = 8
 """Maximum number of URLs accepted from a peer that is not a known member, and so is untrusted."""
 
@@ -156,7 +157,7 @@ class TcpTransport(BaseTransport[_Addresses]):
         self._answer_joins = answer
 
     def ask_founders(self, incarnation: int) -> None:
-        """Announce this incarnation in every `Hello` from now on; 0 stops announcing it."""
+        """Send this incarnation (data directory ID) in every handshake from now on; pass 0 to stop."""
         self.handshaker.incarnation = incarnation
 
     def disconnect(self, peer: NodeId) -> None:
@@ -164,7 +165,9 @@ class TcpTransport(BaseTransport[_Addresses]):
         self._inbound.drop(peer)
 
     def set_members(self, group: int, members: Iterable[Member]) -> None:
-        """Set the members of a group. Links to non-members are closed, unless they have dialed in.
+        """Set the members of a group.
+
+        Connections to non-members are closed, except to those that have connected to this member themselves.
 
         If this member is listed with URLs, those URLs are announced in each handshake.
 
@@ -349,7 +352,7 @@ class TcpTransport(BaseTransport[_Addresses]):
         return known + tuple(each for each in self._inbound_peers.get(node_id, ()) if each not in known)
 
     def _update_links(self) -> None:
-        """Open and close links so that they match what the groups need."""
+        """Open and close outbound connections to match the members of the Raft groups."""
         wanted: dict[NodeId, _Addresses] = {}
         if self._running:
             wanted.update(self._inbound_peers)

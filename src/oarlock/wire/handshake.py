@@ -1,4 +1,4 @@
-"""The handshake that opens a connection: who is dialing, which member it wants, and the response.
+"""The handshake messages that open a peer connection, and identify the members at both ends.
 
 ::
 
@@ -14,11 +14,12 @@
                                             ←  HelloRejected(reason, code)  the connection is closed
 
 An initial member with an empty log puts its *incarnation*, a random number from its data directory, into each
-`Hello`. A listener records the first incarnation of each initial member. An initial member that returns with
-a different incarnation has lost its data, and is rejected. `oarlock.node.bootstrap` explains the rule.
+`Hello`. The accepting member records the first such number that it receives from each initial member. An
+initial member that returns with a different incarnation has lost its data, and is rejected.
+`oarlock.node.bootstrap` explains the rule.
 
 Both sides also describe their `History`, because clusters with unrelated logs may have the same cluster ID.
-Members of release 0.1 send no history.
+Members that run release 0.1 do not send a `History` in their handshakes.
 
 The `Hello` keeps a misconfigured address from connecting two clusters, whose members could otherwise vote in
 each other's elections. The handshake does not authenticate peers: use mutual TLS for that. A `Join` comes
@@ -37,7 +38,8 @@ from oarlock.wire.framing import FrameKind, encode_frame
 from oarlock.wire.messages import number_problem
 
 HANDSHAKE_BYTES_MAX = 4096
-"""Largest handshake payload that a listener accepts: a Hello or a Join has only a few URLs."""
+"""Largest handshake payload that a member accepts: a Hello or a Join has only a few
+URLs."""
 HELLO_URL_BYTES_MAX = 2048
 """URLs that take more bytes than this are omitted from a Hello."""
 JOIN_RESPONSE_BYTES_MAX = 1 << 20
@@ -51,21 +53,21 @@ class RejectionCode(enum.IntEnum):
 
     OTHER = 0
     REMOVED = 1
-    """The dialer was permanently removed from the cluster."""
+    """The connecting member was permanently removed from the cluster."""
     UNAVAILABLE = 2
-    """The listener does not have the requested snapshot."""
+    """The accepting member does not have the requested snapshot."""
     BUSY = 3
-    """The listener has reached a limit: the same request may succeed later."""
+    """The accepting member has reached a limit: the same request may succeed later."""
     FORGOTTEN = 4
-    """The dialer is bootstrapping without data, but has participated before."""
+    """The connecting member has no data and wants to bootstrap, but it has been in the cluster before."""
     LATER = 5
-    """The dialer has lost its data, and its replacement is pending: retry later."""
+    """The connecting member has lost its data, and the cluster has not given it a new ID yet: retry later."""
     SUPERSEDED = 6
-    """The listener's cluster supersedes the dialer's, and the dialer is not a member of it."""
+    """A forced recovery has replaced the connecting member's cluster with one that does not include it."""
     RUNNING = 7
-    """The member with the dialer's peer URL is running, so the dialer must be a different server."""
+    """The connecting server claims a peer URL that belongs to another running member."""
     HISTORY = 8
-    """Dialer and listener have different histories, or their logs have forked."""
+    """The logs of the two members have different origins, or contain different committed entries."""
 
 
 class Origin(enum.IntEnum):
@@ -89,7 +91,7 @@ class Landmark(msgspec.Struct, frozen=True, array_like=True, order=True):
 
 
 class History(msgspec.Struct, frozen=True, array_like=True):
-    """Identifies the cluster history that a member's data belongs to: see `oarlock.node.rules`."""
+    """Identifies the origin of a member's log, to detect unrelated clusters: see `oarlock.node.rules`."""
 
     cluster_id: int
     id: int = 0
@@ -99,10 +101,10 @@ class History(msgspec.Struct, frozen=True, array_like=True):
     began: int = 0
     """When the history began, as Unix time, for display only; 0 if unknown."""
     incarnations: tuple[tuple[int, int], ...] = ()
-    """Initial members with their incarnations, sorted. The incarnations identify a history that has no ID
-    yet."""
+    """The initial members with their incarnations (random data directory IDs), sorted. Until a history ID is
+    committed, members compare these numbers to detect unrelated clusters."""
     parent: tuple[int, int] = (0, 0)
-    """After a forced recovery: the cluster ID and the history ID that this history supersedes."""
+    """After a forced recovery: the cluster ID and the history ID of the old cluster."""
     landmarks: tuple[Landmark, ...] = ()
     """The first and the last committed entry of recent terms, as far as they are known, oldest first."""
 
@@ -115,37 +117,40 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=
     cluster_id: int
     sender: int
     to: int
-    """The member that the dialer wants to reach."""
+    """The ID of the member that the sender wants to reach."""
     urls: tuple[str, ...] = ()
-    """The dialer's peer URLs. The URLs in the listener's log may be outdated after a long downtime."""
+    """The sender's peer URLs. The receiver needs these URLs, because its stored membership may be
+    outdated after a long downtime."""
     incarnation: int = 0
-    """The incarnation of an initial member that has not participated yet; otherwise 0."""
+    """The sender's random data directory ID while it bootstraps as an initial member; otherwise 0."""
     history: History | None = None
     has_leader: bool = False
-    """Whether the dialer knows a leader, which proves that its cluster has a quorum."""
+    """Whether the sender knows a leader, which proves that its cluster has a quorum."""
 
 
 class HelloAccepted(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=2):
     """Accepts a connection from another member, and selects the protocol version."""
 
     version: int
-    """The version that the dialer must use on this connection."""
+    """The protocol version that the connecting member must use on this connection."""
     bound: bool = False
-    """Whether the listener has durably recorded the dialer's incarnation."""
+    """Whether the accepting member has durably stored the data directory ID from the `Hello`."""
     takes_part: bool = False
     """Whether the listener participates. An initial member does not participate until bootstrap is
     complete."""
     seen_term: int = 0
-    """The highest term in which the listener has seen the dialer. A dialer with an earlier term has a stale
-    data directory: see `oarlock.node.high_water_marks`."""
+    """The highest term that the accepting member has seen in messages from the connecting member. If the
+    connecting member's stored term is lower, its data directory is stale: see
+    `oarlock.node.high_water_marks`."""
     seen_index: int = 0
-    """The last index that the dialer acknowledged to the listener in `seen_term`."""
+    """The last log index that the connecting member acknowledged to the accepting member in `seen_term`."""
     unlogged_renewals: bool = False
-    """Whether the listener renews leases without the log (`oarlock.server.api.unlogged_renewals`)."""
+    """Whether the accepting member renews leases without writing to the Raft log. See
+    `oarlock.server.api.unlogged_renewals`."""
     seen_entry_term: int = 0
     """The term of the entry at `seen_index`; 0 if it is not known."""
     seen_vote: bool = False
-    """Whether the dialer has voted in `seen_term`."""
+    """Whether the connecting member has voted in `seen_term`."""
     history: History | None = None
 
 
@@ -153,29 +158,29 @@ class HelloRejected(msgspec.Struct, frozen=True, array_like=True, tag_field="kin
     """Rejects a connection from another member or a joining server, and gives the reason."""
 
     reason: str
-    """One line for the dialer's log output."""
+    """A one-line explanation, which the rejected side logs."""
     code: int = RejectionCode.OTHER
     """A `RejectionCode`, or a value that a later version defines."""
     seen_term: int = 0
     seen_index: int = 0
-    """The listener's high-water mark for the dialer: see `HelloAccepted`."""
+    """The latest term and index that the rejecting member has seen from the connecting member."""
     replaced: bool = False
-    """Whether the dialer was removed, and another member has its address. In that case the member has already
-    rejoined under a new ID, and the dialer's data is stale."""
+    """Whether the connecting member's ID was removed, and another member ID now has its address. If so, the
+    connecting member has already rejoined under a new ID, and is now running with stale data."""
     seen_entry_term: int = 0
     seen_vote: bool = False
     history: History | None = None
 
 
 class Fetch(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=4):
-    """Requests a snapshot, which the listener then streams on the same connection."""
+    """Requests a snapshot, which the accepting member then streams on the same connection."""
 
     hello: Hello
     group: int
     index: int
     """Index of the snapshot."""
     offset: int
-    """Number of bytes that the dialer already has."""
+    """Number of bytes of the snapshot that the requesting member already has."""
 
 
 class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5):
@@ -187,12 +192,12 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=5
     """The peer URLs of the joining server."""
     name: str
     successor: int = 0
-    """The ID under which the server returns if the member at these URLs has lost its data: see
-    `oarlock.runtime.replacement`. Early builds of 0.1 send 0."""
+    """The new member ID that the server proposes, in case it is a member that has lost its data. See
+    `oarlock.runtime.replacement`. Early builds of release 0.1 always leave this field at 0."""
     lost: bool = False
     """Whether the server has detected that it lost its data, even if its peers have not."""
     history: History | None = None
-    """The history that the server must rejoin; None if any history is acceptable."""
+    """Identifies the cluster that the server must rejoin; None if any cluster is acceptable."""
 
 
 class JoinResponse(msgspec.Struct, frozen=True, array_like=True, tag_field="kind", tag=6):
