@@ -27,7 +27,7 @@ _POSSIBLE = {"running": ("kill", "pause"), "paused": ("kill", "continue"), "stop
 
 @asynccontextmanager
 async def show(cluster: ProcessCluster, browser: bool) -> AsyncIterator[str]:
-    """Serve a page with the members of this cluster, and yield its address."""
+    """Serve a web page that shows the members of this cluster, and yield its URL."""
     buttons = Buttons(cluster)
     live = Live(cluster.endpoints, processes=buttons.processes)
     async with live, open_lab(0, browser, {**live.pages, "/process": buttons.press}) as address:
@@ -40,7 +40,7 @@ class _Action(msgspec.Struct):
 
 
 class Buttons:
-    """Handles the buttons that kill, pause and start members. They affect only processes of this demo."""
+    """Handles the buttons that kill, pause and start members. Only this demo's processes are affected."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
         self._members = {member.name: member for member in cluster.members}

@@ -101,7 +101,7 @@ async def open_lab(
     """Serve the lab's page, open it in the browser if there is a display, and yield its address.
 
     Args:
-        pages: further pages, see `oarlock.lab.site.Site`.
+        pages: request handlers for additional pages, by URL path. See `oarlock.lab.site.Site`.
     """
     from oarlock.lab.site import Site, load_simulator
 

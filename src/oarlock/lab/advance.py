@@ -1,4 +1,4 @@
-"""Computes the run for a list of commands, in a subprocess if the commands disable a rule."""
+"""Simulates a cluster for a list of commands. Uses a subprocess if the commands disable a rule of Raft."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from oarlock.lab.commands import parse_all, rules_of
 from oarlock.lab.run import Run
 
 SECONDS_MAX = 30.0
-"""Timeout for the subprocess that simulates a run with a rule disabled."""
+"""Timeout for the subprocess that simulates a cluster with a rule of Raft disabled."""
 
 
 def advance(
@@ -27,16 +27,18 @@ def advance(
 ) -> Run:
     """Simulate a new cluster with the given commands, and return the run.
 
-    The result is deterministic, so to branch off from an earlier moment, call this function again with
-    different commands after that moment. The call blocks (half a second per simulated minute with five
+    The result is deterministic. To explore a different outcome, call this function again with the same
+    earlier commands and different later ones. The call blocks (half a second per simulated minute with five
     members), so a server has to use a worker thread.
 
     Args:
-        commands: pairs of a time in seconds and a text: see `oarlock.lab.commands`.
+        commands: (time in seconds, command text) pairs: see `oarlock.lab.commands`.
         until: the end of the run, in seconds.
         seed: determines message delays and election timeouts.
-        since: omit the events up to this time, which the caller already has. `digest` still covers them.
-        code_since: include the code behind the events from this time on: see `oarlock.lab.code`.
+        since: omit the events up to this time, which the caller already has. The run's `digest` is still
+            computed over all events.
+        code_since: for events from this time on, include the source lines that caused them: see
+            `oarlock.lab.code`.
 
     Raises:
         UsageError: an argument is invalid. The message can be shown to the user.

@@ -1,7 +1,8 @@
 """Computes everything that the lab's page requests: the table of contents, lessons, and runs.
 
-`oarlock lab` serves these responses over HTTP. The static site stores the first two kinds as files, and calls
-`answer_to` in the browser for the rest. Importing this module takes a moment, because it loads the simulator.
+`oarlock lab` serves these responses over HTTP. The static site stores the table of contents and the lessons
+as files, and computes runs by calling `answer_to` in the browser. Importing this module takes a moment,
+because it loads the simulator.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from oarlock.lab.rules import RULES
 from oarlock.lab.run import Run
 
 SAVED_CODE_SECONDS: Final = 30.0
-"""A saved page includes the code behind the events of its last this many seconds."""
+"""In a run that is saved as HTML, events within this many seconds of the end include their source code."""
 _LOCK: Final = threading.Lock()
 """Simulations run one at a time."""
 
@@ -39,7 +40,7 @@ class _Request(msgspec.Struct):
 
 
 def answer_to(path: str, body: bytes) -> tuple[str, bytes]:
-    """Return the content type and the content for a path of the site.
+    """Return the content type and body of the response to a request for `path`.
 
     Raises:
         UsageError: the request is invalid.
@@ -78,7 +79,10 @@ def _contents() -> dict[str, Any]:
 
 @cache
 def _lesson(name: str) -> dict[str, Any]:
-    """Return a lesson with a run for each scene. ``known`` lists what the earlier lessons have revealed."""
+    """Return a lesson, together with the simulated events of each of its scenes.
+
+    ``known`` lists the parts of the page that earlier lessons have already introduced.
+    """
     known: list[str] = []
     for lesson in LESSONS:
         reveals = [part for scene in lesson.scenes for step in scene.steps for part in step.reveals.split()]
@@ -106,7 +110,7 @@ def _scene(scene: Scene, *, with_code: bool) -> dict[str, Any]:
 
 
 def _position_of(words: str, time: float, run: Run) -> int:
-    """Return the position of the last story event up to `time` that contains `words`."""
+    """Return the index of the last ``story`` event that contains `words` and is no later than `time`."""
     events = enumerate(run["events"])
     found = [at for at, event in events if event[0] <= time and event[1] == "story" and words in event[3]]
     if not found:

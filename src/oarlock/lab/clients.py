@@ -1,4 +1,4 @@
-"""The simulated clients of the lab. Each sends one request to one member and waits for the response."""
+"""The lab's simulated clients. Each client sends one request to one member and waits for the response."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Request(msgspec.Struct):
     """The value to write, or None to read."""
     term: Term
     committed: Index
-    """The commit index when the request arrived. A read must reflect at least this index."""
+    """The commit index when the request arrived. A read must see all entries up to this index."""
 
 
 def command_text(data: bytes) -> str:
@@ -78,7 +78,7 @@ class Clients:
             self._answer(refusal.batch, f"refused: n{refusal.sender} is not the leader")
 
     def applied(self, member: NodeId, entry: Entry) -> None:
-        """Respond to the client that is waiting for a member to apply `entry`."""
+        """Respond to the client whose write is `entry`, now that `member` has applied it."""
         if entry.kind is EntryKind.COMMAND:
             number = int(entry.data.split(b" ")[0])
             if number in self._waiting and self._waiting[number].member == member:
@@ -93,7 +93,7 @@ class Clients:
             self._answer(number, "refused: the leader changed, and the command was discarded")
 
     def read_done(self, number: int, index: Index, data: dict[str, str]) -> None:
-        """Serve a confirmed read from a state machine that has applied `index`."""
+        """Serve a read that the leader has confirmed, from a state machine that has applied `index`."""
         request = self._waiting.get(number)
         if request is not None:
             self._answer(number, _value(request.key, data))

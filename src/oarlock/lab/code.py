@@ -1,15 +1,16 @@
-"""Finds the lines of the Raft core that decided each event of a run.
+"""Finds the source lines of the Raft core that caused each event of a simulated run.
 
-Nothing here lists functions or line numbers. The tracer follows the core with `sys.settrace`, and reads the
-source of whatever was running when the core reported an event. The result is the run's ``code``::
+No function names or line numbers are hard-coded. The tracer follows the core's execution with `sys.settrace`.
+When the core reports an event, the tracer reads the source of the functions that are running. The result is
+stored in the run's ``code`` field::
 
     {"functions": {ID: {"name": "votes.judge", "file": "oarlock/raft/votes.py", "line": 23,
                         "source": [LINE, …], "patched": false}},
      "events": {POSITION: {"rule": [HEADING, TEXT],
                            "calls": [{"function": ID, "lines": [0, 2], "last": 2, "decides": true}]}}}
 
-POSITION is the position of a ``story`` event in the run. ``lines`` are the offsets of the executed lines in
-``source``, and ``last`` is the offset of the most recent one.
+POSITION is the index of a ``story`` event in the run's list of events. ``lines`` are the offsets of the
+executed lines in ``source``, and ``last`` is the offset of the most recent one.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _RULE_FUNCTIONS = {(rule.function.split(".")[0], rule.function.split(".")[-1]) f
 def play_traced(
     commands: Sequence[Sequence[object]], until: float, seed: int, code_since: float | None
 ) -> Run:
-    """Like `play`, and include the code behind the events from `code_since` on, unless that is None."""
+    """Like `play`, but if `code_since` is set, also record the source lines that caused each later event."""
     if code_since is None:
         return play(commands, until, seed)
     tracer = _Tracer(code_since)
@@ -66,7 +67,7 @@ class _Call:
 
 
 class _Tracer:
-    """Collects the code behind the events from the time `since` on. Earlier events run at full speed."""
+    """Records the source lines that cause each event. Tracing is slow, so it starts only at time `since`."""
 
     def __init__(self, since: float) -> None:
         self.code: dict[str, dict[str, Any]] = {"functions": {}, "events": {}}
@@ -125,7 +126,7 @@ class _Tracer:
 
 
 def _relevant_calls(stack: list[_Call]) -> Iterator[tuple[_Call, bool]]:
-    """Yield the call stack and the helpers of the deciding call, each with whether it made the decision."""
+    """Yield the calls to display for an event, as pairs of (call, whether the call decided the event)."""
     decider = next((call for call in reversed(stack[1:]) if _decides(call)), stack[0])
     for call in stack:
         carries_out = stack.index(call) == stack.index(decider) + 1 and not _is_bookkeeping(call)
@@ -138,7 +139,7 @@ def _relevant_calls(stack: list[_Call]) -> Iterator[tuple[_Call, bool]]:
 
 
 def _decides(call: _Call) -> bool:
-    """Whether a call makes a decision, as opposed to carrying one out or reporting it."""
+    """Whether a function call makes a Raft decision, rather than only executing or reporting one."""
     if call.module in (Raft.__module__, log_changes.__name__):
         return False
     line = call.lines[-1]

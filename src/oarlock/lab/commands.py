@@ -6,14 +6,18 @@ A run is given as a list of commands with their times in seconds::
 
 `FORMS` lists all commands. Parts in brackets are optional, and uppercase words are placeholders:
 
-==========  ================================================================================== word
-what it stands for ==========
-================================================================================== SIZE        the initial
-number of members, from 1 to 9 MEMBER      the number of a member, from 1 to 9 MEMBERS     one or more member
-numbers, separated by spaces KEY, VALUE  up to 12 letters, digits, ``_`` or ``-`` SECONDS     a time, from
-0.001 to 60 MESSAGE     the number of a message, as in the run's `send` events OPTIONS     one or more keys of
-the dictionary `OPTIONS`, separated by spaces RULE        the name of a rule in `oarlock.lab.rules` ==========
-==================================================================================
+===========  ===============================================================================================
+Placeholder  Meaning
+===========  ===============================================================================================
+SIZE         The initial number of members, from 1 to 9.
+MEMBER       The number of a member, from 1 to 9.
+MEMBERS      One or more member numbers, separated by spaces.
+KEY, VALUE   Up to 12 letters, digits, ``_`` or ``-``.
+SECONDS      A time, from 0.001 to 60.
+MESSAGE      The number of a message, as in the run's `send` events.
+OPTIONS      One or more keys of the dictionary `OPTIONS`, separated by spaces.
+RULE         The name of a rule in `oarlock.lab.rules`.
+===========  ===============================================================================================
 
 This module validates all commands.
 """
@@ -70,7 +74,7 @@ OPTIONS: dict[str, dict[str, int | bool]] = {
     "short_logs": {"log_entries_kept": 4},
     "single_entries": {"append_bytes_max": 1},
 }
-"""The options of `cluster`, and the core settings that each stands for."""
+"""Maps each option of the `cluster` command to the settings of the Raft core that it changes."""
 
 _NAME = re.compile(r"[A-Za-z0-9_-]+")
 
@@ -134,7 +138,7 @@ def parse_all(commands: Sequence[Sequence[object]]) -> list[tuple[float, Command
 
 
 def rules_of(commands: Sequence[tuple[float, Command]]) -> list[str]:
-    """Return the names of the rules that the commands disable."""
+    """Return the names of the Raft rules that the commands disable."""
     return list(dict.fromkeys(command.rule for _, command in commands if command.verb == "without"))
 
 

@@ -1,6 +1,6 @@
-"""The lab's engine: simulates a cluster of production cores and executes commands such as `crash 1`.
+"""The lab's engine: simulates a cluster of real Raft cores and executes commands such as `crash 1`.
 
-Going back in time replays the same commands from the start: see `oarlock.lab.world`.
+To return to an earlier moment, the lab replays the same commands from the start: see `oarlock.lab.world`.
 """
 
 from __future__ import annotations

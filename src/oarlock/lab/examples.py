@@ -1,4 +1,4 @@
-"""For each rule of Raft, a run that violates a property when the rule is disabled.
+"""For each rule of Raft, a scenario that violates a property of Raft when the rule is disabled.
 
 With the rule enabled, the same commands violate nothing.
 """
@@ -12,10 +12,10 @@ from oarlock.lab.lessons.lesson import Commands
 
 
 class Example(msgspec.Struct, frozen=True):
-    """A scenario that is only safe because of one particular rule."""
+    """A scenario that violates a property of Raft if one particular rule is disabled."""
 
     commands: Commands
-    """The scenario without the `without` command, which the lab adds."""
+    """The scenario's commands. The lab adds the command that disables the rule."""
     until: float
 
 

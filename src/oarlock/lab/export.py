@@ -1,8 +1,8 @@
 """Writes a run as a single HTML file that plays offline, even from ``file://``.
 
 The page's JavaScript modules are inlined as data URLs in an import map, because browsers do not let a page
-from ``file://`` import other files. Strings in the run cannot become markup, because ``<`` is escaped in the
-JSON.
+from ``file://`` import other files. Strings in the recorded events cannot inject HTML, because ``<`` is
+escaped in the JSON.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from oarlock.lab.run import Run
 
 _IMPORT = re.compile(r'(from |import\()"\./(\w+\.js)"')
 _SAFE = " !$&'()*+,-./:;=?@[]^_`{|}~"
-"""Characters that a data URL may contain unescaped, which keeps the file small."""
+"""Characters that are left unescaped in data URLs, to keep the HTML file small."""
 
 
 def page_files() -> dict[str, str]:
@@ -33,7 +33,7 @@ def modules_of(page: Iterable[str]) -> list[str]:
 
 
 def render_page(run: Run) -> str:
-    """Return a self-contained page that plays `run`, or a lesson as `oarlock.lab.answers` returns it."""
+    """Return a self-contained HTML page that plays `run`, which is a recorded run or a whole lesson."""
     page = page_files()
     html = page["index.html"]
     modules = {

@@ -1,4 +1,4 @@
-"""The rule behind each trace event: a paraphrase of Figure 2 of the Raft paper, or of an extension."""
+"""Maps each trace event to the rule that caused it, from Figure 2 of the Raft paper or a Raft extension."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from oarlock.raft.reasons import Reason
 
 
 def rule_of(event: trace.Event, raft: Raft) -> tuple[str, str]:
-    """Return where the rule behind an event of the story is stated, and the rule."""
+    """Return a reference to the Raft rule that caused a trace event, and a paraphrase of that rule."""
     leads = raft.leading is not None
     match event:
         case trace.RoleChanged():

@@ -25,11 +25,11 @@ from oarlock.runtime.cluster_events import ClusterEvent
 from oarlock.runtime.status import PeerReport, Status
 
 STORY_MAX: Final = 300
-"""Maximum number of cluster events on the page. The ticket file has all of them."""
+"""Maximum number of cluster events on the page. The file from "save for a ticket" contains all events."""
 TEXT_MAX: Final = 2_000
-"""Maximum length of a string that a member can put on the page."""
+"""Maximum displayed length of a string that was received from a member."""
 _ID_MIN: Final = 8
-"""Shorter IDs, which only occur in tests, could match any number in a message."""
+"""Minimum length of a member ID to replace with a name. Shorter IDs could match unrelated numbers."""
 _ONLY_MEMBER_DOWN: Final = "The only known member does not answer."
 
 
@@ -37,10 +37,10 @@ class Live:
     """The state of a running cluster, as the lab's page shows it.
 
     Args:
-        endpoints: client addresses of one or more members. The other members are discovered from these.
+        endpoints: client addresses of one or more members. The other members are discovered automatically.
         ssl: the TLS context for https addresses. If given, addresses without a scheme use TLS, too.
-        processes: returns the members' processes that the page may stop and start. By default, there are
-            none.
+        processes: returns the members' processes that the page may stop and start. By default, the page
+            controls no processes.
     """
 
     def __init__(
@@ -67,14 +67,16 @@ class Live:
     def view(self) -> dict[str, Any]:
         """Return the current view of the cluster.
 
-        ==========  =========================================================================== headline
-        the most important fact, in a sentence severity    of the headline: ``fine``, ``info``, ``warning`` or
-        ``critical`` advice      what to do about it findings    the other findings of `oarlock doctor`:
-        ``severity``, ``text``, ``advice`` members     a row per member, see `_row` and `_silent_row`
-        processes   those that the page may stop and start: ``name``, ``state``, ``acts`` story       the
-        cluster events of all members, newest first: ``time``, ``last``,
-                    ``times``, ``kind``, ``text``. Times are Unix times on the local clock
-        ==========  ===========================================================================
+        ==========  ========================================================================================
+        headline    The most important fact about the cluster, in one sentence.
+        severity    The headline's severity: ``fine``, ``info``, ``warning`` or ``critical``.
+        advice      What the operator should do about the headline.
+        findings    The other findings of `oarlock doctor`: ``severity``, ``text``, ``advice``.
+        members     One row per member: see `_row` and `_silent_row`.
+        processes   The processes that the page may stop and start: ``name``, ``state``, ``acts``.
+        story       The cluster events of all members, newest first: ``time``, ``last``, ``times``,
+                    ``kind``, ``text``. Timestamps are Unix times on the local clock.
+        ==========  ========================================================================================
         """
         now = asyncio.get_running_loop().time()
         statuses = self._statuses(now)
@@ -145,7 +147,7 @@ class Live:
         return {**told, "text": self._with_names(point.text)[:TEXT_MAX]}
 
     def _name_at(self, url: str) -> str:
-        """The name of the member at an address of `_statuses`, or the address."""
+        """Return the name of the member at `url`, or `url` itself if the name is unknown."""
         named = (self._name(source) for source in self.polling.sources if self._address(source) == url)
         return next(named, "") or url
 
@@ -171,7 +173,7 @@ class Live:
         return member.name if member is not None and member.name else source.id
 
     def _past(self) -> Iterator[ClusterEvent]:
-        """Yield the cluster events of all members, and the votes of members that report no events."""
+        """Yield all members' cluster events. For a member that reports none, yield its latest votes."""
         remembering = {source.id for source in self.polling.sources if source.past}
         for source in self.polling.sources:
             yield from source.past.values()
@@ -195,7 +197,7 @@ class Live:
         exchange.respond(200, [("content-type", "application/json")], msgspec.json.encode(self.view()))
 
     def _save(self, exchange: Exchange) -> None:
-        """Respond with all collected data, as a file to attach to a ticket."""
+        """Respond with all collected data, as a file to attach to a support ticket."""
         now = asyncio.get_running_loop().time()
         ticket = {
             "saved": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
@@ -226,10 +228,10 @@ class Live:
 def _row(
     source: Source, status: Status, now: float, leader: Status | None, report: PeerReport | None
 ) -> dict[str, Any]:
-    """Return the row of a responsive member. `seconds_ago` is the age of the row's data.
+    """Return the status table's row for a member that responds. `seconds_ago` is the age of the row's data.
 
     `missing` is the number of entries by which the member lags, and `heard` is the number of seconds since
-    the leader last heard from the member. Both are None without a report from a leader.
+    the leader last heard from the member. `missing` and `heard` are None if no leader has reported them.
     """
     progress = None if report is None or leader is None else report.progress
     leads = leader is not None and leader.id == status.id
@@ -250,7 +252,7 @@ def _row(
 
 
 def _silent_row(source: Source, problem: str, now: float, name: str) -> dict[str, Any]:
-    """Return the row of an unresponsive member. Only `problem` is current."""
+    """Return the status table's row for a member that does not respond. Only `problem` is current."""
     status = source.status
     before = ""
     if status is not None:

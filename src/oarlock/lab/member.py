@@ -35,7 +35,7 @@ class Disk(msgspec.Struct):
     base: CompactedPrefix = CompactedPrefix()
     snapshot: StoredSnapshot | None = None
     data: dict[str, str] = {}
-    """The state machine's contents in the snapshot."""
+    """The key-value pairs in the stored snapshot."""
 
     @property
     def covered(self) -> int:
@@ -57,7 +57,7 @@ class Disk(msgspec.Struct):
         self._drop_covered(stored)
 
     def recover(self) -> None:
-        """Make the log start after the snapshot, which may have become durable before the log was reset."""
+        """Drop the log entries that the snapshot replaces, in case a crash interrupted its installation."""
         if self.snapshot is not None and not self._drop_covered(self.snapshot):
             self.entries = []
             self.base = CompactedPrefix(self.snapshot.snapshot.index, self.snapshot.snapshot.term)
@@ -77,7 +77,7 @@ class Member:
     """One member of the lab's simulated cluster. Every method acts at the current virtual time.
 
     Args:
-        members: all members by ID. This member can fetch a snapshot from any other.
+        members: all members by ID. Used to fetch snapshots from other members.
     """
 
     def __init__(
@@ -97,16 +97,16 @@ class Member:
         self.disk = disk
         self.raft: Raft | None = None
         self.starts = 0
-        """The number of starts. Callbacks that an earlier process scheduled are ignored."""
+        """How often the member has started. Used to ignore callbacks from before a restart."""
         self.slow_disk = 0.0
         self.data: dict[str, str] = {}
         self._writing: deque[Ready] = deque()
-        """Readys that are not yet durable, oldest first."""
+        """`Ready` batches that are not yet on disk, oldest first."""
         self._synced = 0
-        """The number of Readys that the write in progress covers; 0 if the disk is idle."""
+        """The number of `Ready` batches that are being written; 0 if the disk is idle."""
         self._wakes_at = math.inf
         self._reads: list[tuple[int, int]] = []
-        """Confirmed reads that wait for an index to be applied: index, request."""
+        """(read index, request number) of each read that is waiting for its read index to be applied."""
 
     # ---- Start and stop
 
@@ -131,7 +131,7 @@ class Member:
         self.act()
 
     def stop(self, *, power_cut: bool = False) -> None:
-        """Kill the process. A write in progress completes, unless the power is cut."""
+        """Kill the process. A disk write in progress still completes, unless `power_cut` is set."""
         if not power_cut:
             for _ in range(self._synced):
                 self.disk.write(self._writing.popleft())
@@ -165,7 +165,7 @@ class Member:
             self.use(lambda raft: raft.step(message, self._world.now))
 
     def use(self, call: Callable[[Raft], object]) -> None:
-        """Call the core, then process the resulting Readys."""
+        """Call the Raft core, then process the `Ready` batches that it produces."""
         if self.raft is None:
             return
         try:
@@ -178,7 +178,7 @@ class Member:
         self.act()
 
     def act(self) -> None:
-        """Process all pending Readys, then set the timer."""
+        """Process all pending `Ready` batches, then set a timer for the Raft core's next deadline."""
         raft = self.raft
         try:
             while raft is not None and raft is self.raft and (ready := raft.ready()) is not None:
@@ -236,7 +236,7 @@ class Member:
         self._world.recorder.poll(raft, data=dict(self.data), slow_disk=self.slow_disk)
 
     def _invariant_violated(self, error: InvariantViolated) -> None:
-        """Stop a member whose core reports a violated invariant, which requires a disabled rule."""
+        """Stop the member after an invariant violation. This only happens if a rule of Raft is disabled."""
         self._world.broken(INVARIANTS, f"n{self.id} stops: {error}")
         self.stop()
 
@@ -256,7 +256,7 @@ class Member:
                 self._world.safety.timed_out(self.raft)
 
     def _write(self) -> None:
-        """Start writing all queued Readys, unless the disk is busy."""
+        """Start writing all queued `Ready` batches, unless the disk is busy."""
         if self._writing and not self._synced:
             self._synced = len(self._writing)
             self._later(self.slow_disk or WRITE_SECONDS, self._written)
@@ -292,7 +292,7 @@ class Member:
         self.use(report)
 
     def _fetch(self, message: InstallSnapshot) -> None:
-        """Fetch the snapshot that a leader offers."""
+        """Fetch the snapshot that the leader's InstallSnapshot request refers to."""
         source, process = self._members[message.holder], self.starts
         held, data = source.disk.snapshot, dict(source.disk.data)
         has_it = source.raft is not None and held is not None and held.snapshot == message.snapshot
@@ -305,7 +305,7 @@ class Member:
         self._network.send_snapshot(source.id, self.id, content, arrives)
 
     def _fetched(self, message: InstallSnapshot, data: dict[str, str] | None) -> None:
-        """Install the offered snapshot. `data` is None if the transfer failed."""
+        """Install a fetched snapshot. `data` is None if the snapshot transfer failed."""
         now = self._world.now
         if data is None:
             self.use(lambda raft: raft.snapshots.fetch_failed(now))

@@ -1,7 +1,7 @@
 """The lab's network: delayed messages, and links that can be slow or cut.
 
-Each delay depends only on the seed, the link and the message's number on that link. So an additional message
-on one link does not change the delays on other links.
+Each delay depends only on the seed, the link and the message's sequence number on that link. As a result, an
+additional message on one link does not change the delays on other links.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from oarlock.lab.world import World
 
 DELAY = (0.020, 0.050)
-"""Minimum and maximum message delay in seconds: long enough to watch."""
+"""Minimum and maximum message delay in seconds. Delays are long so that users can see messages travel."""
 SLOW_LINK_SECONDS = 0.3
 FETCH_SECONDS = 0.2
 
@@ -93,7 +93,7 @@ class Network:
             arrives(False)
 
     def change_links(self, command: Command, members: Sequence[NodeId]) -> None:
-        """Execute `cut`, `split`, `slow` or `heal`. `members` must be sorted."""
+        """Execute a `cut`, `split`, `slow` or `heal` command. `members` must be sorted."""
         group = {member: number for number, each in enumerate(command.groups) for member in each}
         for link in combinations(members, 2):
             if command.verb == "split":

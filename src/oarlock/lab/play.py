@@ -21,7 +21,9 @@ def play(
     seed: int = 1,
     drive: Callable[[Engine, float], bool] = Engine.run,
 ) -> Run:
-    """Simulate `commands` for `until` seconds. The caller has to disable the rules that `without` names.
+    """Simulate `commands` for `until` seconds.
+
+    If a `without` command names a Raft rule, the caller must already have disabled that rule.
 
     Args:
         drive: advances the engine, like `Engine.run`.

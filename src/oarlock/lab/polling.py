@@ -23,7 +23,7 @@ PERIOD: Final = 0.5
 """Seconds between two requests to a member."""
 TIMEOUT: Final = 1.0
 CURRENT: Final = 2.0
-"""Seconds for which a response counts as current."""
+"""Seconds after which a member's response is considered stale."""
 MEMBERS_MAX: Final = 64
 _LATEST: Final = 2.0**32
 """Upper bound for timestamps (the year 2106), because browsers cannot format arbitrary numbers as dates."""
@@ -32,17 +32,18 @@ Answer = TypeVar("Answer")
 
 
 class Source:
-    """A polled member. Until it first responds, its address may be all that is known.
+    """A polled member. Until the member first responds, only its address may be known.
 
     Attributes:
         id: the member's ID; "" if it is unknown.
-        urls: the member's addresses. The first is polled, and moves to the end after a failure.
-        given: whether the user supplied the address, as opposed to another member.
+        urls: the member's addresses. The first address is polled; after a failure, it moves to the end of the
+            list.
+        given: true if the user supplied the address, false if it was discovered from another member.
         status: the member's latest response, if any.
         answered_at: the time of the latest response, on the event loop's clock.
         problem: why the latest request failed; "" if it succeeded.
-        past: the member's cluster events, with times converted to the local clock, by recording process and
-            event number.
+        past: the member's cluster events, keyed by (member process, event number). Their times are converted
+            to the local clock.
     """
 
     def __init__(self, urls: Sequence[str], *, given: bool = False, member_id: str = "") -> None:
@@ -67,7 +68,7 @@ class Source:
         return self.status if now - self.answered_at < CURRENT else "no answer in time"
 
     def remember(self, history: EventHistory) -> None:
-        """Merge new cluster events with those already collected, even from earlier processes."""
+        """Add new cluster events to the collected ones. Events from before a member's restart are kept."""
         ahead = history.now - time.time()
         process = history.mark.partition(".")[0]
         for point in history.points[-EVENTS_MAX:]:
@@ -115,7 +116,7 @@ class Polling:
     """Polls all members of one cluster between `start` and `close`.
 
     Args:
-        endpoints: client addresses of one or more members. The other members are discovered from these.
+        endpoints: client addresses of one or more members. The other members are discovered automatically.
         ssl: the TLS context for https addresses. If given, addresses without a scheme use TLS, too.
 
     Attributes:
@@ -135,7 +136,7 @@ class Polling:
         self._tasks: dict[Source, asyncio.Task[None]] = {}
 
     def start(self) -> None:
-        """Start a polling task for each source that has none."""
+        """Start a polling task for each member that is not being polled yet."""
         for source in self.sources:
             if source not in self._tasks:
                 self._tasks[source] = asyncio.get_running_loop().create_task(self._follow(source))
@@ -156,7 +157,7 @@ class Polling:
         del self._tasks[source]
 
     def _learn(self, status: Status) -> None:
-        """Follow the newest configuration: poll its members, and drop the removed ones."""
+        """Track membership changes: start polling new members, and stop polling removed members."""
         configuration = status.configuration
         if configuration.index > self._configuration_index and configuration.members:
             self._configuration_index = configuration.index

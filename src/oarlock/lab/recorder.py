@@ -1,8 +1,8 @@
 """Records what Raft cores do, as the events of a run (see `oarlock.lab.run`).
 
-Both the lab's engine and the simulator use the recorder. The driver of a core passes `Recorder.trace` to
-`Raft`, and calls `started` when the core starts, `poll` after each step, `sent` for each message, and
-`stopped` at the end. `add` records any other event. The recorder never modifies a core.
+Both the lab's engine and the simulator use the recorder. The code that drives a Raft core passes
+`Recorder.trace` to `Raft`. That code calls `started` when the core starts, `poll` after each step, `sent` for
+each message, and `stopped` at the end. `add` records any other event. The recorder never modifies a core.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class Recorder:
         self._log_changed[member] = min(index, self._log_changed.get(member, index))
 
     def poll(self, raft: Raft, **more: object) -> None:
-        """Record changes in a running member's state. `more` has the fields that only the driver knows."""
+        """Record changes in a running member's state. `more` adds fields from outside the Raft core."""
         self._member(raft.id, {**fields(raft), **more})
         changed = self._log_changed.pop(raft.id, None)
         if changed is not None:

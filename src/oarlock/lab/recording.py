@@ -1,7 +1,7 @@
-"""Records a simulation as a run, which the lab's page plays.
+"""Records a simulation as a list of events (a run) that the lab's web page can play back.
 
 A `Recording` only observes, and does not affect the simulation. A received message carries no reference to
-its `send` event, so the two are matched by link and by equality.
+its `send` event. The event is found by comparing the message with those that were sent on the same link.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ OUTCOME_MAX: Final = 200
 _DIGITS: Final = 5
 """Decimal places of times in seconds. A simulated message takes only half a millisecond."""
 _UNMATCHED_MAX: Final = 1_000
-"""Maximum number of unmatched messages per link. Older messages count as lost."""
+"""Maximum number of sent but undelivered messages to track per link. Older messages count as lost."""
 
 _UNUSED: Final[dict[str, Any]] = {
     **dict.fromkeys(("term", "vote", "commit", "applied", "stored", "snapshot", "slow_disk"), 0),
     **{"durable": [0, 0], "voters": [], "outgoing": [], "learners": [], "data": {}},
 }
-"""The state of a member before its first start has read its disk."""
+"""Placeholder state for a member that has not yet read its disk for the first time."""
 
 
 class Recording:
@@ -57,14 +57,14 @@ class Recording:
         """All members that have ever been started."""
         self._running: dict[str, Raft] = {}
         self._stops = -1.0, 0
-        """The last time at which processes stopped, and the number of events before that time."""
+        """When a process last stopped, and how many events had been recorded before that time."""
         self._is_over = False
-        """Whether the final `accident` phase has started. The page cannot show more than one history."""
+        """Whether the final phase, an operator error, has started. The lab's page cannot show that phase."""
         self._requests = 0
         self._open: dict[tuple[str, str], int] = {}
         """The numbers of pending requests, by client and text."""
         self._sent: dict[tuple[NodeId, NodeId], deque[tuple[Message, Event]]] = {}
-        """By link: messages that have not arrived, with their events."""
+        """For each link, the messages that have not yet arrived, with their `send` events."""
         self._lost: list[Event] = []
         self._inner: Observer
 
@@ -73,7 +73,7 @@ class Recording:
         return self
 
     def line(self, text: str) -> None:
-        """Record a line of the simulation's event log, which covers what happens outside the cores."""
+        """Record a line of the simulator's event log, which describes events outside the Raft cores."""
         line = EventLine.parse(text)
         if line.kind == "plan" or (self._is_over and line.kind != "check"):
             return
@@ -92,7 +92,7 @@ class Recording:
             self._life_cycle(line)
 
     def _life_cycle(self, line: EventLine) -> None:
-        """Record a line about a member's process or disk."""
+        """Record an event log line about a member's process or disk."""
         if line.kind == "stop" and self._now != self._stops[0]:
             self._stops = self._now, len(self._recorder.events)
         member = int(line.who[1:]) if line.who[1:].isdecimal() else 0
@@ -104,7 +104,7 @@ class Recording:
             self._stopped(raft)
 
     def _request(self, line: EventLine) -> None:
-        """Record a line about a client request. A response line starts with the request's text."""
+        """Record an event log line about a client request or response. Both start with the request text."""
         if line.kind == "call":
             self._requests += 1
             self._open[line.who, line.text.strip()] = self._requests
@@ -198,12 +198,12 @@ class Recording:
                 return
 
     def _lose(self, event: Event) -> None:
-        """Mark a message as lost. It stays visible for a millisecond."""
+        """Mark a message as lost. The page shows the message in flight for one millisecond."""
         event[5] = round(event[0] + 0.002, _DIGITS)
         self._lost.append([round(event[0] + 0.001, _DIGITS), "lost", event[2], "it did not arrive"])
 
     def _link_changed(self, source: str, target: str, state: str) -> None:
-        """Record the new state of one direction of a link. A run has a single state for both directions."""
+        """Record a change to one direction of a link. The recording keeps one state for both directions."""
         if not (source[1:].isdecimal() and target[1:].isdecimal()):
             return  # a link to the clients
         one, other = sorted((int(source[1:]), int(target[1:])))

@@ -23,27 +23,32 @@ order.
     A message does not arrive: the link is cut, a command dropped it, or its receiver is stopped.
 ``[time, "member", member, fields]``
     The state of a member changed. `fields` has only the fields that changed. The first event of each member
-    has all fields:
+    has all of the following fields:
 
     ============  ==========================================================================================
-    role          ``follower``, ``pre-candidate``, ``candidate``, ``leader`` or ``stopped``.
-                  While it is stopped, the other fields and the log say what is on its disk
-    term, vote    its term, and the candidate that got its vote in this term (0: none) durable
-    ``[term, vote]``, as stored on its disk leader        the leader that it knows (0: none) commit        the
-    last index that it knows to be committed applied       the last index that its state machine holds stored
-    the last index of its log that is durable base          its log starts after this index; earlier entries
-    have been compacted due           when its election timer expires (null: no timer). Changes whenever the
-    timer is reset votes         the responses that a candidate has received: ``[[member, granted], …]`` peers
-    a leader's view of the others: ``[[member, match, next, state], …]``; `state` is
-                  ``probe``, ``replicate`` or ``snapshot``
-    voters        the voting members, in the configuration that this member uses outgoing      during a joint
-    phase: the voters of the old configuration; otherwise empty learners      the members that receive the log
-    but do not vote transfer      the target of this leader's leadership transfer (0: none) snapshot      the
-    last index that its newest snapshot covers (0: it has none) data          its state machine:
-    ``{"x": "1"}`` slow_disk     seconds that each write takes, if its disk was made slow; else 0 ============
-    ==========================================================================================
+    role          ``follower``, ``pre-candidate``, ``candidate``, ``leader`` or ``stopped``. For a stopped
+                  member, the other fields and the log describe the contents of its disk.
+    term, vote    The current term, and the candidate that the member voted for in that term (0: none).
+    durable       ``[term, vote]``, as stored on disk.
+    leader        The leader, as far as the member knows (0: none).
+    commit        The commit index.
+    applied       The applied index.
+    stored        The last log index that is on disk.
+    base          The log starts after this index; earlier entries have been compacted.
+    due           The time at which the election timer expires (null: no timer).
+    votes         The responses that a candidate has received: ``[[member, granted], …]``.
+    peers         On a leader, each follower's progress: ``[[member, match, next, state], …]``, where
+                  `state` is ``probe``, ``replicate`` or ``snapshot``.
+    voters        The voters in the member's current configuration.
+    outgoing      During joint consensus, the voters of the old configuration; otherwise empty.
+    learners      The members that receive the log but do not vote.
+    transfer      The target of a leadership transfer in progress (0: none).
+    snapshot      The last index that the newest snapshot covers (0: no snapshot).
+    data          The contents of the state machine: ``{"x": "1"}``.
+    slow_disk     Seconds per disk write if the disk was slowed down; otherwise 0.
+    ============  ==========================================================================================
 ``[time, "log", member, index, entries]``
-    The member's log from `index` on is replaced by `entries` (maybe none): ``[[term, kind, text], …]``.
+    The member's log from `index` on is replaced by `entries` (possibly empty): ``[[term, kind, text], …]``.
     `kind` is ``command`` ("x=1"), ``noop`` or ``configuration`` ("voters 1 2 3, learners 4").
 ``[time, "link", member, member, state]``
     The link between two members is ``cut``, ``slow`` or ``fine``. All begin as ``fine``.
@@ -53,8 +58,8 @@ order.
     the ``outcome``. On completion, `fields` has only the ``outcome``: "done", "x is 1", "refused: …"
     (definitely not applied) or "unknown: …". Recordings of simulations omit ``member``.
 ``[time, "story", member, text, section]``
-    A sentence about what happened and why, with the section of Ongaro's dissertation ("": none). `member`
-    is 0 in sentences about the whole cluster, and in those that say why a command had no effect.
+    `text` explains what happened and why. `section` is the relevant section of Ongaro's dissertation, or "".
+    `member` is 0 if the text is about the whole cluster, or explains why a command had no effect.
 ``[time, "broken", property, text]``
     A property of Raft is violated. This only happens if a rule is disabled, or in a recording of a failed
     simulation.

@@ -64,7 +64,7 @@ class SafetyChecker:
             self._report(violated, text)
 
     def take(self, event: trace.Event) -> None:
-        """Check a trace event. The core is in the middle of a step."""
+        """Check a trace event for violations. Called while the Raft core is still processing an input."""
         raft = self._cores().get(event.node)
         if raft is None:
             return
@@ -103,7 +103,7 @@ class SafetyChecker:
                 return
 
     def _follows(self, raft: Raft) -> None:
-        """Check whether a leader was deposed needlessly."""
+        """Report a violation if a candidate that had not won a pre-vote deposed a leader with a quorum."""
         candidate = self._without_pre_vote.get(raft.term, NOBODY)
         followers = {
             node_id: True for node_id, each in self._cores().items() if each.leader_id == raft.id != node_id
@@ -121,7 +121,7 @@ class SafetyChecker:
             )
 
     def timed_out(self, raft: Raft) -> None:
-        """Check a member after its timer has fired."""
+        """Report a violation if a leader without a quorum is still the leader after its timer has fired."""
         if raft.leading is not None and not has_quorum(raft):
             self._broken(
                 LEADERS_IN_TOUCH,
@@ -143,7 +143,7 @@ class SafetyChecker:
             previous = entry.term
 
     def applied(self, member: NodeId, entry: Entry, text: Callable[[Entry], str]) -> None:
-        """Check an entry that a member applies."""
+        """Report a violation if a different entry was already applied at the same index."""
         first, by = self._applied.setdefault(entry.index, (entry, member))
         if first != entry:
             self._broken(
@@ -153,7 +153,7 @@ class SafetyChecker:
             )
 
     def read(self, member: NodeId, key: str, committed_before: Index, index: Index) -> None:
-        """Check a read that was served at `index`."""
+        """Report a violation if a read served at `index` missed entries committed before the read began."""
         if index < committed_before:
             self._broken(
                 LINEARIZABLE_READS,

@@ -1,4 +1,4 @@
-"""The lab's web server, for browsers on this machine. `oarlock.lab.answers` simulates what the page shows.
+"""The lab's web server, for browsers on this machine. `oarlock.lab.answers` runs the simulations.
 
 Requests with the ``Host`` or ``Origin`` of another site are rejected. `_LIMITS` bounds the size of requests,
 and `oarlock.lab.commands` checks the commands in them.
@@ -26,7 +26,7 @@ HOST: Final = "127.0.0.1"
 _OWN_HOST: Final = re.compile(r"(localhost|127\.0\.0\.1|\[::1\])(:\d+)?", re.IGNORECASE)
 """A loopback ``Host`` header. Any port is accepted, because a tunnel may use a different one."""
 _LIMITS: Final = Limits(max_http_body=256 * 1024, max_connections=256)
-"""A body can hold 500 commands of 200 characters. A browser keeps six connections open."""
+"""These limits allow a request with 500 commands of 200 characters, and six connections per browser."""
 _TYPES: Final = {"html": "text/html", "js": "text/javascript", "css": "text/css"}
 _HEADERS: Final = (
     ("cache-control", "no-store"),
@@ -45,7 +45,7 @@ class Site:
 
     Args:
         port: where to listen on 127.0.0.1; 0 selects a free port.
-        more: the handlers of further pages, by path.
+        more: request handlers for additional pages, by URL path.
 
     Attributes:
         url: the address to open.

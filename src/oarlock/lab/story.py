@@ -10,7 +10,7 @@ from oarlock.raft.reasons import Reason
 from oarlock.raft.types import NOBODY, Index, NodeId
 
 Sentence = tuple[str, str]
-"""A sentence, and the section that explains it."""
+"""A sentence about an event, and the number of the dissertation section that explains the event."""
 
 _REASONS: dict[Reason | None, Sentence] = {
     Reason.NO_LEADER_AT_START: ("it has not heard from a leader since it started", "9.6"),
@@ -28,7 +28,7 @@ _REASONS: dict[Reason | None, Sentence] = {
     Reason.LEADER_ALIVE: ("it has recently heard from a leader", "4.2.3"),
     Reason.LEASE_HELD: ("a leader may still hold a lease", "6.4.1"),
 }
-"""The wording and the section for each reason. Other reasons keep the core's text."""
+"""The description and dissertation section for each `Reason`. Unlisted reasons use the Raft core's text."""
 
 
 def name(member: NodeId) -> str:
@@ -36,7 +36,7 @@ def name(member: NodeId) -> str:
 
 
 def of(event: trace.Event) -> Sentence | None:
-    """Describe a trace event, or return None if the story omits it."""
+    """Describe a trace event, or return None if the lab does not display this kind of event."""
     who = name(event.node)
     match event:
         case trace.RoleChanged():
@@ -62,7 +62,7 @@ def of(event: trace.Event) -> Sentence | None:
 
 
 def of_replication(event: trace.Event, raft: Raft) -> Sentence | None:
-    """Describe appended and rejected entries. Recordings of the simulator have too many to list them."""
+    """Describe an append or a rejected AppendEntries. Simulator recordings omit these frequent events."""
     who = name(event.node)
     match event:
         case trace.EntriesAppended(first=first, last=last):

@@ -16,7 +16,7 @@ from oarlock.lab.rules import Rule
 
 @contextmanager
 def disabled(rules: Iterable[Rule]) -> Iterator[None]:
-    """Disable rules for all cores in this process, and restore them on exit."""
+    """Disable Raft rules for all Raft cores in this process, and restore the rules on exit."""
     with ExitStack() as restore:
         for rule in rules:
             function = function_of(rule)
@@ -37,7 +37,7 @@ def function_of(rule: Rule) -> FunctionType:
 
 
 def edited(function: Callable[..., object], old: str, new: str, name: str) -> FunctionType:
-    """Recompile a function with `old`, which must occur exactly once in its source, replaced by `new`.
+    """Recompile a function after replacing `old` with `new` in its source. `old` must occur exactly once.
 
     Args:
         name: identifies the edit in errors and tracebacks.

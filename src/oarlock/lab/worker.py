@@ -1,8 +1,8 @@
-"""Simulates a run with rules of Raft disabled, which patches the core for the whole process.
+"""Simulates a cluster with rules of Raft disabled. Disabling a rule patches the core for the whole process.
 
-On CPython, `oarlock.lab.advance` therefore starts this module as a subprocess. It reads the arguments of
-`play_without` as a JSON list, and writes the run as JSON, or ``{"refused": reason}``. In the browser, the
-interpreter belongs to a single-threaded web worker, which calls `play_without` directly.
+On CPython, `oarlock.lab.advance` therefore starts this module as a subprocess. The subprocess reads the
+arguments of `play_without` as a JSON list, and writes the run as JSON, or ``{"refused": reason}``. In the
+browser, Python runs in a single-threaded web worker, which calls `play_without` directly.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from oarlock.lab.without import disabled
 def play_without(
     commands: Sequence[Sequence[object]], until: float, seed: int, code_since: float | None
 ) -> Run:
-    """Like `play_traced`, with the rules that the commands name disabled for the duration of the call."""
+    """Like `play_traced`, but temporarily disable the Raft rules that the `without` commands name."""
     with disabled(map(rule_named, rules_of(parse_all(commands)))):
         return play_traced(commands, until, seed, code_since)
 

@@ -21,9 +21,9 @@ from oarlock.raft.raft import Raft
 from oarlock.raft.types import NOBODY, Entry, Index, NodeId, Term
 
 EXPLAIN_AFTER = 0.5
-"""Seconds after which the story explains why an entry is not committed."""
+"""If an entry is still uncommitted after this many seconds, the lab displays the reason."""
 SETTINGS: dict[str, Any] = {"election_timeout": 1.0, "heartbeat_interval": 0.2, "log_entries_kept": 100}
-"""The cores' settings, unless a run's options override them."""
+"""Default settings of the Raft cores. Options of the `cluster` command can override them."""
 
 
 class World:
@@ -35,8 +35,8 @@ class World:
 
     Attributes:
         cores: the cores of the running members.
-        on_story: called during a core's step for each of its trace events that enters the story, with the
-            position of the story event, the trace event and the core.
+        on_story: called synchronously whenever a trace event is recorded as a ``story`` event. The arguments
+            are the index of the ``story`` event, the trace event and the Raft core.
     """
 
     def __init__(self, seed: int, text: Callable[[bytes], str]) -> None:
@@ -100,7 +100,7 @@ class World:
             self.narrate(leader, *story.not_committed(raft, index))
 
     def counted(self, raft: Raft) -> None:
-        """Explain why a leader does not commit an entry from an earlier term that a majority holds."""
+        """Explain why an entry from an earlier term is uncommitted, although a majority has stored it."""
         matches = {peer: progress.match_index for peer, progress in raft.progress.items()}
         index = agreed(raft.configuration, matches | {raft.id: raft.log.stored_index}, 0)
         if index > raft.commit_index and (raft.term, index) not in self._explained:
@@ -108,7 +108,7 @@ class World:
             self.narrate(raft.id, *story.not_committed(raft, index))
 
     def applied(self, member: NodeId, entry: Entry) -> None:
-        """Check an entry that a member applies."""
+        """Pass an entry that a member applies to the safety checker."""
         self.safety.applied(member, entry, lambda entry: entry_text(entry, self.recorder.text))
 
     def broken(self, violated: str, text: str) -> None:

@@ -1,4 +1,4 @@
-"""Short lessons about Raft, played by the production core."""
+"""Short lessons about Raft. Each lesson simulates a cluster that runs the production Raft core."""
 
 from __future__ import annotations
 
@@ -48,4 +48,4 @@ NUMBERED = (  # compat: 0.1
     safety.NO_MAJORITY,
     safety.CHALLENGE,
 )
-"""The lessons that the numbers from 1 in links of 0.1 stand for. Such a link opens the first scene."""
+"""The lessons in the order of release 0.1, whose URLs identify a lesson by its number, starting at 1."""

@@ -1,6 +1,6 @@
 """The first five lessons, for readers who have never heard of Raft.
 
-These lessons define every term, and explain every sign, before they use it.
+These lessons explain each technical term and on-screen symbol when it first appears.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The structure of a lesson: scenes, each of which is a run with captioned steps."""
+"""The structure of a lesson. A lesson consists of scenes, and each scene is a simulation with captions."""
 
 from __future__ import annotations
 
@@ -12,27 +12,27 @@ class Step(msgspec.Struct, frozen=True):
 
     time: float
     text: str
-    """The caption. A term is set in *asterisks* where it is defined."""
+    """The caption. Put *asterisks* around a technical term where the caption defines it."""
     marks: str = ""
-    """What to highlight, separated by spaces: ``n1`` is a member, and ``3`` an index of the logs."""
+    """What to highlight, separated by spaces: ``n1`` is a member, and ``3`` is a log index."""
     reveals: str = ""
-    """Parts of the page that are shown from this step on, in later lessons too: see `page/lesson.js`."""
+    """Parts of the page that appear at this step and stay visible in later lessons: see `page/lesson.js`."""
     action: str = ""
-    """A label for the button that leads to the next step, if the learner causes what happens next."""
+    """A label that replaces "Next" when the button triggers an action, such as "Stop the leader"."""
     choices: tuple[str, ...] = ()
-    """The predictions from which the learner chooses. The next step shows the outcome."""
+    """The possible answers, if the caption asks for a prediction. The next step shows the outcome."""
     correct: int = 0
-    """The position of the right prediction in `choices`."""
+    """The index of the correct answer in `choices`."""
     code: str = ""
-    """Words from the story event whose code the step offers to show."""
+    """A fragment of an event's description. The "Show the code" button shows the source for that event."""
 
 
 class Scene(msgspec.Struct, frozen=True, kw_only=True):
-    """A run, and the steps that lead through it."""
+    """One simulation within a lesson, and the steps at which it pauses to show a caption."""
 
     script: Commands
     without: str = ""
-    """The name of a rule that is disabled in this scene."""
+    """The name of a Raft rule that is disabled in this scene."""
     until: float
     seed: int = 1
     steps: tuple[Step, ...]
