@@ -18,9 +18,9 @@ from pathlib import Path
 
 import oarlock
 import oarlock.lab.worker  # imported lazily in the browser, and `sources` has to see it
-from oarlock.lab.answers import answer_to
 from oarlock.lab.export import modules_of, page_files
 from oarlock.lab.lessons import LESSONS
+from oarlock.lab.responses import answer_to
 
 CACHE = Path(__file__).resolve().parent.parent / "build" / "lab"
 

@@ -34,7 +34,7 @@ async def test_a_replica_continues_alone_and_gets_new_members(
         shutil.rmtree("a")
         [program] = blocks(ROOT / "docs/guide/recover.md", "python")
         exec(program, {})
-        assert capsys.readouterr().out.startswith("alone, with the data up to ")
+        assert capsys.readouterr().out.startswith("recovered up to ")
         async with contextlib.AsyncExitStack() as running:
             last = await running.enter_async_context(replica("c"))
             assert await last.within(PATIENCE).query(Dict.get, "oar") == 5

@@ -1,4 +1,4 @@
-"""The lab's web server, for browsers on this machine. `oarlock.lab.answers` runs the simulations.
+"""The lab's web server, for browsers on this machine. `oarlock.lab.responses` runs the simulations.
 
 Requests with the ``Host`` or ``Origin`` of another site are rejected. `_LIMITS` bounds the size of requests,
 and `oarlock.lab.commands` checks the commands in them.
@@ -101,7 +101,7 @@ class Site:
 
 def load_simulator() -> None:
     """Import the simulator in a background thread while the browser loads the page."""
-    threading.Thread(target=import_module, args=["oarlock.lab.answers"], daemon=True).start()
+    threading.Thread(target=import_module, args=["oarlock.lab.responses"], daemon=True).start()
 
 
 def _play(exchange: Exchange) -> None:
@@ -110,13 +110,13 @@ def _play(exchange: Exchange) -> None:
 
 
 def _compute(exchange: Exchange) -> None:
-    """Let `oarlock.lab.answers` compute the response in a thread."""
+    """Let `oarlock.lab.responses` compute the response in a thread."""
     loop = asyncio.get_running_loop()
 
     def work() -> None:
         answer = partial(say, exchange, 500, "internal error: see the terminal for the traceback")
         try:
-            from oarlock.lab.answers import answer_to
+            from oarlock.lab.responses import answer_to
 
             kind, body = answer_to(exchange.target.partition("?")[0], exchange.body)
             answer = partial(exchange.respond, 200, [("content-type", f"{kind}; charset=utf-8")], body)

@@ -37,7 +37,7 @@ from oarlock.node.rules import HandshakeParty, HistoryRelation, LossCause
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Index, NodeId, Raft
 from oarlock.raft.log import RaftLog
-from oarlock.runtime.status import HISTORY_CONFLICT_ADVICE, Conflict, HistoryStatus, hexadecimal
+from oarlock.runtime.status import HISTORY_CONFLICT_ADVICE, HistoryConflict, HistoryStatus, hexadecimal
 from oarlock.storage.datadir import read_file, write_file
 from oarlock.storage.files import Files
 from oarlock.wire.handshake import History, Landmark, Origin
@@ -334,14 +334,14 @@ class HistoryTracker:
             else:
                 self._stored = history
 
-    def conflicts(self) -> tuple[Conflict, ...]:
+    def conflicts(self) -> tuple[HistoryConflict, ...]:
         """Return the peers that were recently rejected."""
         now = asyncio.get_running_loop().time()
         return tuple(self._conflict(peer) for peer, (*_, until) in self._conflicts.items() if until >= now)
 
-    def _conflict(self, peer: NodeId) -> Conflict:
+    def _conflict(self, peer: NodeId) -> HistoryConflict:
         theirs, relation, _ = self._conflicts[peer]
-        return Conflict(
+        return HistoryConflict(
             member=hexadecimal(peer),
             forked=relation is HistoryRelation.FORKED,
             own=describe(self.current()),

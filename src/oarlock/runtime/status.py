@@ -239,7 +239,7 @@ class HistoryStatus(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-class Conflict(msgspec.Struct, frozen=True, kw_only=True):
+class HistoryConflict(msgspec.Struct, frozen=True, kw_only=True):
     """A peer that this member rejects, because their logs are incompatible."""
 
     member: str
@@ -340,7 +340,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     waiting: str = ""
     """Why the member does not participate in its cluster, and what it waits for; "" if it does."""
     history: HistoryStatus | None = None
-    conflicts: tuple[Conflict, ...] = ()
+    conflicts: tuple[HistoryConflict, ...] = ()
     quarantined: tuple[QuarantineStatus, ...] = ()
 
 

@@ -139,7 +139,7 @@ def write_range(file: Path, offset: int, size: int) -> None:
     """Write back the dirty pages in a range of a file, without making them durable.
 
     Raises:
-        PagesLost: writeback of a page of the file failed, now or earlier.
+        WritebackError: writeback of a page of the file failed, now or earlier.
         OSError: nothing was written.
     """
     fd = os.open(file, os.O_RDONLY | os.O_CLOEXEC)

@@ -1,4 +1,4 @@
-// Calls `oarlock.lab.answers`: over HTTP under `oarlock lab`, and in a web worker on the static site.
+// Calls `oarlock.lab.responses`: over HTTP under `oarlock lab`, and in a web worker on the static site.
 
 const TIMEOUT = 60_000; // milliseconds after which a simulation in the worker is aborted
 

@@ -2,7 +2,7 @@
 
 const ENTRY_POINT = `
 from oarlock.errors import OarlockError
-from oarlock.lab.answers import answer_to
+from oarlock.lab.responses import answer_to
 from pyodide.ffi import to_js
 
 def answer(path, body):

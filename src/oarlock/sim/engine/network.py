@@ -202,7 +202,7 @@ class Network:
         Raises:
             Refused: no process is listening; the request was definitely not executed.
             TimeoutError: no response arrived in time; the outcome is unknown.
-            Broken: the process exited before responding; the outcome is unknown.
+            ConnectionReset: the process exited before responding; the outcome is unknown.
         """
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         process, host = self.hosts[source].process, self.hosts[target]

@@ -137,7 +137,7 @@ class World:
         Returns False if the deadline passed or `halt` was called first.
 
         Raises:
-            Stuck: callbacks keep running without time advancing.
+            Livelock: callbacks keep running without time advancing.
         """
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(self._begun, self._abandoned)

@@ -73,8 +73,9 @@ class ClientSession:
             timeout: seconds after which the client stops retrying.
 
         Raises:
-            Unanswered: with `unknown`, the command was executed at most once; otherwise it was not executed.
-            Contradiction: the command got two responses with different results.
+            RequestFailed: with `unknown`, the command was executed at most once; otherwise it was not
+                executed.
+            ConflictingResults: the command got two responses with different results.
         """
         serial = self._next_serial
         self._next_serial += 1

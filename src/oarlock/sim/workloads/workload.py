@@ -152,7 +152,7 @@ class Client:
         """Send a request to `target`; by default, to the previous member or a random one.
 
         Raises:
-            Unanswered: the request timed out or failed.
+            RequestFailed: the request timed out or failed.
         """
         names = list(self.cluster.members)
         if target is None and (self._target not in names or self.random.random() < 0.1):
