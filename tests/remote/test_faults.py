@@ -1,0 +1,81 @@
+"""Small versions of `tests.remote.simulate` and `tests.remote.faults`, and tests of their checks."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from oarlock.library import lease
+from oarlock.machine.sessions import Sessions
+from oarlock.sim.campaigns.worker import run_plan
+from oarlock.sim.workloads.recipes.history import Operation, problems
+from oarlock.sim.workloads.recipes.workload import plan_of
+from tests.remote import faults
+
+
+@pytest.fixture
+def quiet() -> Iterator[None]:
+    logging.disable()
+    yield
+    logging.disable(logging.NOTSET)
+
+
+@pytest.mark.usefixtures("quiet")
+def test_simulated_seeds_pass_and_are_reproducible() -> None:
+    outcomes = [run_plan(plan_of(seed)) for seed in (7, 8, 11, 7)]
+    assert [each.failure for each in outcomes if not each.passed] == []
+    assert outcomes[0].report.digest == outcomes[-1].report.digest
+
+
+@pytest.mark.usefixtures("quiet")
+@pytest.mark.parametrize(
+    ("owner", "name", "bug", "symptom", "first"),
+    [
+        (Sessions, "leave", lambda *_: None, "doubled", 3),
+        (lease, "_TRUSTED", 100.0, "at the same time", 1),
+    ],
+    ids=["results are not cached", "a holder outlives its lease"],
+)
+def test_the_simulation_finds_planted_bugs(
+    owner: Any, name: str, bug: Any, symptom: str, first: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(owner, name, bug)
+    seeds = range(first, first + 60)  # the first one finds the bug, until a change shifts the schedules
+    assert any(symptom in (run_plan(plan_of(seed)).failure or "") for seed in seeds)
+
+
+def done(id_: str, kind: Any, at: float, result: int = 0, **fields: Any) -> Operation:
+    return Operation(id_, kind, at, at + 0.5, result=result, **fields)
+
+
+def take(at: float, item: str, attempt: int = 1, **fields: Any) -> Operation:
+    return done(f"t{at}", "take", at, int(at), item=item, attempt=attempt, **{"finishing": True, **fields})
+
+
+@pytest.mark.parametrize(
+    ("history", "symptom"),
+    [
+        ([done("a", "add", 1, 1), done("b", "read", 2, 0)], "went back"),
+        ([done("a", "add", 1, 2), Operation("b", "add", 5)], "doubled"),
+        ([done("a", "add", 1, 1), done("b", "add", 1, 1)], "same result"),
+        ([done("a", "lock", 1, 2), done("b", "lock", 2, 1)], "went back"),
+        ([done(str(n), "semaphore", n, n, held_until=9) for n in (1, 2, 3)], "at the same time"),
+        ([done("x", "put", 1)], "is lost"),
+        ([take(2, "x")], "nobody has put"),
+        ([done("x", "put", 1), take(2, "x", finished=True), take(3, "x", 2)], "doubled"),
+        ([done("x", "put", 1), done("y", "put", 2), take(3, "y"), take(4, "x")], "overtaken"),
+    ],
+)
+def test_a_wrong_history_is_rejected(history: list[Operation], symptom: str) -> None:
+    assert any(symptom in each for each in problems(history))
+
+
+@pytest.mark.processes
+async def test_real_processes_survive_the_loss_of_the_leader(tmp_path: Path) -> None:
+    history = await faults.run(tmp_path, clients=2, rounds=1, seed=1, think=0.05, longest=0.5)
+    assert any(each.returned for each in history)
+    assert list(problems(history)) == []
