@@ -92,7 +92,7 @@ class _LazyGroup(click.Group):
         return super().parse_args(ctx, self._command_first(ctx, args))
 
     def _command_first(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Move leading options behind the command name, because etcdctl accepts them in either place."""
+        """Move options from before the command name to after it, because etcdctl accepts both positions."""
         options: list[str] = []
         words: list[str] = []
         command: click.Command | None = self

@@ -50,7 +50,7 @@ def enable_command(**options: Any) -> None:
 @auth_command.command("disable")
 @client_options()
 def disable_command(**options: Any) -> None:
-    """Disable authentication. Anyone can then read and write everything."""
+    """Disable authentication. Without authentication, anyone can read and write all keys."""
     run_client(lambda client: client.auth_disable(), options)
     click.echo("Authentication Disabled")
 

@@ -40,7 +40,7 @@ class _CheckGroup(Group):
 
 @group("check", cls=_CheckGroup)
 def check_command() -> None:
-    """Check whether a history is linearizable (`oarlock check FILE`), or a cluster's performance."""
+    """Check whether a history is linearizable (`oarlock check FILE`), or measure a cluster's performance."""
 
 
 check_command.add_command(perf_command)
@@ -104,7 +104,7 @@ def _read(path: Path) -> History:
 
 
 def _lines(file: Any) -> Iterator[bytes | str]:
-    """Yield lines, bounding each read by the parser's maximum line length."""
+    """Yield the lines of a history file, reading at most the parser's maximum line length at a time."""
     from oarlock.host import marked_encoding
     from oarlock.linearizability.history import LINE_BYTES_MAX
 

@@ -1,4 +1,4 @@
-"""Builds a command's client from options such as `--endpoints`, and makes calls through it."""
+"""Creates the client for a CLI command from options such as `--endpoints`, and sends the command's RPCs."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def endpoints_of(options: dict[str, Any]) -> tuple[str, ...]:
 
 
 def make_client(options: dict[str, Any], endpoint: str = "") -> Client:
-    """Build a client from `client_options`, or one without retries for a single `endpoint`."""
+    """Build a client from the global options. If `endpoint` is given, use only that one, without retries."""
     from oarlock.client import Client
 
     token = options["auth_jwt_token"] or ""
@@ -100,7 +100,7 @@ async def call(
 
     Args:
         method: A method such as `KV/Range`.
-        request: The request message. If omitted, it is built from `fields`.
+        request: The request message. If omitted, the message is built from `fields`.
         write: Whether the call modifies state and must not be executed twice.
     """
     from oarlock.client.calls import messages_of
@@ -115,5 +115,5 @@ def ask(options: dict[str, Any], method: str, request: Message | None = None, /,
 
 
 def change(options: dict[str, Any], method: str, done: Text, /, **fields: Any) -> None:
-    """Send one write request and print its response; `done` is the text for `-w simple`."""
+    """Send one write request and print its response. The simple output format prints the text `done`."""
     show(options, ask(options, method, write=True, **fields), done)

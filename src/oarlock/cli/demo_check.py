@@ -45,7 +45,7 @@ class WriteLoad:
         self._endpoints = list(endpoints)
         self._stopping = False
         self._newest_send = 0.0
-        """When the newest acknowledged write was sent."""
+        """The time at which the latest acknowledged write was sent."""
         self._tasks = [asyncio.create_task(self._write(number)) for number in range(WRITERS)]
 
     async def stop(self) -> None:
@@ -100,7 +100,7 @@ class WriteLoad:
 
 
 async def contents(endpoint: str) -> tuple[int, dict[bytes, tuple[bytes, int, int]]]:
-    """Return a member's revision and local data: (value, mod revision, version) by key.
+    """Return a member's revision and its local data, as a map from key to (value, mod revision, version).
 
     Raises:
         OarlockError: The member does not respond.
@@ -139,7 +139,7 @@ async def agreed_contents(endpoints: Sequence[str]) -> list[dict[bytes, tuple[by
 
 
 class CheckResults(NamedTuple):
-    """The results in the summary of `oarlock demo --check`."""
+    """The results that `oarlock demo --check` prints in its summary."""
 
     acknowledged: int
     lost: int

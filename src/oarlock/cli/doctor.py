@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from oarlock.runtime.status import Status
 
 TIMEOUT_MIN = 0.001
-"""The shortest timeout in seconds: 0 would make sockets non-blocking."""
+"""The minimum timeout in seconds. A timeout of 0 would make the sockets non-blocking."""
 
 
 @command("doctor")
@@ -88,7 +88,7 @@ def _plain(finding: Finding) -> dict[str, str]:
 async def gather(
     endpoints: tuple[str, ...], timeout: float, ssl: SSLContext | None = None
 ) -> dict[str, Status | str]:
-    """Fetch the status of each endpoint and of every member that they list.
+    """Fetch the status of each endpoint, and of every other member that appears in those statuses.
 
     Returns:
         The status of each endpoint, or an error message.

@@ -92,7 +92,7 @@ def hashkv_command(cluster: bool, rev: int, **options: Any) -> int:
 
 class EndpointHealth(NamedTuple):
     took: str
-    """The duration of the read, in milliseconds with the unit."""
+    """The duration of the health check's read, as text such as `1.532100ms`."""
     error: str
 
 

@@ -1,7 +1,7 @@
 """Errors that end a command, and their exit codes.
 
-Commands shared with etcdctl use its exit codes, so that scripts written for etcdctl need no change. Exit code
-0 means success. Exit code 1 means any failure that has no code of its own.
+Commands that etcdctl also has use etcdctl's exit codes, so that scripts written for etcdctl need no change.
+Exit code 0 means success. Exit code 1 means any failure that has no code of its own.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ INTERRUPTED = 5
 """Exit code for a watch that the server cancelled, or a truncated snapshot."""
 BAD_ARGUMENTS = 128
 BROKEN_PIPE = 141
-"""Exit code for a closed output pipe (`| head`), as a shell reports SIGPIPE."""
+"""Exit code when the output pipe is closed (`| head`): the code that a shell reports for SIGPIPE."""
 
 
 class Failure(click.ClickException):
@@ -34,7 +34,7 @@ class Failure(click.ClickException):
 
 
 def code_of(error: click.ClickException) -> int:
-    """Return the exit code for an error, which is etcdctl's for the commands shared with it."""
+    """Return the exit code for an error. Commands that etcdctl also has use etcdctl's exit codes."""
     context = getattr(error, "ctx", None)
     if context is None or not getattr(context.command.callback, "as_etcdctl", False):
         return error.exit_code

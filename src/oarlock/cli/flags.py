@@ -1,7 +1,7 @@
 """Makes click parse options as etcdctl does, following Go's `pflag` library.
 
-A boolean option may have a value after `=` (`--prefix=false`), and so may a short option (`-w=json`). If an
-option is repeated, the last value wins. Numbers may have Go's syntax (`0x1f`), and IDs are hexadecimal.
+Boolean options and short options accept a value after `=`, as in `--prefix=false` and `-w=json`. If an option
+is repeated, the last value wins. Numbers may have Go's syntax (`0x1f`), and IDs are hexadecimal.
 
 With `--debug`, a command first prints the settings in effect.
 """
@@ -93,7 +93,7 @@ class Command(click.Command):
                     formatter.write_dl(records)
 
     def _split(self, args: list[str]) -> tuple[dict[str, bool], list[str]]:
-        """Split arguments into the values of boolean options and the rest, normalized for click."""
+        """Extract the values of boolean options, and rewrite the other arguments in click's syntax."""
         options = {
             name: option for option in self.params if isinstance(option, click.Option) for name in option.opts
         }

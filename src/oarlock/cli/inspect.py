@@ -16,7 +16,7 @@ from oarlock.cli.quoting import quoted
 _revision = struct.Struct(">QxQ")
 _READ_BYTES = 4096
 _NUMBERS = frozenset({b"consistent_index", b"term", b"authRevision"})
-"""Keys whose values are 64-bit numbers."""
+"""The metadata keys in a backup whose values are 64-bit numbers."""
 
 
 @command("inspect")
@@ -35,8 +35,8 @@ _NUMBERS = frozenset({b"consistent_index", b"term", b"authRevision"})
 def inspect_command(path: Path, bucket: str | None, limit: int, first: int | None) -> None:
     """Show what PATH contains, without changing it.
 
-    PATH is the data directory of a stopped member, or an Oarlock or etcd backup. For the directory of an
-    application's Replica, the commands in the log are listed.
+    PATH is the data directory of a stopped member, or an Oarlock or etcd backup. If PATH is the data
+    directory of an application's Replica, the commands in its Raft log are listed.
     """
     from oarlock.cli.replica import show_backup, show_commands
 

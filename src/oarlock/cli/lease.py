@@ -20,7 +20,10 @@ from oarlock.errors import RequestTimeout
 
 @group("lease")
 def lease_command() -> None:
-    """Grant, renew and revoke leases. A key put with --lease is deleted when its lease ends."""
+    """Grant, renew and revoke leases.
+
+    A key put with --lease is deleted when its lease expires or is revoked.
+    """
 
 
 @lease_command.command("grant")
@@ -105,5 +108,5 @@ def keep_alive_command(lease_id: int, once: bool, **options: Any) -> None:
 
 
 def _flat(response: Any, **rest: Any) -> str:
-    """Format JSON as etcdctl does for leases, with the header's fields at the top level."""
+    """Format a lease response as JSON with the header's fields at the top level, as etcdctl does."""
     return json_line({**as_json(response.header), **rest})

@@ -36,8 +36,8 @@ def lock_command(name: str, command: tuple[str, ...], ttl: int, **options: Any) 
     """Wait for the lock NAME, and hold it while COMMAND runs, or until Ctrl-C.
 
     Put -- before a command that has options of its own. The command has ETCD_LOCK_KEY and ETCD_LOCK_REV in
-    its environment; the latter is a fencing token, which is higher for each new holder. The command's exit
-    code is passed on. If the lock is lost, the command is terminated.
+    its environment; ETCD_LOCK_REV is a fencing token, which is higher for each new holder. `oarlock lock`
+    exits with the command's exit code. If the lock is lost, the command is terminated.
     """
     key = os.fsencode(name)
     return run_client(lambda client: _hold(client, client.lock(key, ttl=ttl), options, command), options)
@@ -79,7 +79,7 @@ async def _hold(
     options: dict[str, Any],
     command: Sequence[str] = (),
 ) -> int:
-    """Acquire a lock or leadership, and hold it while the command runs, or else until a signal."""
+    """Acquire a lock or leadership, and hold it until `command` exits (without a command, until a signal)."""
     held = False
     try:
         async with acquisition as holding:

@@ -64,7 +64,7 @@ def _fields(response: rpc_pb2.MemberListResponse) -> Iterator[str]:
 
 
 def _in_hex(response: rpc_pb2.MemberListResponse) -> str:
-    """The output of `etcdctl member list --hex -w json`, including its misspelling of `clientURLS`."""
+    """Format the members like `etcdctl member list --hex -w json`, including its misspelled `clientURLS`."""
     header = response.header
     ids = {"cluster_id": f"{header.cluster_id:x}", "member_id": f"{header.member_id:x}"}
     members = [
@@ -183,12 +183,13 @@ _data_dir_option = click.option(
 @_data_dir_option
 @click.option("--cancel", is_flag=True, help="Cancel a pending replacement.")
 def replace_command(data_dir: Path, cancel: bool) -> None:
-    """Mark a stopped member to quarantine its data and resync from the other members.
+    """Make a stopped member set its data aside on its next start, and resync from the other members.
 
-    Run this command if --auto-replace is off. If `oarlock doctor` reports two conflicting histories, run it
-    on each member whose history is to be discarded. On its next start, the member requests a new ID from the
-    cluster at its peers' addresses, which needs a quorum. Only after that is the member's data moved to
-    quarantine/ in the data directory, where it stays until you delete it.
+    Run this command if --auto-replace is off. If `oarlock doctor` reports two conflicting histories, run this
+    command on each member whose history is to be discarded. On its next start, the member contacts its former
+    peers and requests a new member ID. The request succeeds only if their cluster has a quorum. Once the
+    member has the new ID, its old data is moved to quarantine/ in the data directory. The old data stays
+    there until you delete it.
     """
     from oarlock.node.replace_request import cancel_replacement, request_replacement
 
@@ -273,7 +274,7 @@ def change_command(
 
 
 def _message(response: MemberListResponse) -> rpc_pb2.MemberListResponse:
-    """Convert the result of a client method to the API's message, which `show` can print."""
+    """Convert the result of a `Client` method to the protobuf response, which `show` can print."""
     members = [
         rpc_pb2.Member(
             ID=member.id,
@@ -289,7 +290,7 @@ def _message(response: MemberListResponse) -> rpc_pb2.MemberListResponse:
 
 
 def _report(done: str, response: Any, options: dict[str, Any], more: str = "") -> None:
-    """Print the result of a membership change, appending `more` in the simple format."""
+    """Print the result of a membership change. The simple output format also prints the text `more`."""
     output.show(options, response, f"{done} cluster {response.header.cluster_id:16x}\n{more}", fields=None)
 
 

@@ -1,8 +1,8 @@
 """`oarlock make-mirror`: continuously mirrors one cluster's keys to another cluster.
 
-The mirror copies all keys at one revision, then follows the changes since. Each source revision becomes one
-transaction at the destination, in order. Every step is idempotent, so the mirror retries indefinitely while a
-cluster is unavailable.
+The mirror copies all keys at one revision, then watches the source and copies every later change. Each source
+revision becomes one transaction at the destination, in order. Every step is idempotent, so the mirror retries
+indefinitely while a cluster is unavailable.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class PrefixMapping(NamedTuple):
     destination: bytes
 
     def of(self, key: bytes) -> bytes:
-        """Return the name of a key at the destination."""
+        """Return the name that a source key has in the destination cluster."""
         return self.destination + key[len(self.prefix) :]
 
 
@@ -99,7 +99,7 @@ def make_mirror_command(
 
 
 def _for_destination(options: dict[str, Any]) -> dict[str, Any]:
-    """Return the options of the destination's client."""
+    """Return the client options for connecting to the destination cluster."""
     user, password = options["dest_user"], options["dest_password"]
     if user and not password and ":" not in user:
         password = read_password("Destination password")
@@ -165,7 +165,7 @@ class Mirror:
             click.echo(self._copied)
 
     async def run(self, revision: int) -> None:
-        """Copy all keys, or only the changes from a revision on, and then follow the source.
+        """Copy all keys, unless a start revision was given, and then keep copying the source's changes.
 
         Raises:
             Failure: the source has compacted or lost changes, or a cluster rejects a call.
@@ -221,7 +221,7 @@ class Mirror:
         await self._write(operations)
 
     async def _pairs(self, revision: int) -> AsyncIterator[tuple[bytes, bytes]]:
-        """Yield the keys to copy, with their new names, and their values at a revision."""
+        """Yield the source's key-value pairs at a revision, with the destination's prefix on each key."""
         start, end = key_range(self._route.prefix, {"prefix": True})
         read = partial(self._source.get, range_end=end, revision=revision, limit=PAGE_KEYS)
         more = True

@@ -19,7 +19,7 @@ FORMATS = ("simple", "json", "table", "fields", "protobuf")
 
 
 def together(*options: Decorator) -> Callable[[Command], Command]:
-    """Combine options into one decorator. The help lists them in this order."""
+    """Combine options into one decorator. `--help` lists the options in the given order."""
 
     def add(function: Command) -> Command:
         for option in reversed(options):
@@ -126,7 +126,8 @@ def client_options(default: str | None = "simple") -> Callable[[Command], Comman
     """etcdctl's global options, for every command that contacts servers.
 
     Args:
-        default: The default output format. None selects a table on a terminal and simple elsewhere.
+        default: The default output format. None selects the `table` format on a terminal, and the `simple`
+            format otherwise.
     """
     options = together(
         endpoints_option,

@@ -1,8 +1,9 @@
 """Prints responses in etcdctl's formats: simple, table, json, fields and protobuf.
 
-`show` prints a response in the format that `--write-out` names. The function derives the formats json, fields
-and protobuf from any response message. Each command provides the simple format itself, and the table if it
-has one. A command overrides a derived format where etcdctl prints something different.
+`show` prints a response in the format that `--write-out` names. `show` can generate the `json`, `fields` and
+`protobuf` formats from any response message. Each command renders the `simple` format itself, and also the
+`table` format if the command supports it. If etcdctl's output differs from a generated format, the command
+overrides that format.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ def show(options: dict[str, Any], message: Message, simple: Text, **others: Text
     Args:
         options: The command's options, of which `write_out` is used.
         simple: The simple format.
-        others: Overrides for the derived formats, by name. None marks a format as unsupported.
+        others: Output that replaces a generated format, by format name. None marks a format as unsupported.
     """
     forms: dict[str, Text | None] = {
         "json": lambda: json_line(as_json(message)),
@@ -48,7 +49,7 @@ def show(options: dict[str, Any], message: Message, simple: Text, **others: Text
 
 
 def show_as(options: dict[str, Any], **forms: Text | None) -> None:
-    """Print in the chosen format. The default is a table on a terminal and simple elsewhere."""
+    """Print in the chosen format. The default is `table` on a terminal, and `simple` otherwise."""
     write_out = options["write_out"] or ("table" if sys.stdout.isatty() else "simple")
     form = forms.get(write_out)
     if form is None:
@@ -80,7 +81,10 @@ def json_line(value: Any) -> str:
 
 
 def as_json(message: Message) -> dict[str, Any]:
-    """Convert a message as Go's `encoding/json` does: .proto names, bytes in base64, no zero fields."""
+    """Convert a protobuf message to the JSON data that Go's `encoding/json` would produce.
+
+    Fields keep their .proto names, bytes are base64-encoded, and fields with zero values are omitted.
+    """
     value: dict[str, Any] = {}
     for field, item in message.ListFields():
         plain = _plain(item)
@@ -152,7 +156,7 @@ def table(heading: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def human_bytes(size: int) -> str:
-    """Format a size like 25 kB, in powers of 1000, with one decimal below ten."""
+    """Format a size in decimal units, such as 25 kB. Numbers below ten get one decimal place."""
     amount, unit = float(size), 0
     while amount >= 999.5 and unit < len(UNITS) - 1:
         amount, unit = amount / 1000, unit + 1

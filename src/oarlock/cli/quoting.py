@@ -1,4 +1,4 @@
-"""Quoting in etcdctl's input and output: byte strings in Go's `%q` syntax, and lines split into words."""
+"""Quotes and unquotes byte strings in Go's `%q` syntax, and splits lines into words, as etcdctl does."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def unquoted(text: str) -> bytes:
     """Decode a double-quoted string to bytes.
 
     Raises:
-        ValueError: A backslash does not begin one of Go's escapes.
+        ValueError: The string contains an escape sequence that is invalid in Go.
     """
     return _ESCAPE.sub(_unescape, os.fsencode(text[1:-1]))
 

@@ -17,7 +17,8 @@ Result = TypeVar("Result")
 def run_async(main: Coroutine[Any, Any, Result]) -> Result:
     """Run a coroutine to completion on uvloop, or on asyncio's loop where uvloop is missing (Windows).
 
-    SIGTERM and SIGHUP cancel the coroutine, as Ctrl-C does: it cleans up, then `KeyboardInterrupt` is raised.
+    SIGTERM and SIGHUP cancel the coroutine, as Ctrl-C does. After the coroutine has cleaned up,
+    `KeyboardInterrupt` is raised.
     """
     import asyncio
 
@@ -45,7 +46,9 @@ def run_async(main: Coroutine[Any, Any, Result]) -> Result:
 async def run_program(
     command: Sequence[str], environment: Mapping[str, str], *, stdin: int | None = None
 ) -> int:
-    """Run a program to completion with inherited output. Cancellation terminates the program.
+    """Run a program until it exits.
+
+    The program inherits standard output and standard error. Cancellation terminates the program.
 
     Returns:
         The program's exit code, or 128 + N if it was killed by signal N, as in a shell.

@@ -52,7 +52,7 @@ sim_command.add_command(figures_command)
 
 
 def _read_seeds(ctx: click.Context, parameter: click.Parameter, text: str | None) -> Iterable[int] | None:
-    """Parse seeds: `17` is one seed, `17:20` three, and `17:` all from 17 on."""
+    """Parse a range of seeds: `17` is one seed, `17:20` is 17 to 19, and `17:` is all seeds from 17 on."""
     if text is None:
         return None
     match = re.fullmatch(r"(\d{1,18})(:)?(\d{1,18})?", text)
@@ -109,8 +109,8 @@ def run(
 ) -> int:
     """Run many seeds in parallel.
 
-    Without --seeds, --count or --seconds, run 100 seeds. Each failure is stored in a file, next to the last
-    lines of its event log, and printed with the command that replays it.
+    Without --seeds, --count or --seconds, run 100 seeds. Each failure is saved to a file, with the last lines
+    of its event log in a second file. The output shows the command that replays the failure.
 
     The exit code is 0 if all seeds passed, 1 if one failed, 3 if none failed but a history could not be
     checked within the limits, and 130 after Ctrl-C.
@@ -263,10 +263,10 @@ def replay(
     html: Path | None,
     with_legend: bool,
 ) -> int:
-    """Replay a run exactly, from its seed or stored failure.
+    """Replay a simulation exactly, from its seed or its failure file.
 
-    The exit code is 0 if it passes, 1 if it fails, and 3 if its history could not be checked within the
-    limits.
+    The exit code is 0 if the simulation passes, 1 if it fails, and 3 if its history could not be checked
+    within the limits.
 
     \b
     oarlock sim replay 17 --log --legend | less
@@ -315,7 +315,7 @@ def replay(
 
 
 def _plan_of(what: str) -> tuple[Plan, str]:
-    """Return the plan of a seed or a stored failure, and the digest stored in the file, or "".
+    """Return the fault plan for a seed or a failure file, and the file's digest of the run ("" for a seed).
 
     Raises:
         UsageError: `what` is neither a seed nor a readable file.

@@ -45,8 +45,8 @@ def figures_command(
     """Reproduce the Raft dissertation's figures on leader election.
 
     Oarlock's Raft code elects leaders in simulated time, in the configurations of chapter 9. The results are
-    compared with the formulas (9.5, 9.7), the measurements on a LAN (9.8) and the simulated WAN (9.9). The
-    same seed gives the same results, with any number of processes.
+    compared with the dissertation's formulas (9.5, 9.7), the measurements on a LAN (9.8) and the simulated
+    WAN (9.9). The same seed gives the same results, with any number of processes.
     """
     from oarlock.sim.figures import FIGURES, play, table
 

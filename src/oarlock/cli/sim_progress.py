@@ -1,4 +1,4 @@
-"""Shows the progress of many simulations: a status line on a terminal, otherwise a line every 15 seconds."""
+"""Shows the progress of many simulations, in a live status line or, without a terminal, every 15 seconds."""
 
 from __future__ import annotations
 

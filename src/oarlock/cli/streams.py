@@ -1,8 +1,8 @@
 """Replaces standard output, so that a command fails if it cannot write all of its output.
 
 Python's own streams can lose output, for example if a pipe accepts only a part of it. Standard error is
-replaced too, but write failures on it are ignored. Keys, values and names are untrusted, so control
-characters are escaped on a terminal. Files and pipes receive the bytes unchanged.
+replaced too, but errors in writing to standard error are ignored. Keys, values and names are untrusted, so
+control characters are escaped on a terminal. Files and pipes receive the bytes unchanged.
 """
 
 from __future__ import annotations
@@ -26,7 +26,9 @@ _UNPRINTABLE = "oarlock.unprintable"
 
 
 class OutputError(Exception):
-    """Standard output cannot be written. Not an `OSError`, which libraries might swallow.
+    """Standard output cannot be written.
+
+    This exception is not an `OSError`, because libraries might swallow those.
 
     Attributes:
         broken_pipe: Whether the reader closed the pipe, as `head` does, as opposed to another failure such as
@@ -78,8 +80,8 @@ class _StderrWriter(_CompleteWriter):
 def replace_streams() -> None:
     """Replace `sys.stdout` and `sys.stderr` with unbuffered streams that write everything.
 
-    Writing raises `OutputError` if standard output fails. Characters that the encoding lacks are written as
-    `?`. ASCII usually means that no locale is set, so UTF-8 is used instead.
+    Writing raises `OutputError` if standard output fails. Characters that cannot be encoded are written as
+    `?`. If a stream's encoding is ASCII, which usually means that no locale is set, UTF-8 is used instead.
     """
     codecs.register_error(_UNPRINTABLE, _replaced)
     for name, kind in (("stdout", _CompleteWriter), ("stderr", _StderrWriter)):
@@ -90,7 +92,7 @@ def replace_streams() -> None:
 
 
 def for_drawing(stream: TextIO) -> TextIO:
-    """Return a stream on the same descriptor that does not escape control characters, for progress bars."""
+    """Return a stream to the same file that does not escape control characters, for drawing progress bars."""
     whole = getattr(stream, "buffer", None)
     if not isinstance(whole, _CompleteWriter):
         return stream
@@ -101,7 +103,7 @@ def for_drawing(stream: TextIO) -> TextIO:
 
 @contextmanager
 def status_line() -> Iterator[Callable[[str], None]]:
-    """Yield a function that shows progress on standard error, or does nothing if that is no terminal."""
+    """Yield a function that shows progress on standard error, if standard error is a terminal."""
     from rich.console import Console
 
     console = Console(file=for_drawing(sys.stderr))
@@ -119,7 +121,7 @@ def _text(file: io.FileIO, encoding: str) -> io.TextIOWrapper:
 
 
 def _replaced(error: UnicodeError) -> tuple[bytes, int]:
-    """Codec error handler: restore bytes that came from arguments, and replace other characters with `?`."""
+    """Handle an encoding error: write surrogate-escaped bytes unchanged, and other characters as `?`."""
     if not isinstance(error, UnicodeEncodeError):
         raise error
     codes = map(ord, error.object[error.start : error.end])

@@ -31,7 +31,7 @@ from oarlock.rpc.grpc import RpcError
 
 
 class _WatchCommand(Command):
-    """The click command of `oarlock watch`. Its parameter `command` holds the words after `--`."""
+    """The click command of `oarlock watch`. The parameter `command` holds the words after `--`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if "--" in args:

@@ -29,9 +29,9 @@ GRANT = "/etcdserverpb.Lease/LeaseGrant"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 WATCH = "/etcdserverpb.Watch/Watch"
 WRITERS = 10
-"""Number of clients that write while others watch."""
+"""Number of writing clients in the watch benchmark."""
 TIME_BYTES = 20
-"""Length of the send time at the start of each value."""
+"""Length in bytes of the timestamp at the start of each value, which records when the put was sent."""
 
 
 class BenchmarkState:
@@ -75,7 +75,7 @@ class BenchmarkState:
             self.finished.set()
 
     def pause(self) -> float:
-        """Reserve the next slot under the rate limit, and return the seconds until it is due."""
+        """Reserve the next send time that the rate limit allows, and return the seconds until then."""
         now = time.perf_counter()
         self._next = max(self._next + self.interval, now)
         return self._next - now
@@ -131,7 +131,7 @@ class UnaryClient:
 
 
 class StmClient(UnaryClient):
-    """A benchmark client that reads a key, and writes it if it has not changed since.
+    """A benchmark client that reads a key, and then updates the key with a compare-and-swap.
 
     etcd's software transactional memory (STM) uses the same pattern. After a conflict, the client retries
     with the same key. The measured time includes all attempts.
@@ -165,21 +165,21 @@ class StmClient(UnaryClient):
 class KeepAliveClient:
     """A benchmark client that continuously renews its own lease over its own stream.
 
-    The task only opens and closes the stream. Waking it for each renewal would make the client the
-    bottleneck.
+    The client's asyncio task only opens and closes the stream. Waking the task for each renewal would make
+    the client the bottleneck.
     """
 
     def __init__(self, run: BenchmarkState, channel: Channel) -> None:
         self._run = run
         self._channel = channel
         self._started: float | None = None
-        """When the in-flight renewal was sent."""
+        """The time at which the in-flight renewal was sent."""
 
     def start(self) -> None:
         self._run.tasks.append(asyncio.create_task(self._renew()))
 
     async def _renew(self) -> None:
-        """Renew the lease until the run is over. After an error, the client opens another stream."""
+        """Renew the lease until the benchmark ends. After an error, the client opens another stream."""
         run, renewal = self._run, None
         while not run.over:
             self._started = run.begin()

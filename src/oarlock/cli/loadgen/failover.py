@@ -1,7 +1,7 @@
 """Measures how long writes fail when the leader is killed or shut down.
 
 The benchmark sends each member a new write every few milliseconds, without waiting for earlier responses, so
-a write that is lost with the leader does not delay the next one.
+a write that is lost when the leader dies does not delay the next write.
 
 If the leader is killed, the result is the time from the kill to the next acknowledged write. Writes that were
 sent before the kill are ignored. If the leader shuts down cleanly, the result is the longest time without an
@@ -74,7 +74,7 @@ async def measure_failover(endpoints: Sequence[str], kill: Callable[[], None]) -
 
     Args:
         endpoints: members that stay alive.
-        kill: kills the leader; called once, when writes succeed.
+        kill: kills the leader; called once, as soon as writes succeed.
 
     Raises:
         OarlockError: no write succeeded in time, before or after the kill.
@@ -93,7 +93,7 @@ async def measure_leader_transfer(endpoints: Sequence[str], stop: Callable[[], A
 
     Args:
         endpoints: all members, as a client would list them.
-        stop: shuts the leader down, and returns when it has exited; called once, when writes succeed.
+        stop: shuts the leader down, and returns when it has exited; called once, as soon as writes succeed.
 
     Raises:
         OarlockError: no write succeeded in time, before or after the shutdown.
@@ -114,7 +114,7 @@ async def measure_leader_transfer(endpoints: Sequence[str], stop: Callable[[], A
 
 @asynccontextmanager
 async def _writing(endpoints: Sequence[str]) -> AsyncIterator[asyncio.Queue[_AcknowledgedWrite]]:
-    """Keep writing to each of `endpoints`; the queue receives every acknowledged write.
+    """Keep writing to each of `endpoints`, and yield a queue that receives every acknowledged write.
 
     Raises:
         OarlockError: the whole measurement takes too long.

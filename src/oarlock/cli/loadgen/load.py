@@ -48,11 +48,11 @@ class Load(msgspec.Struct, frozen=True, kw_only=True):
 
     operation: Operation
     endpoints: tuple[str, ...]
-    """HOST:PORT; connections are assigned round-robin."""
+    """The servers, as HOST:PORT. Connections are distributed over them round-robin."""
     ssl: SSLContext | None = None
     """TLS settings, as for `oarlock.client.Client`."""
     clients: int = 1
-    """Requests in flight at any time."""
+    """Number of requests that are in flight at any time."""
     connections: int = 1
     total: int = 0
     """Number of requests after which the load stops, or 0 for no limit."""
@@ -95,7 +95,7 @@ class Report(msgspec.Struct, frozen=True):
     seconds: float
     latency: Percentiles
     errors: dict[str, int]
-    """Number of occurrences by error message, most frequent first."""
+    """How often each error message occurred, with the most frequent message first."""
     client_cpu_seconds: float
     """CPU time of the load generator itself."""
 
@@ -168,7 +168,7 @@ _CLIENTS: dict[Operation, type[clients.StmClient | clients.KeepAliveClient | cli
     Operation.KEEP_ALIVE: clients.KeepAliveClient,
     Operation.WATCH: clients.WatchClient,
 }
-"""The client class for each operation that is more than a single unary request."""
+"""The benchmark client class for each operation that needs a stream or several requests."""
 
 
 async def _drive(
@@ -208,7 +208,7 @@ async def _drive(
 async def fill(
     endpoints: Sequence[str], keys: int, key_size: int, value_size: int, ssl: SSLContext | None = None
 ) -> None:
-    """Write keys 0 … `keys` - 1, so that range requests find something.
+    """Write the keys numbered 0 to `keys` - 1, so that the benchmark's range requests read existing keys.
 
     Raises:
         OarlockError: a write failed.

@@ -100,7 +100,7 @@ def _value(random: Random, size: int) -> bytes:
 def _with_keys(
     random: Random, keys: int, key_size: int, build: Callable[[bytes], Message]
 ) -> Callable[[], bytes]:
-    """Return a factory of requests for random keys; `build` is called only twice, to derive a template."""
+    """Return a factory of requests for random keys, which fills in a template derived from `build`."""
     low, high = KEY_BYTES_RANGE
     if not low <= key_size <= high:
         raise UsageError(f"key size must be in {low} … {high} bytes, not {key_size}")
