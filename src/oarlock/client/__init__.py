@@ -8,9 +8,9 @@
         async with client.lock("door", ttl=10):
             ...
 
-Read `client` first, then `calls` (failover), `retry` (which calls are safe to retry) and `endpoints`; then
-the modules for each part of the API: `keys`, `txn`, `watch`, `lease`, `lock`, `election`, `cluster`, `auth`,
-`maintenance`.
+To study the code, start with the modules `client`, `calls` (failover), `retry` (which calls are safe to
+retry) and `endpoints`. Each of the other modules covers one part of the API: `keys`, `txn`, `watch`, `lease`,
+`lock`, `election`, `cluster`, `auth`, `maintenance`.
 """
 
 from oarlock.client import txn

@@ -35,7 +35,7 @@ class Auth(Calls):
         await self._send("Auth/AuthEnable", write=True)
 
     async def auth_disable(self) -> None:
-        """Disable authentication. Anyone can then read and write everything."""
+        """Disable authentication. Without authentication, anyone can read and write all keys."""
         await self._send("Auth/AuthDisable", write=True)
 
     async def auth_status(self) -> AuthStatusResponse:

@@ -1,7 +1,7 @@
-"""Sends the client's calls, with failover and retries where they are safe.
+"""Sends the client's RPCs, and retries a failed RPC at another endpoint when that is safe.
 
 The first attempt goes to the current endpoint. If an attempt fails, `retry.classify` decides whether to retry
-at the next endpoint. After each full round of failures, the client backs off exponentially.
+at the next endpoint. Each time that all endpoints have failed, the client backs off exponentially.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from oarlock.rpc.grpc import Channel, ClientStream, RpcError, StatusCode
 Response = TypeVar("Response", bound=Message)
 Result = TypeVar("Result")
 Attempt = Callable[[Channel, Token, float], Awaitable[Result]]
-"""Makes one attempt, given a channel, the auth token and a timeout in seconds."""
+"""A function that makes one attempt at a call, given a channel, the auth token and a timeout in seconds."""
 
 BACKOFF_MIN = 0.02
 BACKOFF_MAX = 0.5
-"""Initial and maximum backoff between rounds over all endpoints, in seconds."""
+"""Initial and maximum backoff after all endpoints have failed, in seconds."""
 LOGINS_MAX = 3
 """Maximum number of logins per call, in case concurrent changes to users invalidate the token."""
 
@@ -70,7 +70,7 @@ class Calls:
         write: bool = False,
         timeout: float | None = None,
     ) -> Response:
-        """Call any API method with raw protobuf messages. All typed methods are built on `call`.
+        """Call any API method with raw protobuf messages. The client's other methods are built on `call`.
 
         Args:
             method: A method such as `KV/Range`.
@@ -93,7 +93,7 @@ class Calls:
         return await self.call(method, request(**fields), response, write=write, timeout=timeout)
 
     def _bind_loop(self) -> LoopAffinity:
-        """Bind the client to the running event loop, with new connections if the previous loop has stopped.
+        """Bind the client to the running event loop, discarding any connections of a loop that has stopped.
 
         Raises:
             UsageError: The client is in use on another event loop that is still running.

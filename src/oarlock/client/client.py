@@ -26,15 +26,15 @@ class Client(Locks, Elections, Cluster, Auth, Maintenance):
         endpoints: `host:port` or URLs, in a list or separated by commas. `unix:///path` is a Unix socket.
         timeout: Seconds for a whole call, including retries.
         dial_timeout: Seconds for one connection attempt.
-        ssl: A TLS context for `https` endpoints and for those without a scheme. `oarlock.tls` can create one.
-            By default only `https` endpoints use TLS, with the system's CA certificates.
+        ssl: A TLS context for `https` endpoints and for endpoints without a scheme. `oarlock.tls` can create
+            one. By default only `https` endpoints use TLS, with the system's CA certificates.
         retry: Whether to retry a failed call, at the same or another endpoint, when that is safe.
         user, password: The user to log in as, if the server requires it.
         token: A signed token (JWT) to use instead of a user and password. It is not renewed.
 
     Every call raises `RpcError` if the server rejects it, and `RequestTimeout` if it times out. A write
-    raises `OutcomeUnknown` if it may or may not have been applied. Keys and values may be str; they are sent
-    as UTF-8.
+    raises `OutcomeUnknown` if it may or may not have been applied. Keys and values that are given as `str`
+    are encoded as UTF-8.
 
     Example::
 

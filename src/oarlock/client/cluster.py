@@ -37,7 +37,10 @@ class Cluster(Calls):
     async def member_add(
         self, peer_urls: Sequence[str], *, learner: bool = False, timeout: float | None = None
     ) -> MemberAddResponse:
-        """Add a member before starting it. A `learner` replicates the log but does not vote."""
+        """Add a member to the cluster.
+
+        Call this method before you start the new member. A `learner` replicates the log but does not vote.
+        """
         response = await self._send(
             "Cluster/MemberAdd", write=True, timeout=timeout, peerURLs=peer_urls, isLearner=learner
         )
@@ -73,8 +76,8 @@ class Cluster(Calls):
     ) -> MemberListResponse:
         """Make several membership changes atomically. Oarlock only: etcd returns UNIMPLEMENTED.
 
-        The leader transfers leadership to any up-to-date voter with a higher priority. All priorities are
-        initially 0.
+        The leader transfers leadership to any up-to-date voter with a higher priority. Every member's leader
+        priority is initially 0.
         """
         body = {
             "promote": [f"{node:x}" for node in promote],
@@ -114,7 +117,7 @@ class Cluster(Calls):
         raise problem
 
     async def _transfer_leadership(self, endpoint: Endpoint, target: int, deadline: float) -> int:
-        """Request a transfer from this endpoint, which must be the leader, and return its member ID."""
+        """Send a leadership transfer request to an endpoint, which must be the leader, and return its ID."""
         loop = asyncio.get_running_loop()
         channel = await endpoint.channel(deadline - loop.time())
         if self._login.needed:

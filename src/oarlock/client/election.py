@@ -45,8 +45,8 @@ class Leadership:
 
     Attributes:
         key: The client's key in the election. The client is the leader as long as this key exists.
-        token: A fencing token, higher than that of every earlier leader. Other services can use it to reject
-            requests from a stale leader: see `oarlock.client.lock`.
+        token: A fencing token, higher than that of every earlier leader. Other services can use the token to
+            reject requests from a stale leader: see `oarlock.client.lock`.
     """
 
     def __init__(self, client: WaitQueues, place: Lock, lease_id: int) -> None:
@@ -66,7 +66,7 @@ class Leadership:
 
 
 class OutageTracker:
-    """Decides whether `Election.run` campaigns again after an error, and logs each reason once."""
+    """Decides whether `Election.run` campaigns again after an error, and logs each distinct error once."""
 
     def __init__(self, election: Key) -> None:
         self._election = to_bytes(election).decode("utf-8", "replace")
@@ -107,7 +107,8 @@ class Election:
     async def campaign(self, value: Key, *, ttl: int = 60) -> AsyncIterator[Leadership]:
         """Wait to be elected, and lead for the duration of an `async with` block.
 
-        If its lease or key is lost, the block is cancelled and raises `LeaseLost`: see `Leases.lease`.
+        If the leader's lease or election key is lost, the `async with` block is cancelled and raises
+        `LeaseLost`: see `Leases.lease`.
 
         Args:
             value: The value that `leader` and `observe` return to other clients, such as an address.
@@ -121,15 +122,16 @@ class Election:
         """Run a job on one client at a time, and return its result.
 
         Whenever this client is elected, it calls the job. When the leadership is lost or may be lost, the job
-        is cancelled, and the client campaigns again, however long an outage lasts. The job must therefore
-        tolerate cancellation at any `await`, and being restarted here or on another client.
+        is cancelled, and the client campaigns again, however long an outage lasts. The job can therefore be
+        cancelled at any `await`, and be restarted later on this client or another one.
 
         If the job raises `RequestTimeout`, `OutcomeUnknown` or `LeaseLost`, the client also campaigns again,
-        because these indicate an outage. Any other exception ends the leadership and propagates. The job's
-        result is returned only if leadership was held throughout.
+        because these exceptions indicate an outage. Any other exception ends the leadership and propagates.
+        The job's result is returned only if leadership was held throughout.
 
         Args:
-            job: A coroutine function. Its argument is the leadership, with the fencing token.
+            job: A coroutine function. The function receives the `Leadership` object, which has the fencing
+                token.
             value: The value that `leader` and `observe` return to other clients, such as an address.
             ttl: Seconds after which another client is elected if this process dies.
 
@@ -160,9 +162,9 @@ class Election:
         return (await self._read_leader())[0]
 
     async def observe(self) -> AsyncIterator[KeyValue]:
-        """Yield the key and value of the current leader and each new one, and again when the value changes.
+        """Yield the current leader's key and value, and again whenever the leader or its value changes.
 
-        Short-lived states may be skipped, but the latest one is always reported.
+        A short-lived leader or value may be skipped, but the latest one is always reported.
         """
         while True:
             try:

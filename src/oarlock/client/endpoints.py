@@ -25,8 +25,8 @@ class Address:
 
     Args:
         text: The address in one of these forms. The port can be omitted if it is 2379.
-        secure: Whether to use TLS if the address has no scheme. `https://` and `unixs://` always do, and
-            `http://` and `unix://` never.
+        secure: Whether to use TLS if the address has no scheme. `https://` and `unixs://` always use TLS, and
+            `http://` and `unix://` never do.
 
     Raises:
         UsageError: The text is in none of these forms.
@@ -77,7 +77,10 @@ class Endpoint:
         self._dial_timeout = dial_timeout
         self._channel = address.channel(ssl, LIMITS)
         self._attempt: asyncio.Task[str] | None = None
-        """The connection attempt, shared by all waiting calls regardless of their timeouts."""
+        """The connection attempt in progress.
+
+        All calls wait for this one attempt, whatever their timeouts.
+        """
         self._closed = False
 
     def unconnected(self) -> Endpoint:
@@ -110,7 +113,7 @@ class Endpoint:
         await self._channel.close()
 
     async def _connect(self) -> str:
-        """Connect, and return the error message, or "" on success."""
+        """Connect to the server. Return "" on success, or an error message on failure."""
         try:
             await self._channel.connect(self._dial_timeout)
         except RpcError as error:

@@ -22,8 +22,9 @@ class Compacted(OarlockError):
 class ClusterRestored(Compacted):
     """A watch cannot resume because the cluster no longer has the history that the watch was following.
 
-    The cluster was restored from a backup, or replaced by another one. Recover as for `Compacted`, and
-    discard any cached state: keys may have reverted to older values.
+    The cluster was restored from a backup, or replaced by another one. To recover, read the keys again and
+    start a new watch, as after `Compacted`. Also discard any cached state, because keys may have reverted to
+    older values.
 
     Attributes:
         revision: The next revision of the restored cluster.
@@ -38,7 +39,8 @@ class LeaseLost(OarlockError):
     """A lease has expired or was revoked, or the client could not renew it in time.
 
     When a lease ends, the server deletes the keys attached to it. A lock or leadership that depends on the
-    lease is lost, too. Deleting the key of a lock or leadership has the same effect.
+    lease is lost, too. This exception is also raised if the key of a lock or of an election leader is
+    deleted.
 
     If no server responds to a renewal, the client must assume that the lease has expired, because another
     client might already hold the lock.

@@ -36,7 +36,7 @@ class GetOptions(RangeOptions, total=False):
     """Options of `Client.get`."""
 
     limit: int
-    """Maximum number of keys; the result's `more` indicates whether the range has more."""
+    """Maximum number of keys to return. If the range has more keys, the result's `more` field is True."""
     revision: int
     """The revision to read, or 0 for the latest."""
     serializable: bool
@@ -116,7 +116,9 @@ class Keys(Calls):
     async def compact(
         self, revision: int, *, physical: bool = False, timeout: float | None = None
     ) -> CompactResponse:
-        """Compact the history before `revision`. With `physical`, wait until it is removed from the store.
+        """Compact the history before `revision`.
+
+        With `physical`, wait until the compacted revisions have been removed from the store.
 
         Example::
 
@@ -164,7 +166,7 @@ def prefix_end(prefix: bytes) -> bytes:
 def key_range(key: Key, options: dict[str, Any]) -> tuple[bytes, bytes]:
     """Return (key, range_end) as the API defines them, and remove the `RangeOptions` from `options`.
 
-    An empty prefix, and `from_key` with an empty key, select all keys.
+    An empty key together with `prefix` or `from_key` selects all keys.
     """
     start, end = to_bytes(key), to_bytes(options.pop("range_end", b""))
     prefix, from_key = options.pop("prefix", False), options.pop("from_key", False)

@@ -6,9 +6,9 @@
         await client.put("workers/7", "here", lease=lease.id)
         await work()
 
-While the block runs, the lease is renewed in the background. When the block ends, the lease is revoked and
-the key deleted. If the lease cannot be renewed in time, the block is cancelled at its current `await` and
-raises `LeaseLost`, so that code that depends on the lease does not continue without it.
+While the `async with` block runs, the lease is renewed in the background. When the block ends, the lease is
+revoked and the key deleted. If the lease cannot be renewed in time, the block is cancelled at its current
+`await` and raises `LeaseLost`, so that code that depends on the lease does not continue without it.
 """
 
 from __future__ import annotations
@@ -128,13 +128,16 @@ class Leases(Calls):
     """
 
     _abandoned: tuple[int, ...] = ()
-    """Leases that were lost or could not be revoked. After an outage, the server may still have them."""
+    """The leases that this client could not renew or could not revoke.
+
+    These leases may still exist on the server after an outage.
+    """
 
     def lease(self, ttl: int) -> Lease:
         """Hold a new lease for the duration of an `async with` block. See `oarlock.client.lease`.
 
         Args:
-            ttl: Seconds after which its keys are deleted if this process dies.
+            ttl: Seconds after which the lease's keys are deleted if this process dies.
 
         Example::
 
@@ -200,7 +203,7 @@ class Leases(Calls):
         return [lease.ID for lease in (await self._send("Lease/LeaseLeases", timeout=timeout)).leases]
 
     async def _revoke_abandoned(self) -> None:
-        """Revoke leases abandoned during an outage, so that nobody has to wait for them to expire."""
+        """Revoke the leases that this client lost in an outage, instead of waiting for them to expire."""
         abandoned, self._abandoned = self._abandoned, ()
         for lease_id in abandoned:
             with suppress(OarlockError):  # the lease has expired, or will

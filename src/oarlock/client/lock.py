@@ -10,11 +10,12 @@ holds the lock, and every other client waits for its predecessor's key to be del
 `concurrency` uses the same keys, so Go clients and `etcdctl lock` share these locks. As in etcd, the lock
 `jobs` also waits for the lock `jobs/nightly`, whose keys share its prefix.
 
-A holder watches its own key. If the key is deleted, the lock is lost, as if the lease had expired.
+The lock holder watches its own key. If the key is deleted, the lock is lost, as if the lease had expired.
 
-A holder may be paused until its lease expires, and then carry on without the lock. To guard against a paused
-holder, pass the fencing token to the resource that the lock protects. Each new holder has a higher token, so
-the resource can reject any token lower than the highest it has seen.
+A lock holder's process may be paused for so long that its lease expires, and then resume without knowing that
+the lock is lost. To guard against a paused holder, pass the fencing token to the resource that the lock
+protects. Each new holder has a higher token, so the resource can reject any token lower than the highest it
+has seen.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ class WaitQueues(Keys, Transactions, Watches, Leases):
     """The part of `Client` that implements the wait queue behind locks and elections."""
 
     async def _wait_in_queue(self, name: Key, value: Key, lease: Lease) -> Lock:
-        """Join the queue with a key attached to `lease`, and return once that key is at the head.
+        """Join the wait queue by putting a key attached to `lease`, and return once that key is the oldest.
 
         After this method returns, deleting the key has the same effect as losing the lease.
 
@@ -81,7 +82,10 @@ class WaitQueues(Keys, Transactions, Watches, Leases):
         return lock
 
     async def _confirm(self, lock: Lock) -> int:
-        """Return a current revision at which the key of a lock exists. Raises `LeaseLost` if it does not."""
+        """Check that the key of a lock still exists, and return the revision of that read.
+
+        Raises `LeaseLost` if the key no longer exists.
+        """
         found = await self.get(lock.key)
         if not found.kvs or found.kvs[0].create_revision != lock.token:
             raise LeaseLost(_deleted(lock))
@@ -111,7 +115,10 @@ class WaitQueues(Keys, Transactions, Watches, Leases):
                 pass  # an outage: the lease expires if it lasts too long
 
     async def _wait_for_predecessor(self, queue: bytes, token: int) -> bool:
-        """Wait until the preceding key in the queue is deleted. Return False if there is none."""
+        """Wait until the preceding key in the queue is deleted.
+
+        Return False if no key precedes this client's key.
+        """
         before = await self.get(
             queue, prefix=True, max_create_revision=token - 1, sort_by="create", descending=True, limit=1
         )
@@ -129,7 +136,8 @@ class Locks(WaitQueues):
     async def lock(self, name: Key, *, ttl: int = 60) -> AsyncIterator[Lock]:
         """Wait for a lock, and hold it for the duration of an `async with` block.
 
-        If its lease or key is lost, the block is cancelled and raises `LeaseLost`: see `Leases.lease`.
+        If the lock's lease or key is lost, the `async with` block is cancelled and raises `LeaseLost`: see
+        `Leases.lease`.
 
         Args:
             ttl: Seconds after which the lock is released if this process dies.

@@ -1,4 +1,4 @@
-"""Authentication: fetches a token on first use, and a new one when the server rejects it."""
+"""Fetches an auth token when one is first needed, and again whenever the server rejects the current token."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from oarlock.rpc.grpc import Channel, RpcError
 AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 NOT_ENABLED = "etcdserver: authentication is not enabled"
 STREAM_TOKEN_SECONDS = 5.0
-"""Age at which a token is renewed before a stream is opened. etcd's tokens expire after 300 s, and a watch
-opened with an expired token fails with "permission denied", indistinguishable from a missing permission."""
+"""The age in seconds at which the client renews its auth token before it opens a stream.
+
+etcd's tokens expire after 300 s, and a watch opened with an expired token fails with "permission denied",
+indistinguishable from a missing permission."""
 
 Token = tuple[tuple[str, str | bytes], ...]
-"""A token in the form of call metadata; empty if there is none."""
+"""An auth token in the form of gRPC metadata, which is empty if the client has no token."""
 
 
 class Login:
@@ -34,7 +36,7 @@ class Login:
         self.token: Token = (("token", token),) if token else ()
 
     async def renew(self, channel: Channel, timeout: float) -> None:
-        """Log in, unless another call has just done so: checking a password is expensive for the server.
+        """Log in, unless a concurrent call has just logged in, because password checks are expensive.
 
         Raises: RpcError if the server rejects the login.
         """
@@ -53,7 +55,7 @@ class Login:
             self.needed = False
 
     def forget_loop(self) -> None:
-        """Create a new lock for a new event loop: an interrupted login may still hold the old one."""
+        """Create a new login mutex for a new event loop: an interrupted login may hold the old mutex."""
         self._lock = asyncio.Lock()
 
     def invalidate(self, token: Token) -> None:

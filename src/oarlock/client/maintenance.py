@@ -43,7 +43,7 @@ class Maintenance(Calls):
         return await self._alarm(timeout)
 
     async def alarm_disarm(self, member_id: int, kind: str, *, timeout: float | None = None) -> AlarmResponse:
-        """Clear an alarm that `alarms` lists, and return it if it was active.
+        """Clear an alarm. If the alarm was active, the response lists it.
 
         Example::
 
@@ -59,7 +59,10 @@ class Maintenance(Calls):
         return AlarmResponse(header(response.header), alarms)
 
     async def defragment(self, *, timeout: float | None = None) -> None:
-        """Release the member's unused disk space. An etcd member serves no requests in the meantime."""
+        """Release the member's unused disk space.
+
+        An etcd member serves no requests while it is being defragmented.
+        """
         await self._send("Maintenance/Defragment", write=True, timeout=timeout)
 
     async def hash_kv(self, revision: int = 0, *, timeout: float | None = None) -> HashResponse:
@@ -91,7 +94,7 @@ class Maintenance(Calls):
         digest, end, size = hashlib.sha256(), b"", len(first.blob)
 
         def write(file: BinaryIO, held: bytes, piece: bytes) -> bytes:
-            """Write and hash a chunk, holding back the last bytes in case they are the checksum."""
+            """Write a chunk, and hash all but its last bytes, which may be the snapshot's checksum."""
             file.write(piece)
             piece = held + piece
             digest.update(piece[: -digest.digest_size])

@@ -70,7 +70,7 @@ class LeaseGrantResponse(msgspec.Struct, frozen=True):
     header: Header
     id: int
     ttl: int
-    """TTL in seconds. The server may grant more than requested."""
+    """TTL in seconds. The server may grant a longer TTL than requested."""
 
 
 class LeaseTimeToLiveResponse(msgspec.Struct, frozen=True):
@@ -99,7 +99,7 @@ class AuthStatusResponse(msgspec.Struct, frozen=True):
     header: Header
     enabled: bool
     auth_revision: int
-    """Increases with every change to users or roles."""
+    """The auth revision, which increases with every change to users or roles."""
 
 
 class Member(msgspec.Struct, frozen=True):

@@ -1,8 +1,7 @@
 """Decides whether a failed call is safe to retry.
 
-A read can always be retried. A write can be retried only if it is known not to have been applied: either the
-connection reports that the server did not process it (`RpcError.not_processed`), or the server's error
-implies that it had no effect.
+A read can always be retried. A write can be retried only if it certainly had no effect. The client knows this
+from the transport (`RpcError.not_processed`) or from the error that the server returned.
 
 Retrying a write whose outcome is unknown could overwrite another client's later change, so the caller gets
 `OutcomeUnknown` and must decide what to do.
@@ -30,7 +29,10 @@ _FINAL = frozenset(
         "etcdserver: request timed out, leader transfer took too long",
     }
 )
-"""Errors for requests that had no effect and would be rejected again, although their codes look transient."""
+"""Errors whose status codes look transient, but for which a retry would fail too.
+
+The request had no effect.
+"""
 _NEEDS_LOGIN = frozenset(
     {
         "etcdserver: invalid auth token",

@@ -22,7 +22,10 @@ BYTES_MAX = 16 << 20
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Rejects HTTP redirects. Members never redirect, so the endpoint must be another server."""
+    """Rejects HTTP redirects.
+
+    Does not follow HTTP redirects: members never send one, so a server that does is not a member.
+    """
 
     def redirect_request(self, *_: Any) -> None:
         return None
@@ -102,7 +105,7 @@ def fetch_page(url: str, kind: type[Page], timeout: float, ssl: SSLContext | Non
 
 
 def _read(reply: HTTPResponse, timeout: float) -> bytes:
-    """Return the response body. Raises `TimeoutError` if the server sends it too slowly."""
+    """Return the response body. Raises `TimeoutError` if the server sends the body too slowly."""
     deadline = time.monotonic() + timeout
     content = bytearray()
     while len(content) < BYTES_MAX and (part := reply.read1(BYTES_MAX)):

@@ -69,7 +69,10 @@ class Field:
 
 
 def value(key: Key, **options: Unpack[RangeOptions]) -> Field:
-    """The key's value, or that of every key in a range. If the key does not exist, no comparison holds."""
+    """Compare the value of a key, or the values of all keys in a range.
+
+    If the key does not exist, every comparison of its value is false.
+    """
     return Field("value", key, options)
 
 
@@ -138,7 +141,7 @@ class Transactions(Calls):
     ) -> TxnResponse:
         """Run the operations in `then` if all comparisons in `when` hold, and those in `otherwise` if not.
 
-        The transaction is atomic. Without comparisons, `then` is run.
+        The transaction is atomic. If there are no comparisons, the operations in `then` are run.
 
         Example::
 

@@ -11,8 +11,9 @@ A watch tracks the next revision to deliver. If the connection fails, the watch 
 the next endpoint that responds. A watch has no background task and receives events only while the caller
 iterates, so a slow caller applies backpressure to the server.
 
-A cluster restored from a backup reuses revisions for different changes. A watch therefore resumes only if the
-cluster has the same ID, has reached the last revision that the watch saw, and still has its last event.
+A cluster restored from a backup reuses revisions for different changes. Before resuming, a watch therefore
+checks that the cluster ID is unchanged, and that the cluster has reached the last revision that the watch
+saw. The cluster's history must also still contain the last event that the watch received.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from oarlock.rpc.grpc import ClientStream, RpcError, StatusCode
 
 _DENIED = "permission denied"
 _WITH_LEADER = (("hasleader", "true"),)
-"""Metadata that makes a leaderless member close the stream instead of going silent."""
+"""gRPC metadata that makes a member close the watch stream when the member has no leader."""
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -43,10 +44,12 @@ class Event(msgspec.Struct, frozen=True):
 
     type: Literal["PUT", "DELETE"]
     kv: KeyValue
-    """The key after the change. After a deletion it has only the key, and the deletion's revision in
-    `mod_revision`."""
+    """The key-value pair after the change.
+
+    For a deletion, only `key` and `mod_revision` (the revision of the deletion) are set.
+    """
     prev_kv: KeyValue | None = None
-    """The key before the change, if the watch requested it and the history still has it."""
+    """The key-value pair before the change, if `prev_kv` was requested and that revision is not compacted."""
 
 
 class Batch(msgspec.Struct, frozen=True):
@@ -60,7 +63,10 @@ class Batch(msgspec.Struct, frozen=True):
 
 
 class Watch:
-    """A watch, created by `Client.watch`. Use it as an async context manager, then iterate over it."""
+    """A watch, created by `Client.watch`.
+
+    Enter the watch with `async with`, and then iterate over its events.
+    """
 
     def __init__(self, calls: Calls, request: rpc_pb2.WatchCreateRequest) -> None:
         self._calls = calls
@@ -131,7 +137,10 @@ class Watch:
             await stream.send(request.SerializeToString())
 
     def _current_stream(self) -> ClientStream | None:
-        """Return the stream if it is on this event loop. Raises `UsageError` if another loop uses it."""
+        """Return the watch's stream if the stream belongs to the running event loop.
+
+        Raises `UsageError` if another event loop is using the watch.
+        """
         if self._stream is not None and self._calls._bind_loop() is not self._own_loop:
             self._stream = None
         return self._stream
@@ -208,7 +217,7 @@ class Watch:
                 pass  # keep trying until an endpoint is available
 
     def _take(self, response: rpc_pb2.WatchResponse) -> Batch | None:
-        """Return the events of all complete revisions, buffering the last revision of a fragment."""
+        """Return the events of complete revisions. If a response is a fragment, buffer its last revision."""
         events = [*self._partial, *map(_event, response.events)]
         self._partial = []
         self._seen = max(self._seen, response.header.revision)
@@ -250,8 +259,8 @@ class Watches(Calls):
             revision: The first revision to report, which may be in the past, or 0 to start now.
             prev_kv: Include the key and value before the change.
             puts, deletes: Set one to False to omit that kind of event.
-            progress_notify: Make the server report its revision periodically while there are no events. A
-                mostly idle watch then never has to resume from a revision that has been compacted.
+            progress_notify: Make the server report its revision periodically while there are no events. With
+                these notifications, an idle watch never has to resume from a compacted revision.
 
         Example::
 
