@@ -40,4 +40,4 @@ __all__ = [
 ]
 
 MODELS: dict[str, Model] = {model.name: model for model in (REGISTER, KV, KV_WHOLE, LOCK)}  # type: ignore[type-arg]
-"""Models by the names that histories use for them."""
+"""The built-in models, by the name that selects each model in the header of a history file."""

@@ -2,8 +2,9 @@
 
 The operations are validated, parsed and, if the model allows it, partitioned by key. The checker then
 searches each partition for a linearization. The searches run round-robin with a growing step budget, so a
-hard partition cannot hide a violation in an easy one. If the step or memory limit is reached before a
-violation is found, the verdict is UNDECIDED, which is not a pass.
+partition that is slow to check does not prevent the checker from finding a violation in another partition. If
+the step or memory limit is reached before a violation is found, the verdict is UNDECIDED, which is not a
+pass.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from oarlock.linearizability.search import Search
 STEPS_MAX = 20_000_000
 """The default step budget: about a minute of CPU time."""
 POINTS_MAX = 3_000_000
-"""Maximum number of memoized search states across all partitions, which take less than 1 GB."""
+"""Maximum number of memoized search states across all partitions. This many states take less than 1 GB."""
 BRIEF = 120
 """Maximum length of an argument or result in a message."""
 _FIRST_STEPS = 2_000
@@ -38,7 +39,10 @@ class Verdict(enum.Enum):
     VIOLATION = "violation"
     """No order explains the responses."""
     UNDECIDED = "undecided"
-    """The budget ran out before the search finished. An undecided history has not passed."""
+    """The search reached its step, memory or time limit before it finished.
+
+    An undecided history does not count as linearizable.
+    """
 
 
 class DeadEnd(msgspec.Struct, frozen=True):
@@ -54,19 +58,19 @@ class Partition(msgspec.Struct):
     """A group of operations that are checked together, such as those on one key, and its verdict."""
 
     key: str | None
-    """The operations' common key, or None for all keys."""
+    """The key that the partition's operations access, or None if the partition covers all keys."""
     operations: list[Operation]
     """Sorted by call time."""
     verdict: Verdict
     steps: int = 0
     order: list[int] = []
-    """Operation indices: a linearization or, for a VIOLATION, a longest partial one."""
+    """The indices of the operations in linearized order. For a VIOLATION, a longest partial linearization."""
     dead_ends: list[DeadEnd] = []
     """For a VIOLATION, the longest partial linearizations that end in distinct states."""
     blocked: int | None = None
-    """For a VIOLATION, the earliest-returning operation that no partial linearization can accept."""
+    """For a VIOLATION, the first operation, by return time, that fits into no partial linearization."""
     conflict: str = ""
-    """For a VIOLATION, why no order is possible, if two operations suffice to show it."""
+    """An explanation of the VIOLATION, if it is caused by two operations that contradict each other."""
 
     @property
     def left_out(self) -> list[int]:
@@ -87,11 +91,11 @@ class Result(msgspec.Struct):
 
     @property
     def passed(self) -> bool:
-        """Whether the history is linearizable. An undecided history has not passed."""
+        """Whether the history is linearizable. An undecided history does not count as linearizable."""
         return self.verdict is Verdict.LINEARIZABLE
 
     def explain(self) -> str:
-        """Describe the verdict; for a violation, also where the first one occurs."""
+        """Describe the verdict and, if the history is not linearizable, the first violation."""
         if self.verdict is Verdict.VIOLATION:
             return _explain(self.partitions[0])
         if self.verdict is Verdict.UNDECIDED:
@@ -170,7 +174,7 @@ def _split(operations: Sequence[Operation], model: Model[Any]) -> list[tuple[str
 def _search(
     searches: list[Search], steps_max: int, points_max: int, stop: Callable[[], bool] | None, one_round: bool
 ) -> None:
-    """Search all partitions in rounds of growing length, until a verdict or the end of the budget.
+    """Search the partitions round-robin with more steps per round, until the verdict or a limit is reached.
 
     Args:
         one_round: a violation is already known, so one round is enough.
@@ -222,7 +226,7 @@ def _conclude(
 
 
 def _longest(search: Search, operations: list[Operation | None], model: Model[Any]) -> list[list[int]]:
-    """Return the longest partial linearizations, searching again without look-ahead."""
+    """Find the longest partial linearizations, by repeating the search without look-ahead pruning."""
     slower = Search(model, operations, look_ahead=False)
     slower.run(_STEPS_TO_EXPLAIN)
     return max(search.dead_ends, slower.dead_ends, key=lambda orders: len(orders[0]) if orders else 0)

@@ -7,9 +7,9 @@ A history is a file of JSON lines. The first line is a header, each following li
     {"client": 2, "key": "k", "call": 2, "return": null, "op": "delete"}
 
 All times come from one clock, in any unit. An operation without a `return` got no response: it may take
-effect at any time after its call, or never. Clients omit operations that definitely failed. An operation that
-returns at the instant another is called counts as concurrent with it, so a coarse clock causes no false
-positives.
+effect at any time after its call, or never. Clients omit operations that definitely failed. If one
+operation's return time equals another operation's call time, the two count as concurrent. A coarse clock
+therefore causes no false positives.
 
 A client has one operation in flight at a time. A client starts its next operation after a response or a
 timeout.
@@ -62,7 +62,7 @@ class Operation(
     called: float
     """When the client sent the request."""
     returned: float | None = None
-    """When the client received the response, or None if it never did and the outcome is unknown."""
+    """The time at which the client received the response, or None if no response arrived."""
     op: str
     """Name of the operation, as defined by the model."""
     args: Sequence[Any] = ()
@@ -122,10 +122,11 @@ def encode_history(history: History) -> Iterator[bytes]:
 
 
 def validate(operations: Sequence[Operation], lines: Sequence[int] | None = None) -> None:
-    """Check that times are finite and ordered, and that no client's completed operations overlap.
+    """Check that times are finite and ordered, and that completed operations of one client do not overlap.
 
     Raises:
-        HistoryError: names the line, or the operation if `lines` is not given.
+        HistoryError: a check failed. The error has the line number or, without `lines`, the operation's
+            number.
     """
 
     def wrong(index: int, message: str) -> HistoryError:

@@ -20,23 +20,24 @@ What is checked
 
 All keys share one revision, so they are not independent. Two checks together account for the shared revision:
 
-1. *Each key separately.* The state is the value with its create and mod revisions and its version. A write
-  takes a revision above the key's last one. Answered operations take effect in the order of their revisions:
+1. *Each key separately.* The state is the value with its create and mod revisions and its version. Each write
+   gets a revision higher than the key's previous revision. Answered operations take effect in the order of
+   their revisions:
   a read that saw revision r comes after all writes up to r, and before all later ones.
 2. *Across keys* (`across`, one sweep over all events). If one operation returned before another was called,
   the later one does not show a lower revision. A write has a higher revision than any operation that returned
   before it was called. No two writes have the same revision. If a read shows that one key was created or
   changed at a revision, no write to another key has this revision.
 
-The per-key and cross-key checks find every violation if all revisions are known. If several writes have
-unknown revisions, the checks of two keys may assume the same revision for two of those writes, and miss a
-contradiction. The proof is in `docs/internals/decisions/0006-keys-are-checked-separately.md`.
+The per-key and cross-key checks find every violation if all revisions are known. If writes to two keys both
+have unknown revisions, the per-key checks may assign the same revision to both writes, and so miss a
+violation. The proof is in `docs/internals/decisions/0006-keys-are-checked-separately.md`.
 
-While a write's revision is unknown, the state holds bounds for it, which skip revisions known to belong to
-other writes. Once a response reveals a write's revision, the exact value replaces its bounds. An unanswered
-write of a unique value counts as answered if the value was observed, as in
-`oarlock.linearizability.register`. An unobserved write still matters, because it increments the key's
-version; all unobserved values are replaced by one placeholder.
+While a write's revision is unknown, the model keeps bounds for that revision. The bounds exclude revisions
+that are known to belong to other writes. Once a response reveals a write's revision, the exact value replaces
+its bounds. If a write got no response but a client observed its unique value, the write certainly took
+effect, as in `oarlock.linearizability.register`. A write whose value nobody observed still matters, because
+it increments the key's version. All such values are replaced by one placeholder.
 """
 
 from __future__ import annotations
@@ -54,10 +55,12 @@ from oarlock.linearizability.model import UNKNOWN, Conflict, Model
 from oarlock.linearizability.values import UNOBSERVED, show
 
 Create = int | tuple[int, int]
-"""The create revision, or its lowest and highest possible value; a highest value of 0 is unknown."""
+"""A key's create revision, or lower and upper bounds for it. An upper bound of 0 means no bound is known."""
 State = tuple[Any, Create, int, int]
-"""Value, create revision, mod revision, version. A mod revision of -n is unknown, but at least n. Version 0:
-the key does not exist, and the mod revision is a lower bound for its deletion.
+"""Value, create revision, mod revision, version.
+
+A negative mod revision -n means that the real revision is unknown but at least n. Version 0 means that the
+key does not exist. The mod revision is then a lower bound for the revision at which the key was deleted.
 """
 
 
@@ -67,7 +70,7 @@ class KeyValueModel(Model[State]):
     name = "kv"
 
     def __init__(self, taken: Iterable[int] = ()) -> None:
-        """Create the model for a history whose known writes took the revisions `taken`."""
+        """Create the model. `taken` lists the revisions that are known to belong to writes in the history."""
         self._free: dict[int, int] = {}
         for revision in sorted(taken, reverse=True):
             self._free[revision] = self._free.get(revision + 1, revision + 1)
@@ -96,7 +99,7 @@ class KeyValueModel(Model[State]):
         return self._cas(state, args, result)
 
     def _write(self, state: State, value: Any, revision: int) -> State | None:
-        """Apply a put at a revision, which is 0 if unknown."""
+        """Apply a put at the given revision. Revision 0 means that the put's revision is unknown."""
         _, create, mod, version = state
         if revision and revision <= abs(mod):
             return None
@@ -141,7 +144,7 @@ class KeyValueModel(Model[State]):
         return self._write(before, value, 0 if result is UNKNOWN else result[0])
 
     def _lowest(self, mod: int) -> int:
-        """Return the lowest free revision above `mod`, for a write whose revision is unknown."""
+        """Return the lowest revision above `mod` that is not known to belong to another write."""
         return self._free.get(abs(mod) + 1, abs(mod) + 1)
 
     def read(self, operation: Operation) -> Operation:
@@ -171,7 +174,7 @@ class KeyValueModel(Model[State]):
 
 
 def _bind(state: State, kv: Any, revision: int) -> State | None:
-    """Refine the state with a key-value pair from a response; return None on a contradiction."""
+    """Narrow the state's unknown revisions to match a returned key-value pair; None if they cannot match."""
     value, create, mod, version = state
     if kv is None:
         return state if version == 0 and (not revision or revision >= mod) else None
@@ -227,7 +230,10 @@ def _assume(state: State, target: str, expected: Any) -> State | None:
 
 
 def _use_seen_values(operations: Sequence[Operation]) -> list[Operation | None]:
-    """Mark unanswered writes as answered if their value was observed, and merge unobserved values."""
+    """Treat a write without a response as done if its value was observed.
+
+    Make all unobserved values equal.
+    """
     writers: Counter[Any] = Counter()
     seen: dict[Any, tuple[float, int]] = {}
     observed: dict[Any, None] = {}

@@ -97,7 +97,7 @@ def target_of(kv: Any, target: str) -> Any:
 
 
 def shown(operation: Operation) -> tuple[Any, int]:
-    """Return the value that existed when the operation took effect, and its mod revision (0: not reported).
+    """Return the key's value when the operation took effect, and its mod revision (0 if not reported).
 
     The value is UNKNOWN if the operation does not reveal it, or if the key did not exist.
     """
@@ -110,14 +110,14 @@ def shown(operation: Operation) -> tuple[Any, int]:
 
 
 def wrote(operation: Operation) -> bool:
-    """Whether the operation was answered and changed the store."""
+    """Whether the operation received a response and changed the store."""
     if operation.returned is None:
         return False
     return operation.op == "put" or (operation.op != "get" and bool(operation.result[1]))
 
 
 def revision_order(operation: Operation) -> int | None:
-    """Return a number that sorts a write after reads of older revisions and before reads of its own."""
+    """Return a sort key that places the write of revision r after reads below r, and before reads at r."""
     if operation.returned is None or not operation.result[0]:
         return None
     return 2 * int(operation.result[0]) + (not wrote(operation))

@@ -1,7 +1,7 @@
 """Finds contradictions between the revisions of all keys, in one pass over the events in time order.
 
-If there is a contradiction, no order of the operations explains the history. `oarlock.linearizability.kv`
-lists what is compared, and says which contradictions may be missed.
+If there is a contradiction, no order of the operations explains the history. The docstring of
+`oarlock.linearizability.kv` lists the checks, and the contradictions that they may miss.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from oarlock.linearizability.model import UNKNOWN, Conflict
 
 
 def sweep(operations: Sequence[Operation]) -> Conflict | None:
-    """Return the first conflict among parsed operations, if there is one."""
+    """Return the first contradiction between the revisions of parsed operations, or None."""
     return _find_duplicate(operations) or _find_decrease(operations)
 
 
@@ -24,7 +24,7 @@ def revisions_written(operations: Sequence[Operation]) -> list[int]:
 
 
 def _find_duplicate(operations: Sequence[Operation]) -> Conflict | None:
-    """Find a revision that two writes, or two keys, claim."""
+    """Find a revision that was reported for two different writes, or for changes to two different keys."""
     writers: dict[int, int] = {}
     for index, operation in enumerate(operations):
         if wrote(operation) and (revision := operation.result[0]):
@@ -50,7 +50,7 @@ def _reported_revisions(operation: Operation) -> Iterator[int]:
 
 
 def _find_decrease(operations: Sequence[Operation]) -> Conflict | None:
-    """Find an operation whose revision is too low, given the responses that preceded its call."""
+    """Find an operation whose revision is too low compared to operations that returned before it began."""
     revisions = _known_revisions(operations)
     events = [
         (operation.called, 0, index) for index, operation in enumerate(operations) if index in revisions
@@ -77,10 +77,10 @@ def _find_decrease(operations: Sequence[Operation]) -> Conflict | None:
 
 
 def _known_revisions(operations: Sequence[Operation]) -> dict[int, tuple[int, bool]]:
-    """Map each operation to the revision that it shows, and whether it wrote that revision.
+    """Map each operation to its known revision, and to whether the operation created that revision.
 
-    If an unanswered put wrote a value that is put only once, and a read saw that value, the mod revision of
-    the read is the put's revision.
+    A put that got no response has a known revision if its value is unique and a read returned that value. The
+    read's mod revision is then the put's revision.
     """
     writers: dict[tuple[object, object], int | None] = {}
     found: dict[tuple[object, object], int] = {}

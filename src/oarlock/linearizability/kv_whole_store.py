@@ -1,7 +1,7 @@
 """Model of a whole key-value store, which checks all keys together.
 
 The model in `oarlock.linearizability.kv` checks each key separately and may miss some contradictions. The
-whole-store model misses no contradictions, but is slow if many writes are unanswered, so use it for small
+whole-store model misses no contradictions, but is slow if many writes got no response. Use it only for small
 histories.
 
 Both models have the same operations. In this model, the store starts empty at revision 1, and the history
@@ -26,7 +26,7 @@ State = tuple[int, tuple[tuple[str, Kv], ...]]
 
 
 class WholeStoreModel(Model[State]):
-    """Model of a key-value store for which the checker searches one order of the operations on all keys."""
+    """Model of a key-value store that checks all keys together, in a single linearization."""
 
     name = "kv-whole"
     partitioned = False
@@ -70,7 +70,7 @@ class WholeStoreModel(Model[State]):
 
 
 def _is_consistent(result: Any, revision: int, reported: Any, before: Kv | None) -> bool:
-    """Whether a response has the right revision and, if it reports one, the right previous kv."""
+    """Whether a response has the expected revision and, if included, the expected previous key-value pair."""
     return result[0] in (0, revision) and reported in (NOT_REPORTED, before)
 
 

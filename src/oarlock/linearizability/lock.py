@@ -5,11 +5,12 @@
 - `release` [owner] → true if the owner held the lock and has released it, or false if it did not hold it.
 - `holder` [] → the owner, or null.
 
-The owner is an argument, because a client's name in the history is not enough: some clients continue under a
-new name after an unanswered operation, but still own their locks.
+Operations name the owner explicitly, because a client's name in the history can change. Some clients continue
+under a new name after a request times out, but still own their locks.
 
-If a lock can expire, add an unanswered `release` to the history, called when the lock is acquired. An
-unanswered `release` may take effect at any later time, or never.
+If a lock can expire, add a `release` operation without a response to the history, and set its call time to
+the time at which the lock was acquired. A `release` without a response may take effect at any later time, or
+never.
 
 The `key` of an operation names the lock. Each lock is checked separately.
 """
@@ -26,7 +27,10 @@ from oarlock.linearizability.model import UNKNOWN, Model
 from oarlock.linearizability.values import arguments, freeze, integer, show
 
 State = tuple[Any, int]
-"""The owner or None, and the last token. A token of -n is unknown, but at least n."""
+"""The state of a lock: its owner or None, and the latest fencing token.
+
+A negative token -n means that the real token is unknown but at least n.
+"""
 
 
 class LockModel(Model[State]):
@@ -71,7 +75,7 @@ class LockModel(Model[State]):
         return operation.op == "holder" or operation.result is False
 
     def order(self, operation: Operation) -> int | None:
-        """Order the operations by their tokens, which only grow."""
+        """Return a sort key based on the operation's fencing token, because tokens only increase."""
         if operation.op != "acquire" or operation.returned is None or type(operation.result) is bool:
             return None
         return int(operation.result)

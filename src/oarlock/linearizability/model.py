@@ -13,8 +13,9 @@ methods. For example, a counter::
             return state if result in (UNKNOWN, state) else None
 
 `step` returns the state after an operation with the given result, or None if that result is impossible in
-this state. An unanswered operation has the result `UNKNOWN`: return the state after executing it. The checker
-itself covers the case that an unanswered operation never executed.
+this state. If an operation got no response, its result is `UNKNOWN`, and `step` must return the state after
+executing the operation. `step` need not handle the possibility that such an operation was never executed,
+because the checker tries that case itself.
 
 States must be hashable and not None. Two states must be equal if and only if no later operation can
 distinguish them.
@@ -35,7 +36,7 @@ State = TypeVar("State", bound=Hashable)
 
 
 class UnknownResult(enum.Enum):
-    """The result of an operation that was not answered."""
+    """The placeholder for the result of an operation that got no response."""
 
     UNKNOWN = "unknown"
 
@@ -47,7 +48,7 @@ UNKNOWN = UnknownResult.UNKNOWN
 
 
 class Conflict(msgspec.Struct, frozen=True):
-    """Operations whose responses contradict each other in any order."""
+    """Operations whose responses contradict each other, no matter how the operations are ordered."""
 
     message: str
     operations: tuple[int, ...]
@@ -55,14 +56,14 @@ class Conflict(msgspec.Struct, frozen=True):
 
 
 class StateTransition(msgspec.Struct, frozen=True):
-    """The one state that an operation depends on, and the state that the operation produces.
+    """The state that an operation expects to find, and the state that the operation produces.
 
-    For a compare-and-swap, these are the expected and the new value. If a model provides footprints
-    (`Model.interest`), the search can skip orders that cannot succeed.
+    For a compare-and-swap, the two states are the expected value and the new value. If a model provides this
+    information (`Model.interest`), the search can skip orders that cannot succeed.
     """
 
     state: Any = None
-    """The only state that the operation tests for, or None if it ignores the state."""
+    """The state that the operation expects, as in a compare-and-swap; None if it ignores the state."""
     needed: bool = False
     """Whether the operation is valid only in `state`."""
     brings: Any = None
@@ -77,7 +78,7 @@ class Model(ABC, Generic[State]):
 
     name: str = ""
     partitioned: bool = True
-    """Whether to check each key separately, as linearizability is local (Herlihy and Wing 1990)."""
+    """Whether to check each key separately. This is sound for independent keys (Herlihy and Wing 1990)."""
 
     @abstractmethod
     def init(self) -> State:
@@ -88,7 +89,7 @@ class Model(ABC, Generic[State]):
         """Return the state after the operation, or None if it cannot have this result in this state."""
 
     def read(self, operation: Operation) -> Operation:
-        """Parse an operation for `step`: its arguments and result in a fast, hashable form.
+        """Convert an operation's arguments and result to the hashable form that `step` receives.
 
         Raises:
             ValueError: the operation is invalid in this model; the message says why.
@@ -98,16 +99,17 @@ class Model(ABC, Generic[State]):
     def simplify(self, operations: Sequence[Operation]) -> list[Operation | None]:
         """Simplify the parsed operations of one partition, using information from all of them.
 
-        Each operation is replaced by a more specific one (an unanswered write whose value was read must have
-        executed by then), or by None if it can be omitted. The new history must be linearizable if and only
-        if the old one is.
+        An operation may be replaced by a more precise one, or by None if it can be omitted. For example, if a
+        write got no response but a read returned its value, the write took effect before that read returned.
+        The new history must be linearizable if and only if the old one is.
         """
         return list(operations)
 
     def is_read(self, operation: Operation) -> bool:
-        """Whether the operation, given its result, never changes a state in which it is valid.
+        """Whether the operation, with this result, always leaves the state unchanged.
 
-        The search never backtracks over such operations. Return True for reads and for rejected operations.
+        The search linearizes a read-only operation as early as possible, and tries no other position. Return
+        True for reads and for rejected operations.
         """
         return False
 
@@ -116,14 +118,14 @@ class Model(ABC, Generic[State]):
         return None
 
     def order(self, operation: Operation) -> int | None:
-        """Return a sort key for when the operation takes effect in its partition, or None if unknown.
+        """Return the operation's known position in the linearization, as a sort key, or None if unknown.
 
-        Operations with equal numbers may take effect in any order.
+        Operations with equal sort keys may take effect in any order.
         """
         return None
 
     def too_late(self, state: State, order: int) -> bool:
-        """Whether the state is already past the given `order` key, so the operation can never be valid."""
+        """Whether the state has advanced too far for an operation with this sort key (see `order`)."""
         return False
 
     def informed(self, operations: Sequence[Operation]) -> Self:
@@ -131,7 +133,7 @@ class Model(ABC, Generic[State]):
         return self
 
     def across(self, operations: Sequence[Operation]) -> Conflict | None:
-        """Find a contradiction between parsed operations on any keys that no single partition reveals."""
+        """Find a contradiction that involves several keys, which the per-key checks cannot detect."""
         return None
 
     def show(self, state: State) -> str:

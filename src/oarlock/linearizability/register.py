@@ -7,8 +7,8 @@ How the model reduces the search space --------------------------------------
 *Values that were seen.* Let v be a value, not null, that only one operation w writes. An operation x shows
 that the register was v if x is a read that returned v, or a compare-and-swap that expected v and succeeded.
 Then w takes effect before x does, and so before x returns. Let x be the first such operation to return. If w
-returned after x, the search may assume that w returned when x did. The same holds if w was not answered: x
-shows that w was executed.
+returned after x, the search may assume that w returned when x did. The search may also assume this return
+time if write w got no response, because x proves that w was executed.
 
 *Values that were not seen.* Let w be an unanswered operation that writes v. Other operations may write v,
 too. Then w can be left out if
@@ -17,16 +17,15 @@ too. Then w can be left out if
 - no compare-and-swap expects v, and
 - no answered compare-and-swap has failed.
 
-Proof: take an order that the model explains and in which w takes effect, and remove w from it. No
-compare-and-swap expects v, so the register was v until the next write. Only the operations between w and that
-write depend on w. No operation between w and the next write was answered: a read would have shown v, and a
-compare-and-swap would have failed. The unanswered operations in between changed nothing, so they can be
-removed, too. Conversely, an order without w also explains the history with w, because w may never have been
-executed.
+Proof: take a valid linearization that includes the write w, and remove w from it. No compare-and-swap expects
+v, so the register was v until the next write. Only the operations between w and that write depend on w. No
+operation between w and the next write got a response. Otherwise the history would contain a read of v or a
+failed compare-and-swap. The unanswered operations in between changed nothing, so they can be removed, too.
+Conversely, an order without w also explains the history with w, because w may never have been executed.
 
-If an answered compare-and-swap has failed, w may be the reason, so it cannot be left out. But no operation
-saw or expects v, so one placeholder can replace all such values. Writes of the placeholder are
-interchangeable, so the search tries them only in call order.
+If the history contains a failed compare-and-swap, the write w may have caused the failure, so w cannot be
+left out. However, all values that no operation saw or expects can be replaced by one placeholder. Writes of
+the placeholder are interchangeable, so the search tries them only in call order.
 """
 
 from __future__ import annotations
@@ -102,7 +101,7 @@ class RegisterModel(Model[State]):
 
 
 def _shown(operation: Operation) -> Any:
-    """Return the register's value when the operation took effect; UNKNOWN if it is not shown."""
+    """Return the register's value when the operation took effect; UNKNOWN if the result does not tell."""
     if operation.returned is not None:
         if operation.op == "read":
             return operation.result
@@ -118,7 +117,10 @@ def _may_write(operation: Operation) -> bool:
 
 
 def _mark_seen_writes(operations: list[Operation | None]) -> bool:
-    """Tighten the return times of writes whose value was observed. Return whether any became answered."""
+    """If an operation saw a write's unique value and returned first, give the write that return time.
+
+    Return whether this gave a return time to any write that had none.
+    """
     present = [operation for operation in operations if operation is not None]
     writers = Counter(operation.args[-1] for operation in present if _may_write(operation))
     seen_at: dict[Any, float] = {}

@@ -1,36 +1,36 @@
 """Searches for a linearization of a history: Wing and Gong's algorithm, with Lowe's improvements.
 
 An operation takes effect at one instant between its call and its return. A history is linearizable if its
-operations can be put in an order in which the model accepts every response, and in which an operation that
-returned before another was called comes first.
+operations have an order in which the model accepts every response. The order must respect real time: if A
+returned before B was called, A comes first.
 
 The search builds a linearization one operation at a time. The *candidates* for the next position are the
-operations called before any remaining operation returned. The search places one candidate and continues; if
-none fits, it backtracks.
+operations called before any remaining operation returned. The search appends one candidate to the
+linearization ("places" it) and continues. If the model accepts no candidate, the search backtracks.
 
 What makes it fast (Wing and Gong 1993, Lowe 2017, and some additions):
 
-- Calls and returns are in a linked list. An operation is unlinked when it is placed, and linked again when it
-  is removed from the order.
+- Calls and returns are in a linked list. An operation is removed from the list when it is linearized, and
+  reinserted when the search backtracks.
 - Memoization. The set of placed operations and the resulting state form a *point* of the search. Points are
-  memoized, so one that has already failed is not explored again.
+  memoized, so the search never explores the same set of operations and state twice.
 - A read that is valid in the current state is linearized immediately, without backtracking, because it cannot
   affect other operations.
 - Among several candidates the one that returns first is tried first, because it has the least time left.
-- If the model knows on which state each operation depends (`Model.interest`), the search never leaves a state
-  that an operation still needs, unless another operation can restore that state. States on which no operation
-  depends count as equal.
-- If the model knows in which order some operations took effect, such as writes with revisions, only the first
-  of them that is not placed yet is a candidate.
+- A model may report which state each operation requires (`Model.interest`). The search then never overwrites
+  a state that a remaining operation requires, unless another operation can restore that state. All states
+  that no operation depends on are treated as one state.
+- A model may know the order of some operations, such as writes with revisions. The search then tries those
+  operations only in that order.
 
-Unanswered operations have no return. An unanswered operation may be placed at any time after its call, or
-never, so the search ends when all answered operations are placed. Unanswered operations are tried last, and
-are pruned by three rules:
+An *unanswered* operation is one that got no response, so it has no return time. An unanswered operation may
+take effect at any time after its call, or never. The search therefore succeeds as soon as all operations with
+a response are linearized. Unanswered operations are tried last, and are pruned by three rules:
 
-- An unanswered operation that leaves the state unchanged need not be placed at all.
-- Equal unanswered operations are placed in the order of their calls, because they can swap places.
-- A point that differs from a failed one only by additional unanswered operations is not tried: it leaves even
-  fewer choices.
+- An unanswered operation that leaves the state unchanged is left out of the linearization.
+- Identical unanswered operations are interchangeable, so they are linearized only in call order.
+- The search skips a partial linearization that differs from a failed one only by additional unanswered
+  operations, because it leaves even fewer choices.
 
 The search is a loop, not a recursion, and can be paused and resumed: `run` takes a number of steps.
 """
@@ -46,16 +46,16 @@ from oarlock.linearizability.history import Operation
 from oarlock.linearizability.model import UNKNOWN, Model, StateTransition
 
 _UNNEEDED = object()
-"""Stands for all states that no remaining operation depends on."""
+"""A placeholder for all states that no remaining operation depends on."""
 
 DEAD_ENDS_MAX = 8
 """Number of partial linearizations that are kept for the HTML report."""
 
 
 class SearchFrame:
-    """A point to which the search can backtrack.
+    """A partial linearization to which the search can backtrack.
 
-    A frame holds the operations placed so far, and those that may come next.
+    A frame records the operations linearized so far, and the candidates for the next position.
     """
 
     __slots__ = ("ahead", "first_return", "late", "low", "mark", "moves", "state", "used")
@@ -65,14 +65,17 @@ class SearchFrame:
         self.mark = mark
         """Number of operations linearized so far."""
         self.low, self.ahead = low, ahead
-        """The linearized answered operations: the first `low`, plus a bitmask of later ones."""
+        """Which completed operations are linearized: the first `low`, and those in the bitmask `ahead`."""
         self.used = used
-        """Bitmask of the linearized unanswered operations."""
+        """A bitmask of the operations without a response that have been linearized."""
         self.first_return = first_return
         self.moves: list[tuple[int, Any]] = []
-        """Operations that may be placed next, with the state after each; the last one is tried first."""
+        """The candidates for the next position, each with its resulting state.
+
+        The last one is tried first.
+        """
         self.late = False
-        """Whether the unanswered operations have been added to the moves."""
+        """Whether the candidates already include the operations that got no response."""
 
 
 class Search:
@@ -84,7 +87,7 @@ class Search:
     Attributes:
         found: whether a linearization exists; None until this is known.
         steps: number of model calls.
-        points: number of memoized points. A point is a set of placed operations and the resulting state.
+        points: number of memoized points. A point is a set of linearized operations and the resulting state.
         dead_ends: the longest orders that could not be extended, in order of discovery.
     """
 
@@ -94,8 +97,9 @@ class Search:
         """Prepare the search.
 
         Args:
-            look_ahead: prune early when an operation needs a state that cannot recur. Without pruning, the
-                search is slower, but it reports the violation where a person would expect it.
+            look_ahead: backtrack as soon as a remaining operation needs a state that can no longer occur.
+                Without pruning, the search is slower, but it reports the violation where a person would
+                expect it.
         """
         self.found: bool | None = None
         self.steps = 0
@@ -108,7 +112,7 @@ class Search:
         self._watch(operations if look_ahead else [None] * len(operations))
         self._seen: dict[tuple[int, int, Hashable], list[int]] = {}
         self._trail: list[int] = []
-        """The order so far: n for answered operation number n, ~n for an unanswered one."""
+        """The linearization so far. Operation n appears as n, or as ~n if it got no response."""
         self._low = self._ahead = self._used = self._placed = 0
         self._frames: list[SearchFrame] = []
         self._enter(model.init())
@@ -116,7 +120,7 @@ class Search:
     # ---- Events
 
     def _lay_out(self, operations: Sequence[Operation | None]) -> None:
-        """Number the operations by call and the events by time; at equal times calls precede returns."""
+        """Number the operations in call order, and sort their calls and returns by time (calls win ties)."""
         present = [(i, operation) for i, operation in enumerate(operations) if operation is not None]
         present.sort(key=lambda pair: pair[1].called)
         answered = [(i, operation) for i, operation in present if operation.returned is not None]
@@ -155,7 +159,7 @@ class Search:
         self._groups = self._group_equal()
 
     def _group_equal(self) -> list[list[int]]:
-        """Group the unanswered operations that are equal, each group in the order of the calls."""
+        """Group identical operations that got no response, and sort each group by call time."""
         groups: dict[Any, list[int]] = {}
         for number, (op, args) in enumerate(self._pending):
             try:
@@ -174,7 +178,7 @@ class Search:
         ranks = {n: rank for rank, n in enumerate(self._numbers)}
         self._rank_of = [-1 if n is None else ranks[n] for n in numbers]
         self._left = [0] * (len(ranks) + 1)
-        """Number of operations of each rank that are not placed yet; the last element is a sentinel."""
+        """Number of operations of each rank that are not linearized yet; the last element is a sentinel."""
         self._left[-1] = 1
         for rank in self._rank_of:
             if rank >= 0:
@@ -184,12 +188,12 @@ class Search:
     def _watch(self, operations: Sequence[Operation | None]) -> None:
         """Count, for each state, the remaining operations that test for it, require it, or produce it."""
         self._footprints: list[StateTransition] = []
-        """Footprints indexed by move: answered operations by number, unanswered ones from the end."""
+        """The states that each operation expects and produces. Operations without a response come last."""
         self._testers: Counter[Hashable] = Counter()
         self._dependents: Counter[Hashable] = Counter()
         self._producers: Counter[Hashable] = Counter()
         self._has_mismatch = False
-        """Whether some answered operation, such as a failed cas, may fit because the state does not match."""
+        """Whether any completed operation can be valid outside its expected state, as a failed cas is."""
         for index in [*self._answered, *reversed(self._unanswered)]:
             operation = operations[index]
             interest = None if operation is None else self._model.interest(operation)
@@ -238,7 +242,7 @@ class Search:
         return self.found
 
     def _enter(self, state: Any) -> None:
-        """Linearize all valid reads, then explore the resulting search state unless it is memoized."""
+        """Linearize all valid reads, then explore the resulting search state unless already visited."""
         moves, first_return = self._place_reads(state)
         if self._placed == len(self._answered):
             self.found = True
@@ -254,10 +258,11 @@ class Search:
         self._frames.append(frame)
 
     def _place_reads(self, state: Any) -> tuple[list[tuple[int, Any]], int]:
-        """Linearize every read that is valid in this state, including newly eligible ones.
+        """Linearize the reads that are valid in this state, until no such read is a candidate.
 
         Returns:
-            the other candidates that fit, with the state after each; the position of the first return.
+            the other valid candidates, each with its resulting state, and the position of the earliest
+            remaining return event.
         """
         after, is_return, step = self._after, self._is_return, self._model.step
         while True:
@@ -298,7 +303,7 @@ class Search:
         return False
 
     def _unanswered_moves(self, frame: SearchFrame) -> list[tuple[int, Any]]:
-        """Return the unanswered operations that can come next, one from each group of equal ones."""
+        """Return the operations without a response that can be linearized next, omitting duplicates."""
         moves = []
         for group in self._groups:
             for number in group:
@@ -322,17 +327,17 @@ class Search:
         return self._rank < len(self._numbers) and self._model.too_late(state, self._numbers[self._rank])
 
     def _is_idle(self, state: Any, reached: Any) -> bool:
-        """Whether a move is a write between two states that no remaining operation tests for.
+        """Whether an operation is a write whose old and new states matter to no remaining operation.
 
-        Linearizing an unobserved write early keeps any valid order valid, because the operations that
-        followed its old position cannot have tested the state.
+        Such a write can be linearized immediately. Moving it earlier keeps a linearization valid, because no
+        operation depends on the value that it writes.
         """
         if not self._footprints or self._has_mismatch:
             return False
         return not self._testers[state] and not self._testers[reached]
 
     def _is_missed(self, state: Any, reached: Any, move: int) -> bool:
-        """Whether this move irreversibly overwrites a state that a remaining operation requires."""
+        """Whether this operation irreversibly overwrites a state that a remaining operation requires."""
         if not self._footprints or reached == state or self._producers[state]:
             return False
         interest = self._footprints[move]
@@ -389,5 +394,5 @@ class Search:
 
     @property
     def order(self) -> list[int]:
-        """The order so far, as indices of operations; the whole order once one is found."""
+        """The linearization so far, as operation indices. It is complete once the search has succeeded."""
         return [self._unanswered[~move] if move < 0 else self._answered[move] for move in self._trail]

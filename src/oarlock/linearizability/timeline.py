@@ -3,8 +3,8 @@
 The picture shows the clients' timelines and the longest partial linearization. Each operation is a bar from
 its call to its return. Numbered dots, joined by a line, mark the linearization points.
 
-Time runs to the right, but not to scale. Each call and each return takes one step, so that short operations
-stay visible.
+Time runs to the right, but not to scale. Consecutive calls and returns are drawn at equal distances, so that
+short operations stay visible.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ BEFORE = 14
 AFTER = 8
 """Number of operations shown that could not be linearized."""
 STEP_MIN, STEP_MAX, WIDTH = 44, 160, 1_000
-"""The step width is chosen to fill `WIDTH`, within these bounds; a wider picture scrolls."""
+"""Minimum and maximum distance between two events. Within these bounds, the picture fills `WIDTH`."""
 ROW = 40
 BAR = 26
 LEFT = 96
@@ -93,7 +93,7 @@ def _steps(operations: Sequence[Operation]) -> list[tuple[int, int]]:
 def _rows(operations: Sequence[Operation], times: list[tuple[int, int]]) -> tuple[list[int], list[str]]:
     """Return the row of each operation, and the client of each row.
 
-    A client gets another row if it continued after an operation that was not answered.
+    A client gets another row if it sent more requests after an operation that got no response.
     """
     clients = sorted({str(operation.client): None for operation in operations}, key=_by_number)
     rows_of: dict[str, list[int]] = {client: [] for client in clients}
@@ -139,7 +139,7 @@ def _bar(operation: Operation, kind: str, span: tuple[int, int], row: int) -> st
 
 
 def _dots(partition: Partition, bars: dict[int, tuple[tuple[int, int], int]], step: int) -> list[str]:
-    """Position each linearization point just after the latest call among the operations up to it."""
+    """Position each linearization point after the calls of its own and all preceding operations."""
     serial = {index: number for number, index in enumerate(partition.order, 1)}
     shown = [index for index in partition.order if index in bars]
     gaps: dict[int, list[int]] = {}

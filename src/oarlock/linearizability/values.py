@@ -1,4 +1,4 @@
-"""Converts JSON values of histories to hashable values that are equal only if their JSON is.
+"""Makes the JSON values in a history hashable, so that two values are equal only if their JSON is equal.
 
 Python considers 1, 1.0 and True equal, but a key-value store does not.
 """
@@ -12,11 +12,14 @@ import msgspec
 _encode = msgspec.json.Encoder(order="deterministic").encode
 
 UNOBSERVED = b"?"
-"""Placeholder for unobserved written values. The placeholder differs from every JSON value."""
+"""Placeholder for all values that were written but that no client observed.
+
+The placeholder differs from every JSON value.
+"""
 
 
 def freeze(value: Any) -> str | int | bytes | None:
-    """Convert a value: strings, integers and None stay as they are, everything else becomes JSON.
+    """Make a value hashable: strings, integers and None are unchanged, and other values are JSON-encoded.
 
     Raises:
         ValueError: the value cannot be encoded as JSON.
@@ -30,7 +33,7 @@ def freeze(value: Any) -> str | int | bytes | None:
 
 
 def show(value: Any) -> str:
-    """Return the original value of a frozen one, as text."""
+    """Format a value that `freeze` returned, showing the original value."""
     if value == UNOBSERVED and type(value) is bytes:
         return "(a value that nobody read)"
     return value.decode() if type(value) is bytes else _encode(value).decode()
@@ -44,7 +47,7 @@ def integer(value: Any, what: str, minimum: int = 0) -> int:
 
 
 def arguments(args: Any, *names: str) -> tuple[Any, ...]:
-    """Return an operation's arguments. Raises `ValueError` if their number is wrong."""
+    """Return an operation's arguments. Raises `ValueError` if the number of arguments is wrong."""
     if len(args) != len(names):
         wanted = f"[{', '.join(names)}]"
         raise ValueError(f"args must be {wanted}, not {len(args)} values")
