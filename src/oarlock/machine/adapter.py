@@ -34,7 +34,7 @@ _number = msgspec.msgpack.Decoder(int)
 
 
 class Skipped(Exception):
-    """The cause of `CommandFailed` for a log entry that the class lists in `skip`."""
+    """The cause of `CommandFailed` for a log entry that the state machine class lists in `skip`."""
 
 
 class MachineAdapter:
@@ -52,15 +52,16 @@ class MachineAdapter:
     Attributes:
         commands: The commands of the machine and its parts.
         extensions: The built-in locks and the TTLs of keys.
-        on_change: Called with the name and arguments of each command that has run; with "" for a snapshot.
+        on_change: A callback that receives the name and arguments of each executed command. After a snapshot
+            is installed, the name is "".
         running: The command that is being applied.
         parts: The state machines that are attributes of `machine`.
-        inside: Whether a method of the state machine is running. State machine methods may call commands
-            directly.
+        inside: Whether a method of the state machine is running. Only the state machine's own methods may
+            call commands directly.
         last_run: The log index at which each command last ran.
         replaced_at: The index of the latest snapshot that replaced the state, or 0.
         changed_at: The index of the latest change, by a command or by a snapshot.
-        fingerprints: The checksums of the latest results.
+        fingerprints: The checksums of the results of recent commands.
 
     Raises:
         UsageError: `machine` is not a state machine, or its parameters or state cannot be serialized.
@@ -89,7 +90,7 @@ class MachineAdapter:
         self._applied_index = 0
         self.fingerprints = Fingerprints()
         self._wanted = 0
-        """The index at which `state_at` needs the state, or 0."""
+        """The future log index at which to save the state for `state_at`, or 0."""
         self._wanted_state: tuple[int, bytes] | None = None
 
     @property
@@ -98,12 +99,12 @@ class MachineAdapter:
 
     @property
     def version(self) -> int:
-        """The cluster's version of the state machine, at `applied_index`."""
+        """The state machine version that the cluster uses as of `applied_index`."""
         return self._version.number
 
     @property
     def code_version(self) -> int:
-        """The version that the class declares."""
+        """The version that the state machine's class declares."""
         return self._declared.version
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
@@ -127,7 +128,7 @@ class MachineAdapter:
         return results
 
     def ask(self, query: Callable[[], T]) -> T:
-        """Run a query, which may call `machine_version`."""
+        """Run a query in a context where `machine_version` returns the cluster's version."""
         before = current_version.set(self._version)
         try:
             return query()
@@ -143,7 +144,7 @@ class MachineAdapter:
         return id_ in self._sessions
 
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
-        """Run a query, for which the deadlines up to the time on `clock` have passed."""
+        """Run a query at the time given by `clock`, so that the query sees earlier deadlines as expired."""
         before = query_clock.set(clock)
         try:
             return self.ask(query)
@@ -151,7 +152,7 @@ class MachineAdapter:
             query_clock.reset(before)
 
     def _as_machine(self, method: Callable[[], T]) -> T:
-        """Run `snapshot` or `restore`, which may call commands directly."""
+        """Run the state machine's `snapshot` or `restore`, allowing it to call commands directly."""
         inside, self.inside = self.inside, True
         try:
             return self.ask(method)
@@ -178,7 +179,7 @@ class MachineAdapter:
 
     @property
     def has_sums(self) -> bool:
-        """Whether `capture_state` returns the state."""
+        """Whether the state can be captured for checksums (see `capture_state`)."""
         return self._methods is not None
 
     @property
@@ -198,10 +199,10 @@ class MachineAdapter:
         return None if self._methods is None else self._as_machine(self._methods.capture_state)
 
     def state_at(self, index: int) -> bytes | None:
-        """Return the encoded state as of an index, without sessions. Raises `CaptureFailed`.
+        """Return the encoded state as of a log index, without the client sessions. Raises `CaptureFailed`.
 
-        For a future index, return None now and save the state once that index is applied. Also return None
-        for a past index whose state was not saved.
+        If the index has not been applied yet, return None, and save the state at that index for a later call.
+        Also return None for a past index whose state was not saved.
         """
         if index > self._applied_index:
             self._wanted, self._wanted_state = index, None
@@ -216,7 +217,10 @@ class MachineAdapter:
         return self._as_machine(self._require_methods().encoded_state)
 
     def _apply_after_capture(self, command: Command) -> Any:
-        """Apply a command, first capturing the preceding state if `state_at` has requested it."""
+        """Apply a command.
+
+        If `state_at` has requested the state before this command, save that state first.
+        """
         if 0 < self._wanted < command.index:
             self._capture_wanted()
         return self._apply_one(command)
@@ -285,7 +289,10 @@ class MachineAdapter:
             return error
 
     def _expire_keys(self, command: Command) -> None:
-        """Delete the keys that expire before a command, which is reported as the command `expire`."""
+        """Delete the keys whose TTL has expired by this command's timestamp.
+
+        `on_change` reports each deletion as a command named `expire`.
+        """
         for prefix, deadlines in self.extensions.deadlines.items():
             for key in deadlines.expire(command.time / 1000):
                 self.last_run[f"{prefix}expire"] = self.changed_at = command.index
@@ -327,7 +334,7 @@ class MachineAdapter:
         return spec, result
 
     def _exclude(self, call: Call, command: Command) -> None:
-        """Raise `CommandFailed` if the command is retired, or the entry is listed in `skip`."""
+        """Raise `CommandFailed` if the class has retired the command, or lists the log entry in `skip`."""
         found = self.commands.by_name.get(call.name)
         try:
             self.commands.check_retired(call.name, self.version)
@@ -340,7 +347,7 @@ class MachineAdapter:
             raise failure_of(error) from error
 
     def _switch(self, call: Call, command: Command) -> int:
-        """Switch to a new version, running the pending upgrades. Raises `IncompatibleCode`."""
+        """Switch to a new state machine version, and run its `upgrade` methods. Raises `IncompatibleCode`."""
         try:
             [wanted] = map(_number.decode, call.arguments)
         except DECODE_ERRORS as error:

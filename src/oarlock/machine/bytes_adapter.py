@@ -1,7 +1,7 @@
-"""`BytesAdapter`: adds sessions and checksums to a user's `Machine`.
+"""`BytesAdapter`: adds client sessions and result checksums to a user's `Machine`.
 
-Sessions live in memory and in snapshots, not in the machine. Every start therefore rewinds the machine to the
-latest snapshot and replays the log, so the machine never has to fsync its own files.
+Sessions live in memory and in snapshots, not in the machine. On every start, the adapter therefore resets the
+machine to the latest snapshot and replays the log. As a result, the machine never has to fsync its own files.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ class _BytesStateMachine(StateMachine):
 
 @dataclass
 class ChunkSource:
-    """A `Capture` built from two callables."""
+    """An implementation of `Capture` that delegates its methods to two functions."""
 
     chunks: Callable[[], Iterator[bytes]]
     close: Callable[[], None]
 
 
 def adapter_for(machine: StateMachine | Machine) -> MachineAdapter:
-    """Return the adapter for either kind of state machine. Raises `UsageError`."""
+    """Return the right adapter for a `StateMachine` or a low-level `Machine`. Raises `UsageError`."""
     is_machine = not isinstance(machine, StateMachine | type) and all(
         hasattr(machine, each) for each in _METHODS
     )

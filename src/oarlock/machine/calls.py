@@ -28,7 +28,7 @@ from oarlock.machine.schema import Defaults, Schema
 from oarlock.machine.unordered_checksum import unordered
 
 DEPTH_MAX = 200
-"""Maximum nesting depth of an argument, so that no member overflows its stack copying or comparing it."""
+"""Maximum nesting depth of an argument, so that copying or comparing it cannot overflow the stack."""
 _NO_CONTAINERS = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F or 0xDC <= byte <= 0xDF))
 """All bytes that cannot start a MessagePack array or map."""
 _SPECS = "__oarlock_specs__"
@@ -56,9 +56,9 @@ class MethodSignature:
 
     Attributes:
         former_names: The command's previous names.
-        since: The state machine version that a call requires, indexed by its number of arguments.
-        result_shape: The `shape_bits` of the result.
-        converts_result: Whether a result has to be made `comparable`.
+        since: For each number of arguments, the lowest state machine version that allows such a call.
+        result_shape: A hash of the result's type, which is included in the checksum of each result.
+        converts_result: Whether a result must be normalized before it is checksummed (see `comparable`).
         defaults: The default values of the fields in the arguments.
     """
 
@@ -89,7 +89,10 @@ class MethodSignature:
         self.since = self._versions(since)
         needs = extension_from(function)
         self.plain_arguments = len(parameters) if needs is None else needs - 1
-        """The highest number of arguments with which a call needs no extensions; -1 if every call does."""
+        """The most arguments that a call can have without using features that Oarlock 0.1 lacks.
+
+        The value is -1 if every call needs such features (`oarlock.machine.extensions`).
+"""
         schema = Schema(result)
         self._optional = schema.optional
         self.result_shape, self.converts_result = shape_bits(schema.shape), schema.converts
@@ -208,7 +211,7 @@ class MethodSignature:
             return result
 
     def exact_result(self, result: Any, encoded: bytes) -> bytes:
-        """Re-encode a result with its time zones if `encoded` lost them; otherwise return empty bytes."""
+        """Return an encoding that keeps the result's time zones, or b"" if `encoded` loses none."""
         if self._compare_result is None or not may_lose_zones(encoded):
             return b""
         try:
@@ -268,7 +271,10 @@ def _reason(error: Exception) -> str:
 
 
 def spec_of(function: Callable[..., Any], machine: object = None) -> MethodSignature:
-    """Return a method's `MethodSignature`, cached per method and, for a `GenericMachine`, per type."""
+    """Return a method's cached `MethodSignature`.
+
+    For a `GenericMachine`, it depends on the type arguments.
+    """
     kind = getattr(machine, "__orig_class__", type(machine)) if isinstance(machine, GenericMachine) else None
     specs: dict[object, MethodSignature] = function.__dict__.setdefault(_SPECS, {})
     if kind not in specs:
@@ -296,7 +302,8 @@ class Call(msgspec.Struct, array_like=True, frozen=True, gc=False):
     defaults: Defaults | None = None
     """The caller's default values for the argument fields, if known.
 
-    A member may drop an unknown field only if the field has its default value. 0.1 ignores this field.
+    A member may drop an unknown field only if the field has its default value. Oarlock 0.1 ignores
+    `defaults`.
     """
 
 
@@ -324,7 +331,8 @@ def encode_call(
 
     Args:
         machine: The state machine; required if it is `GenericMachine`.
-        prefix: The prefix of the command name: "" or, for a part, the part's name and a dot.
+        prefix: The prefix of the command name: the name of the nested state machine and a dot, or "" for the
+            root state machine.
         session, serial, lowest: See `Call` and `oarlock.machine.sessions`.
 
     Raises:
@@ -348,7 +356,7 @@ def encode_query(
 
 
 def encode_in_session(call: bytes, session: int, serial: int, lowest: int) -> bytes:
-    """Add session fields to a call that `encode_call` encoded without them. See `Call`."""
+    """Add a session ID and serial numbers to a call that was encoded without a session. See `Call`."""
     return encode_decoded(
         msgspec.structs.replace(decode_call(call), session=session, serial=serial, lowest=lowest)
     )

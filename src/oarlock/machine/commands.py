@@ -1,7 +1,8 @@
 """`CommandTable`: finds the method for a log entry, and decides which calls may enter the log.
 
-A call is validated twice. An invalid call that is not yet in the log raises an exception in the caller. Once
-a call is in the log, other members may have executed it, so a member that cannot execute it must stop.
+A call is validated twice: before it is appended to the log, and when it is applied. If the first validation
+fails, the caller gets an exception. Once a call is in the log, other members may have executed it, so a
+member that cannot execute it must stop.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ class BoundCommand(NamedTuple):
     """A command of a state machine or of one of its parts."""
 
     name: str
-    """The current name, such as `stock.set`. All fingerprints share this string, to save memory."""
+    """The command's current name, such as `stock.set`.
+
+    To save memory, `Fingerprints` stores this one string object for every execution of the command.
+"""
     method: Callable[..., Any]
     spec: MethodSignature
 
@@ -94,7 +98,7 @@ class CommandTable:
             )
 
     def admit(self, data: bytes, version: int) -> bytes:
-        """Validate an encoded call against the cluster's version, and return the bytes to log.
+        """Validate an encoded call against the cluster's version, and return the bytes for the log entry.
 
         Raises:
             UsageError: There is no such command, or the arguments do not match.

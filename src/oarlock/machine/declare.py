@@ -36,7 +36,8 @@ class StateMachine:
     The state is kept in memory. A restart replays the log, so `__init__` must always create the same initial
     state.
 
-    Add two undecorated methods so that members can take snapshots and compact the log::
+    Add the methods `snapshot` and `restore`, without decorators, so that members can take snapshots and
+    compact the log::
 
         def snapshot(self) -> dict[str, int]:      # everything that commands can change
             return self.stock
@@ -44,8 +45,8 @@ class StateMachine:
         def restore(self, stock: dict[str, int]) -> None:
             self.stock = stock
 
-    The result of `snapshot` is encoded immediately, so it need not be a copy. `restore` receives a fresh
-    object of the type that its parameter is annotated with.
+    The result of `snapshot` is encoded immediately, so `snapshot` need not copy the state. `restore` receives
+    a fresh object of the type that its parameter is annotated with.
 
     While a replica uses the state machine, calling a command directly raises `UsageError`.
 
@@ -56,8 +57,9 @@ class StateMachine:
     Args:
         version: The version of this code, by default 1. The cluster switches to a version once all members
             support it: see `machine_version`, `command` and `upgrade`.
-        retired: Names of commands, fields and parts, each with the version that retires it. A command is
-            rejected from the version that retires it, and later code may omit it.
+        retired: A mapping from the names of obsolete commands, fields and parts to the version that removes
+            each one. Once the cluster reaches that version, calls to a retired command are rejected, and
+            later code may omit the method.
         skip: Log entries that crash every member, as identified by `oarlock inspect`. Skipped entries fail
             without being executed.
     """
@@ -95,8 +97,8 @@ def command(
     Args:
         since: The version that added the command, or a mapping from parameter names to the versions that
             added them. A call that needs a version the cluster has not reached raises `WrongVersion`.
-        was: The former name of a renamed command, or several, oldest first. The log keeps using the oldest
-            name.
+        was: The former name of a renamed command, or several, oldest first. Log entries keep using the
+            command's oldest name.
     """
     former = (was,) if isinstance(was, str) else tuple(was)
     if not all(isinstance(name, str) and name.isidentifier() for name in former):
@@ -136,7 +138,10 @@ def query(function: Function) -> Function:
 
 
 def extension(parameter: str = "") -> Callable[[Function], Function]:
-    """Mark a method of a battery, or its parameters from the named one on, as unknown to Oarlock 0.1."""
+    """Mark a method of a built-in data structure as one that Oarlock 0.1 does not have.
+
+    If `parameter` is given, only that parameter and those after it are marked as new.
+    """
 
     def mark(function: Function) -> Function:
         names = list(inspect.signature(function).parameters)
@@ -147,7 +152,7 @@ def extension(parameter: str = "") -> Callable[[Function], Function]:
 
 
 def extension_from(function: object) -> int | None:
-    """Return the number of arguments from which a call needs `oarlock.machine.extensions`, or None."""
+    """Return the fewest arguments with which a call uses a feature that Oarlock 0.1 lacks, or None."""
     return getattr(function, _EXTENSION, None)
 
 

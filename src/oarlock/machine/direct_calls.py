@@ -25,8 +25,8 @@ class CommandRunner(Protocol):
     Attributes:
         machine: The state machine.
         parts: The state machines that are attributes of `machine`.
-        inside: Whether a method of the state machine is running. State machine methods may call commands
-            directly.
+        inside: Whether a method of the state machine is running. Only the state machine's own methods may
+            call commands directly.
     """
 
     machine: Any
@@ -35,11 +35,11 @@ class CommandRunner(Protocol):
 
 
 _runners: list[weakref.ref[Any]] = []
-"""The runners of all guarded state machines, in a list because machines may be unhashable."""
+"""The `CommandRunner` of each replicated state machine. This is a list because machines may be unhashable."""
 
 
 def refuse_direct_calls(runner: CommandRunner) -> None:
-    """Reject calls to the state machine's commands, except from the runner."""
+    """Reject all calls to the state machine's commands, except calls made by its `CommandRunner`."""
     _runners.append(weakref.ref(runner, _runners.remove))
 
 

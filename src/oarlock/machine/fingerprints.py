@@ -3,8 +3,8 @@
 A command must have the same result on every replica. A nondeterministic command, or a change to its code,
 shows up as a differing result sooner or later.
 
-The top byte of a checksum identifies the schema of the result's type, and is 0 if the command failed. Adding
-a field to a result therefore does not count as divergence.
+The top byte of a checksum is a hash of the result's type, or 0 if the command failed. Results of different
+types are not compared, so adding a field to a result type does not count as divergence.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _encode_sorted = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
 def shape_bits(shape: int) -> int:
-    """Return the checksum bits that encode a `Schema.shape`."""
+    """Reduce the hash of a result's type (`Schema.shape`) to the top byte of a result checksum."""
     return (shape % 255 + 1) << _VALUE_BITS
 
 
@@ -49,7 +49,10 @@ class Fingerprints:
         return max(self._first, self.last - REMEMBERED + 1)
 
     def add(self, index: int, name: str, result: object, shape: int = 0) -> None:
-        """Record a command's result and `shape_bits`, or just the class name of its exception."""
+        """Record the checksum of a command's result.
+
+        `shape` identifies the result's type. For a failed command, `result` is the exception's class name.
+        """
         if index != self.last + 1:
             self.reach(index - 1)
         try:
@@ -64,7 +67,7 @@ class Fingerprints:
         self.last = index
 
     def reach(self, index: int) -> None:
-        """Advance to an index, recording the entries in between as having executed no command."""
+        """Advance to a log index, and record the checksum 0 (no command) for each new entry."""
         for each in range(max(self.last, index - REMEMBERED) + 1, index + 1):
             self._sums[each % REMEMBERED] = 0
             self._names[each % REMEMBERED] = ""
@@ -84,7 +87,7 @@ class Fingerprints:
         return (self._sums[start:] + self._sums[:end]).tobytes()
 
     def names(self, first: int, last: int) -> list[str]:
-        """Return the distinct known command names in an inclusive index range."""
+        """Return the distinct names of the commands recorded from index `first` to `last`, inclusive."""
         indexes = range(max(first, self.first), min(last, self.last) + 1)
         return [name for name in dict.fromkeys(self._names[each % REMEMBERED] for each in indexes) if name]
 
@@ -100,7 +103,7 @@ def _unsortable(result: object) -> int:
 
 
 def first_conflict(ours: bytes, theirs: bytes) -> int | None:
-    """Return the first position at which two results of `Fingerprints.between` contradict each other."""
+    """Compare two replicas' checksum sequences, and return the first position where the outcomes differ."""
     if ours == theirs:
         return None
     pairs = zip(array("I", ours), array("I", theirs), strict=False)

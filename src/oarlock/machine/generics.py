@@ -62,7 +62,10 @@ def type_arguments(machine: object) -> dict[type, dict[Any, Any]]:
 
 
 def _replace(hint: Any, known: dict[Any, Any]) -> Any:
-    """Substitute type variables in an annotation. Unbound variables remain, and accept anything."""
+    """Substitute type variables in an annotation.
+
+    Unbound type variables are left in place, and match any value.
+    """
     if isinstance(hint, typing.TypeVar):
         return known.get(hint, hint)
     variables = getattr(hint, "__parameters__", ())

@@ -10,28 +10,28 @@ from oarlock.machine.round_trip import ATOMS
 
 
 class FrozenState(NamedTuple):
-    """A point-in-time result of `snapshot`: the fields of a struct whose last field is a list."""
+    """A point-in-time view of a collection's state, which is a struct whose last field is a list of items."""
 
     head: tuple[Any, ...]
-    """All fields but the last."""
+    """All fields of the state's struct except the final list of items."""
     size: int
     items: Iterable[Any]
-    """The items of the last field, from a shallow copy of the collection."""
+    """The items for the struct's last field, taken from a shallow copy of the collection."""
 
 
 class CopyOnWriteMachine:
     """Base class of state machines whose items are copy-on-write while a snapshot is being encoded.
 
-    The snapshot shares its items with the collection. Commands may mutate items in place, so while `_readers`
-    is not empty, the collection replaces each item with a copy before first returning it.
+    The snapshot shares its items with the collection. Commands may mutate items in place. While a snapshot is
+    being encoded, the collection therefore replaces an item with a copy when the item is first accessed.
     """
 
     _readers: tuple[list[bool], ...] = ()
-    """One list per snapshot in progress, which its encoding thread clears when done."""
+    """One flag per snapshot in progress: a list that the encoding thread empties when it has finished."""
 
     @abstractmethod
     def _freeze(self) -> FrozenState:
-        """Return the state, and treat all items as shared from now on."""
+        """Return a view of the state for a snapshot, and mark all current items as copy-on-write."""
 
     def _is_shared(self, item: object) -> bool:
         """Whether the item is mutable and a snapshot may be reading it."""
@@ -39,7 +39,10 @@ class CopyOnWriteMachine:
 
 
 def is_incremental(machine: object) -> bool:
-    """Whether incremental snapshots apply: not if a subclass overrides `snapshot` or `restore`."""
+    """Whether the machine can use copy-on-write snapshots.
+
+    Overriding `snapshot` or `restore` disables them.
+    """
     for base in type(machine).__mro__ if isinstance(machine, CopyOnWriteMachine) else ():
         if vars(base).keys() & {"_freeze", "snapshot", "restore"}:
             return "_freeze" in vars(base)
@@ -47,14 +50,17 @@ def is_incremental(machine: object) -> bool:
 
 
 def own_attributes(machine: object) -> list[str]:
-    """Return the attributes that a subclass has added to an `CopyOnWriteMachine`, which `_freeze` omits."""
+    """Return the attributes that a subclass adds to a built-in collection.
+
+    Snapshots omit these attributes.
+    """
     battery = next(base for base in type(machine).__mro__ if "_freeze" in vars(base))
     known = {"_readers", *vars(battery())}
     return [name for name in vars(machine) if name not in known and name[:2] != "__"]
 
 
 def freeze(machine: Any) -> tuple[FrozenState, list[bool]]:
-    """Return the state of an `CopyOnWriteMachine`, and a list that the reader clears when done."""
+    """Return a view of a `CopyOnWriteMachine`'s state, and a list that the caller empties to release it."""
     reading = [True]
     machine._readers = (*filter(None, machine._readers), reading)
     return machine._freeze(), reading

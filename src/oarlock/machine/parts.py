@@ -10,7 +10,7 @@ from oarlock.machine.generics import GenericMachine
 
 
 class Parts(StateMachine):
-    """Base class of state machines that are composed of other state machines, their parts.
+    """Base class of state machines that are composed of nested state machines, which are called parts.
 
     ::
 
@@ -57,7 +57,8 @@ def _has_snapshots(value: object) -> bool:
 def parts_of(machine: object) -> dict[str, Any]:
     """Return the parts of a state machine by name.
 
-    The parts are the attributes of a `Parts`, or the battery attributes of any other state machine.
+    In a subclass of `Parts`, every attribute that is a state machine is a part. In other classes, the parts
+    are the attributes that are built-in data structures (batteries).
     """
     return {
         name: each
@@ -67,7 +68,7 @@ def parts_of(machine: object) -> dict[str, Any]:
 
 
 def name_of_part(machine: object, part: StateMachine) -> str:
-    """Return the name of a part. Raises `UsageError` if it does not belong to this state machine."""
+    """Return the name of a part. Raises `UsageError` if the part does not belong to this state machine."""
     parts = parts_of(machine)
     for name, each in parts.items():
         if each is part:

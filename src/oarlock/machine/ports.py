@@ -1,7 +1,7 @@
 """The interface between the runtime and a state machine: commands as bytes, results as objects.
 
-The key-value store `oarlock.server.kv` implements this interface directly. `MachineAdapter` implements it for
-a `StateMachine`, whose commands are Python methods.
+The key-value store `oarlock.server.kv` implements this interface directly. `MachineAdapter` implements the
+interface for a `StateMachine`, whose commands are Python methods.
 """
 
 from __future__ import annotations
@@ -48,10 +48,10 @@ class Command(msgspec.Struct, frozen=True, gc=False):
     request: Any = None
     """An object proposed along with the bytes, such as their decoded form.
 
-    Only the proposing member has this object, so it must not affect the result.
+    Only the proposing member has this object, so the object must not affect the command's result.
     """
     time: int = 0
-    """The cluster clock, in milliseconds, when the leader appended the command.
+    """The time at which the leader appended the command, in milliseconds on the cluster clock.
 
     The timestamp is the same on every member and never decreases. `apply` must not use any other clock.
     """
@@ -89,7 +89,8 @@ class Machine(Protocol):
 
         Args:
             commands: May be empty.
-            applied_index: At least the index of the last command; higher if non-command entries follow.
+            applied_index: The log index of the last command, or a higher index if entries without commands
+                follow.
 
         Raises:
             TakesLong: The commands should be applied in a worker thread.
@@ -98,12 +99,12 @@ class Machine(Protocol):
 
     @property
     def can_snapshot(self) -> bool:
-        """Whether snapshots are supported. Without them, the whole log is kept in memory and on disk."""
+        """Whether snapshots are supported. Without snapshots, the whole log is kept in memory and on disk."""
 
     def capture(self) -> Capture:
         """Capture the state at `applied_index`.
 
-        Called on the event loop between two batches, so it must be fast.
+        This method runs on the event loop between calls to `apply`, so it must be fast.
 
         Raises:
             CaptureFailed: The state could not be captured.
@@ -117,6 +118,9 @@ class Machine(Protocol):
         """
 
     def install(self, prepared: Any, applied_index: int) -> None:
-        """Replace the whole state. Called on the event loop between two batches, so it must be fast."""
+        """Replace the whole state.
+
+        This method runs on the event loop between calls to `apply`, so it must be fast.
+        """
 
     def close(self) -> None: ...

@@ -19,7 +19,10 @@ from oarlock.errors import DECODE_ERRORS
 from oarlock.machine.pydantic_models import encode_value, fields_of, is_model
 
 Comparison = Callable[[Any, Any], str]
-"""Compares a value with its decoded copy. Returns the difference and how to fix it, or ""."""
+"""A function that compares a value with its decoded copy.
+
+The function returns a message that describes the difference and its fix, or "" if there is none.
+"""
 
 ATOMS = frozenset({int, str, bytes, float, bool, type(None)})
 """Immutable types that MessagePack can represent."""
@@ -28,7 +31,7 @@ _TIMESTAMPS = (b"\xd6\xff", b"\xd7\xff", b"\xc7\x0c\xff")
 
 
 def comparison_for(annotation: Any, *, objects: bool = False) -> Comparison | None:
-    """Return the comparison for values with this annotation, or None if they cannot change.
+    """Return a function that detects round-trip changes in values of this type; None if none can occur.
 
     Args:
         objects: Whether values annotated as `object` must keep their type, like unannotated values.
@@ -48,9 +51,9 @@ def comparison_for(annotation: Any, *, objects: bool = False) -> Comparison | No
 
 
 def has_annotated_dates(annotation: Any) -> bool:
-    """Whether the annotation allows datetimes, and declares each of them explicitly.
+    """Whether the type can contain datetimes, but only in places that are annotated as datetimes.
 
-    If so, `with_zones` can encode the values.
+    `with_zones` can encode only values of such types.
     """
     found: dict[Any, Comparison] = {}
     _comparison(types.type_info(annotation), found)
@@ -88,7 +91,7 @@ def _compare_untyped(given: Any, decoded: Any) -> str:
 
 
 def _compare_objects(given: Any, decoded: Any) -> str:
-    """Compare values annotated as `object`: their type may change, but not their encoding."""
+    """Compare a value annotated as `object` with its decoded copy: only their encodings must match."""
     same = _is_plain(given) or encode_value(given) == encode_value(decoded)
     return "" if same else "a date would become text: annotate it as datetime, or pass all dates in UTC"
 
@@ -108,7 +111,7 @@ def _is_plain(value: Any) -> bool:
 
 
 def changed_type(given: Any, decoded: Any) -> str:
-    """Compare unannotated values: every nested value must keep its type."""
+    """Compare an unannotated value with its decoded copy: every nested value must keep its type."""
     kind = type(given)
     if kind in ATOMS and type(decoded) is kind:
         return ""
@@ -204,7 +207,7 @@ _CLASSES: dict[type, type] = {
 
 
 def _fits(info: types.Type, decoded: Any) -> bool:
-    """Whether the decoded value belongs to this member of a union. Base classes match, too."""
+    """Whether the decoded value matches this alternative of a union type. Base classes match, too."""
     if isinstance(info, types.DateTimeType | types.TimeType):
         return hasattr(decoded, "utcoffset")
     kind: Any = _CLASSES.get(type(info)) or getattr(info, "cls", object)

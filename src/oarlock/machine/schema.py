@@ -1,4 +1,4 @@
-"""`Schema`: finds the fields in stored data that an annotation does not have.
+"""`Schema`: finds fields that are in stored data but missing from the annotated type.
 
 msgspec and Pydantic ignore unknown fields. Older code would drop the fields written by a newer version of a
 class, and its next snapshot would make the loss permanent.
@@ -25,7 +25,7 @@ _EMPTY = (list, dict, set, frozenset, tuple)
 
 
 def checksum(value: Any) -> int:
-    """Return a checksum that is equal for a value and its equivalent in builtin types."""
+    """Return a checksum of a value that stays the same if the value is converted to builtin types."""
     return crc32(encode_value(value))
 
 
@@ -41,7 +41,7 @@ class _Record:
             self.fields[0 if self.by_position else self.tag_field] = types.NoneType()
 
     def stored_fields(self, plain: Any) -> Any:
-        """Return the key-value pairs of plain data that matches this class; otherwise nothing."""
+        """Return the field names and values in decoded data, or nothing if the data is not of this class."""
         if not isinstance(plain, list if self.by_position else dict):
             return ()
         found: Any = dict(enumerate(plain)) if self.by_position else plain
@@ -57,8 +57,8 @@ class Schema:
         shape: A checksum of the structure. Checksums of two values are comparable only if their schemas have
             the same `shape`.
         defaults: The default values of all fields.
-        optional: The defaults of fields that equal values may either encode or omit: msgspec encodes such a
-            dataclass field only if it was set.
+        optional: The default values of the fields that may be missing from an encoding. Two equal dataclass
+            instances can differ in this way, because msgspec encodes such a field only if it was set.
         converts: Whether decoding may change how a value is encoded, for example from 0 to 0.0.
         has_decimals: Whether decoding may turn a number into a string.
         ordered: Whether equal values have the same encoding in every process. Sets do not.
@@ -102,7 +102,7 @@ class Schema:
                     yield _name(key), item
 
     def _visit(self, info: Any) -> str:
-        """Collect the structured types within a type, and describe its structure without class names."""
+        """Describe a type's structure without class names, and collect the classes with fields inside it."""
         if isinstance(info, types.Metadata):
             return self._visit(info.type)
         self.converts |= isinstance(info, types.FloatType | types.DecimalType)

@@ -2,35 +2,35 @@
 
 A client that gets no response cannot know whether its command was executed. Within a session, a client can
 safely retry. Each command carries the session ID and a serial number, and every member caches the outcomes
-that the client may still need. A retry returns the cached outcome instead of executing again. An expired
-session loses its outcomes, so a retry then fails with `SessionExpired`, whether or not the command was
-executed.
+that the client may still need. A retry returns the cached outcome instead of executing again. When a session
+expires, its cached outcomes are discarded. A retry then fails with `SessionExpired`, whether or not the
+command was executed.
 
 `oarlock.library.session` uses the functions below. Each function encodes a command for
 `Runtime.submit(command, request=True)`.
 
 1. ``encode_open(timeout_ms)`` opens a session, and the result is the session ID. A retry may open a second
    session; the client uses one, and the other expires.
-2. ``encode_in_session(encode_call(Machine.method, args, kwargs), id, serial=n, lowest=m)`` calls a method,
-   and the result is the method's. Serial numbers start at 1, and several commands may be in flight. `lowest`
-   is the lowest serial number still awaiting a response; members discard the outcomes below it. A retry keeps
-   its serial number, but may have a higher `lowest`.
+2. ``encode_in_session(encode_call(Machine.method, args, kwargs), id, serial=n, lowest=m)`` calls a method and
+   returns the method's result. Serial numbers start at 1, and several commands may be in flight. `lowest` is
+   the lowest serial number still awaiting a response; members discard the outcomes below it. A retry has the
+   same serial number as the first attempt, but may acknowledge more responses with a higher `lowest`.
 3. ``encode_keep_alive(id)`` renews the session. An idle client sends a keepalive about three times per
    timeout.
 4. ``encode_close(id)`` closes the session.
 
 **Time** is measured on the cluster clock. The leader timestamps each entry, so all members expire a session
 at the same command. A command with time t expires the sessions last used before t - timeout. The clock stops
-while there is no leader, so no session expires then.
+while there is no leader, so no session expires during that time.
 
 **Limits** depend only on the log, never on a member's memory use, to keep execution deterministic. At
-`SESSIONS_MAX` sessions, no more can be opened. If a session has `OUTSTANDING_MAX` outcomes, or outcomes take
-too much space, new commands are rejected with `Busy`. The rejection is the command's cached outcome, so
-trying again later requires a new serial number. If a client keeps sending commands after `Busy`, its session
-is closed.
+`SESSIONS_MAX` sessions, no more can be opened. If a session has `OUTSTANDING_MAX` cached outcomes, or the
+cached outcomes take too much space, new commands are rejected with `Busy`. The `Busy` error is cached as the
+command's outcome, so the client must use a new serial number to try again. If a client keeps sending commands
+after `Busy`, its session is closed.
 
-Every exception counts as the same number of bytes, because their messages may differ between Python or
-library versions.
+For the size limits, every cached exception counts as the same number of bytes, because exception messages may
+differ between Python or library versions.
 """
 
 from __future__ import annotations
@@ -46,23 +46,25 @@ from oarlock.machine.calls import Call, encode_decoded
 SESSIONS_MAX = 10_000
 """Maximum number of open sessions."""
 OUTSTANDING_MAX = 1_000
-"""Maximum number of outcomes per session, and therefore of commands in flight."""
+"""Maximum number of cached outcomes per session, which also limits the session's commands in flight."""
 OUTCOME_BYTES_MAX = 1 << 20
-"""Total size of one session's outcomes at which its next command is rejected."""
+"""When one session's cached outcomes reach this size in bytes, the session's next command is rejected."""
 ALL_OUTCOMES_BYTES_MAX = 256 << 20
-"""Total size of all sessions' outcomes at which commands are rejected. At twice this limit, a session that
+"""When the cached outcomes of all sessions reach this size in bytes, new commands are rejected.
+
+At twice this limit, a session that
 sends another command is closed."""
 OUTCOME_BYTES = 100
 """Approximate memory overhead of an outcome, excluding its result."""
 ERROR_CHARACTERS_MAX = 500
-"""Exception messages are truncated to this length, which is also what each counts toward the limits."""
+"""Maximum length of a cached exception message. Every exception counts as this size toward the limits."""
 TIMEOUT_MAX_MS = 24 * 60 * 60 * 1000
 
 OPEN = "session/open"
 KEEP_ALIVE = "session/keep-alive"
 CLOSE = "session/close"
 MANAGEMENT = frozenset({OPEN, KEEP_ALIVE, CLOSE})
-"""The session management commands. The names cannot clash with methods."""
+"""The session management commands. Their names cannot clash with method names."""
 
 _STALE_MAX = 100
 """How many stale entries `Sessions._due` tolerates before the heap is rebuilt."""
@@ -117,8 +119,10 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     data: bytes
     """The encoded result for `VALUE`, empty for `REFUSED`, otherwise the exception's message."""
     exact: bytes = b""
-    """The encoded result with its time zones, if `data` lost them. 0.1 lacks this field, so it is excluded
-    from `size` and from snapshots."""
+    """A second encoding of the result that keeps its time zones, if `data` does not.
+
+    Oarlock 0.1 lacks this field, so the field is excluded from `size` and from snapshots.
+"""
 
     @classmethod
     def of_error(cls, kind: int, error: Exception) -> Outcome:
@@ -126,13 +130,16 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def size(self) -> int:
-        """The size charged against the limits; the same on all members, even if error messages differ."""
+        """The size that counts toward the limits.
+
+        It is the same on all members, even if error messages differ.
+        """
         if self.kind == VALUE:
             return OUTCOME_BYTES + len(self.data)
         return OUTCOME_BYTES if self.kind == REFUSED else OUTCOME_BYTES + ERROR_CHARACTERS_MAX
 
     def error(self) -> OarlockError | None:
-        """Return the exception, without its cause, or None for a result."""
+        """Return the cached exception, without its `__cause__`, or None if the command succeeded."""
         text = self.data.decode("utf-8", "replace")
         if self.kind == FAILED:
             return CommandFailed(text)
@@ -149,7 +156,7 @@ class SessionRecord(msgspec.Struct, array_like=True, frozen=True):
     used: int
     lowest: int
     outcomes: list[tuple[int, tuple[int, bytes]]]
-    """Serial number → kind and data."""
+    """The kind and data of each cached outcome, by serial number."""
 
 
 class _Session:
@@ -201,8 +208,10 @@ class Sessions:
         self.size = 0
         """The size of all outcomes in all sessions."""
         self._due: list[tuple[int, int]] = []
-        """A heap of (time, ID), one per session, with time <= the session's `last`. May include closed
-        sessions."""
+        """A heap with one (time, session ID) entry per session, for finding expired sessions.
+
+        An entry's time is never later than the session's expiry. The heap may include closed sessions.
+"""
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -256,7 +265,7 @@ class Sessions:
             heapq.heapify(self._due)
 
     def enter(self, id_: int, serial: int, lowest: int) -> Outcome | None:
-        """Start a command, and return its cached outcome if there is one.
+        """Look up a command before it is executed, and return its cached outcome if it is a retry.
 
         If this returns None, the caller executes the command and passes the outcome to `leave`.
 

@@ -1,8 +1,8 @@
 """Serializes the state of a `StateMachine` through its `snapshot` and `restore` methods.
 
-The result of `snapshot` is encoded and read back on the event loop. A worker thread would not help, because
-the encoder does not release the GIL. Batteries are the exception: a worker thread encodes them in slices
-(`oarlock.machine.incremental`), producing the same bytes.
+The result of `snapshot` is encoded on the event loop, and decoded again there to verify it. A worker thread
+would not help, because the encoder does not release the GIL. The built-in collections (batteries) are an
+exception: a worker thread encodes them in slices (`oarlock.machine.incremental`), producing the same bytes.
 """
 
 from __future__ import annotations
@@ -44,13 +44,16 @@ FORMAT = 1
 VERSIONED_FORMAT = 2
 """The snapshot format from state machine version 2 on, which Oarlock 0.1 rejects."""
 EXTENDED_FORMAT = 3
-"""The format once the extensions are enabled, at any version. 0.1 rejects it."""
+"""The snapshot format once `oarlock.machine.extensions` is enabled. Oarlock 0.1 rejects this format."""
 CHUNK_BYTES = 1 << 20
 _SLICE_BYTES, _SLICE_ITEMS_MAX = 1 << 18, 1024
-"""Slice size for batteries, chosen so that encoding one holds the GIL for about a millisecond."""
+"""Size of the slices in which a large collection is encoded. Each holds the GIL for about a millisecond."""
 
 StateSums = dict[str, int]
-"""A checksum of each part of a state. The key is the part's name and shape: see `Schema.shape`."""
+"""A checksum of each part of a state.
+
+Each key consists of the part's name and a hash of its type (`Schema.shape`).
+"""
 
 
 class SnapshotContent(msgspec.Struct, array_like=True, frozen=True):
@@ -64,7 +67,10 @@ class SnapshotContent(msgspec.Struct, array_like=True, frozen=True):
     version: int = 1
     """The cluster's version of the state machine."""
     defaults: Defaults = {}
-    """Lets older code drop new fields and parts that are still unused. Empty after the version switch."""
+    """Checksums of default values, which let older code drop new fields and parts that are still unused.
+
+    This mapping is empty once the cluster has switched to the new state machine version.
+"""
     extensions: StoredExtensions | None = None
 
 
@@ -201,7 +207,7 @@ class SnapshotMethods:
     def capture(
         self, sessions: Sessions, version: int = 1, *, whole: bool = False, extensions: bytes = b""
     ) -> StateCapture:
-        """Capture the state for a snapshot, and read it back.
+        """Capture the state for a snapshot, and verify that it can be restored.
 
         Args:
             whole: Whether to verify every attribute of the machine, not just the result of `snapshot`.
@@ -225,7 +231,7 @@ class SnapshotMethods:
         return StateCapture(_joined([first, *pieces, *map(encode_value, tail)]))
 
     def capture_state(self) -> StateCapture:
-        """Capture only the state, without reading it back. Raises `CaptureFailed`."""
+        """Capture only the state, without verifying that it can be restored. Raises `CaptureFailed`."""
         return StateCapture(self._pieces(lambda methods, encoded: None))
 
     def encoded_state(self) -> bytes:
@@ -257,7 +263,10 @@ class SnapshotMethods:
         return pieces
 
     def encoded(self, state: bytes | FrozenState) -> Iterator[bytes]:
-        """Yield a captured state as bytes, verifying frozen slices on the way. Raises `CaptureFailed`."""
+        """Yield a captured state as bytes, checking that each slice of a large collection round-trips.
+
+        Raises `CaptureFailed`.
+        """
         if isinstance(state, bytes):
             yield state
             return
@@ -268,7 +277,7 @@ class SnapshotMethods:
             yield encoded
 
     def checksums(self, state: bytes | FrozenState) -> Iterator[int]:
-        """Yield the running checksum of a captured state, as `restore` would receive it."""
+        """Yield the running checksum of a captured state, in the form that `restore` would receive."""
         try:
             if isinstance(state, bytes):
                 typed = encode_value(self._decoder.decode(state)) if self._schema.has_decimals else state
@@ -288,7 +297,7 @@ class SnapshotMethods:
             raise self._failed(error) from error
 
     def _slices(self, state: FrozenState) -> Iterator[tuple[list[Any], bytes, list[Any]]]:
-        """Yield each slice of a frozen state three ways: original, encoded, and decoded again."""
+        """Split a captured collection into slices, and yield each with its encoding and its decoded copy."""
         left, count = iter(state.items), 1
         while items := list(islice(left, count)):
             header = _frozen_header(state, len(items))
@@ -321,7 +330,7 @@ class SnapshotMethods:
         return fields
 
     def _check_own_attributes(self) -> None:
-        """Raise `CaptureFailed` if a battery subclass has state that a snapshot would lose."""
+        """Raise `CaptureFailed` if a subclass of a built-in collection has state that snapshots omit."""
         for part in self._parts.values():
             part._check_own_attributes()
         if self._incremental and (names := own_attributes(self._machine)):
@@ -362,7 +371,10 @@ class SnapshotMethods:
         return CaptureFailed(f"{self._name}.snapshot failed: {type(error).__name__}: {error}")
 
     def _unreadable(self, why: str) -> CaptureFailed:
-        """Return the error for a failed read-back. Chaining a cause makes the member back off."""
+        """Return the error for a snapshot that cannot be restored.
+
+        If the error is raised with a `__cause__`, the member backs off before its next snapshot.
+        """
         return CaptureFailed(
             f"the result of {self._label} cannot be restored as it is: {why}. Correct the value, `restore` "
             "or its annotation"
@@ -414,7 +426,7 @@ class SnapshotMethods:
                 drop(str(name), given[name])
 
     def _dropping(self, version: int, defaults: Defaults) -> Callable[[str, Any], None]:
-        """Return a function that raises `IncompatibleCode` unless a field or part may be dropped."""
+        """Return a function that raises `IncompatibleCode` if an unknown field or part is unsafe to drop."""
 
         def drop(name: str, value: Any) -> None:
             if checksum(value) not in defaults.get(name, ()) and not self._declared.is_retired(name, version):
@@ -459,7 +471,10 @@ class SnapshotMethods:
         return {(name, unordered(encode_value(value))) for name, value in self._schema.unknown_fields(again)}
 
     def _is_complete(self, state: Any, encoded: bytes | msgspec.Raw) -> bool:
-        """Whether decoding provably dropped nothing. Faster than searching for unknown fields."""
+        """Whether decoding is certain to have kept every field.
+
+        This check is faster than searching for unknown fields.
+        """
         if not self._incremental:
             return memoryview(encoded) == encode_value(state)
         *head, items = msgspec.structs.astuple(state)
@@ -493,7 +508,7 @@ def _joined(pieces: Iterable[bytes | _CapturedPart]) -> list[bytes | _CapturedPa
 
 
 def _frozen_header(state: FrozenState, size: int) -> bytes:
-    """Encode the bytes that precede the items of a frozen state."""
+    """Encode the start of a captured collection's state, up to its first item."""
     return _array_header(len(state.head) + 1) + b"".join(map(encode_value, state.head)) + _array_header(size)
 
 
@@ -513,7 +528,7 @@ def _header(size: int, short: int, long: int) -> bytes:
 
 
 def _has(machine: StateMachine, name: str) -> bool:
-    """Whether the class has this method, undecorated."""
+    """Whether the class has this method, and it is not marked as a command or query."""
     found = getattr(type(machine), name, None)
     return found is not None and kind_of(found) is None
 

@@ -1,4 +1,4 @@
-"""Verifies that a snapshot restores the state, before the snapshot may replace the log.
+"""Verifies that a snapshot can restore the state, before the log is compacted up to that snapshot.
 
 Only `restore` knows how the decoded value is used, so the snapshot is restored into a fresh copy of the state
 machine, which is then compared with the original.
@@ -17,7 +17,7 @@ from oarlock.machine.round_trip import ATOMS
 from oarlock.machine.unordered_checksum import unordered
 
 _SAMPLE = 8
-"""How many items per container have their types compared when the values are equal."""
+"""When two containers are equal, the types of this many of their items are also compared."""
 
 
 def clone(machine: StateMachine) -> StateMachine | None:
@@ -100,7 +100,10 @@ def _equal(one: Any, other: Any) -> bool:
 
 
 def _changed_class(given: Any, restored: Any, *, equal: bool) -> str:
-    """Describe a change of type, or return "". Among equal values, only dict types matter."""
+    """Describe how the type of a restored value has changed, or return "".
+
+    If the values are equal, only a change from one dict class to another is reported.
+    """
     left, budget = [(given, restored)], 1000 if equal else -1
     while left and budget:
         budget -= 1

@@ -58,7 +58,7 @@ class _Checksummer(NamedTuple):
         return crc32(_encode(self._reduced(value)))
 
     def decode(self, encoded: bytes | msgspec.Raw) -> Any:
-        """Decode a value, or reduce it to its sum if it is a large container."""
+        """Decode a value. For a large container, return only its checksum."""
         view = memoryview(encoded)
         kind = view[0]
         is_map = kind >> 4 == 0x8 or kind in (0xDE, 0xDF)
@@ -98,7 +98,7 @@ class _Checksummer(NamedTuple):
         return sum(map(mul, sums, sums))
 
     def _reduced(self, value: Any) -> Any:
-        """Normalize an integral float to an int, and a container to a list holding its checksum."""
+        """Normalize a value: a float such as 1.0 becomes an int, and a container becomes `[checksum]`."""
         kind = type(value)
         if kind is list or kind is dict:
             value, kind = _ContainerChecksum(kind is dict, self._total(value)), _ContainerChecksum

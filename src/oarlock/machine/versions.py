@@ -18,13 +18,13 @@ import msgspec
 from oarlock.errors import IncompatibleCode, UsageError
 
 SWITCH = "machine/switch"
-"""The command that switches the version. The name cannot clash with a method."""
+"""The command that switches the version. Its name cannot clash with a method name."""
 _DECLARED = "__oarlock_declared__"
 _VERSION_MAX = 2**31
 
 
 class NewerVersion(IncompatibleCode):
-    """The cluster has switched to a version that this code does not have."""
+    """The cluster has switched to a state machine version that is newer than this member's code."""
 
 
 class VersionDeclaration(msgspec.Struct, frozen=True):
@@ -79,12 +79,15 @@ def check_version(version: object, label: str, highest: int = _VERSION_MAX) -> i
 
 
 def mark_of(index: int, command: bytes) -> str:
-    """Identify a log entry for the `skip` keyword. The checksum makes a mistyped index harmless."""
+    """Return the string that identifies a log entry in a state machine's `skip` list.
+
+    The string includes a checksum of the entry, so a mistyped index cannot skip the wrong entry.
+    """
     return f"{index}:{crc32(command):08x}"
 
 
 def encode_switch(version: int) -> bytes:
-    """Encode the command that switches the cluster to a version; a no-op at or above that version."""
+    """Encode the command that raises the cluster's state machine version. It never lowers the version."""
     return msgspec.msgpack.encode((SWITCH, [version]))
 
 
@@ -98,15 +101,15 @@ class ClusterVersion:
 
 
 current_version: ContextVar[ClusterVersion | None] = ContextVar("oarlock_machine_version", default=None)
-"""Set while a method of a state machine runs."""
+"""The cluster's state machine version, which is available while a state machine method runs."""
 
 
 def machine_version() -> int:
-    """Return the cluster's version at the running command, which is the same on every member.
+    """Return the state machine version in effect for the current command, which is the same on every member.
 
     The version is 1 until all members run a class with a higher `version` and the cluster has switched to it.
-    Replayed entries see the version that they originally saw. Queries, `snapshot` and `restore` may call this
-    function too.
+    When the log is replayed, each command gets the same version as when it first ran. Queries, `snapshot` and
+    `restore` may call this function too.
 
     Raises:
         UsageError: No method of a replicated state machine is running.
