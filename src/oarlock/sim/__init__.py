@@ -8,7 +8,7 @@ virtual, so nothing blocks, and every run is exactly reproducible.
 - `checks`: the invariants of every run
 - `workloads`: client requests, and reference models to check the responses
 - `accidents`: correlated failures, such as volumes that are mounted late
-- `simulation`: runs one plan with all of these
+- `simulation`: runs one plan, using the engine, the checks and a workload
 - `campaigns`: runs many seeds, and saves and shrinks failing plans
 - `machine_tests`: `storm`, which tests a user's own state machine
 - `figures`: reproduces the election figures of the Raft dissertation

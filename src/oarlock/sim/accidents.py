@@ -1,7 +1,8 @@
 """Accidents: correlated failures that hit many members at once, injected at the end of a run.
 
-Most accidents lose acknowledged writes or start a second history, so they have their own checks in
-`oarlock.sim.checks.accidents`. Afterwards, members with intact data must serve their keys again.
+Most of these failures lose acknowledged writes or split the cluster into two histories. Raft's safety
+properties then no longer apply, so the checks are separate, in `oarlock.sim.checks.accidents`. After the
+failure, members with intact data must serve their keys again.
 """
 
 from __future__ import annotations
@@ -38,7 +39,9 @@ Condition = Callable[[], bool]
 
 
 class Accidents:
-    """Injects one accident. Each kind in `oarlock.sim.plan.ACCIDENTS` is a method.
+    """Injects one accident.
+
+    This class has one method for each kind of failure in `oarlock.sim.plan.ACCIDENTS`.
 
     Args:
         run_until: runs the simulation until a condition holds or a timeout expires.
@@ -146,7 +149,7 @@ class Accidents:
         self._serve(new, "the restored cluster")
 
     def force_flag(self) -> None:
-        """`--force-new-cluster` is left in place, on one member or on all."""
+        """The operator forgets to remove `--force-new-cluster`, on one member or on all of them."""
         rng = self._rng
         flagged = self._some(self._voters, 1) if rng.random() < 0.6 else self._members
         needed = len(flagged) == 1 and rng.random() < 0.5
@@ -168,7 +171,7 @@ class Accidents:
         self._serve(serving, history)
 
     def poison(self) -> None:
-        """An entry fails on every member, until fixed software is deployed."""
+        """Applying one log entry fails on every member, until fixed software is deployed."""
         ids = [member.id for member in self._members]
         self._stop(self._members, "get software with a bug")
         self._checker.buggy = True
@@ -235,7 +238,7 @@ class Accidents:
         self._run_until(lambda: False, seconds)
 
     def _let_sweep(self) -> None:
-        """Give the members time to delete the quarantines that they consider redundant."""
+        """Give the members time to delete any quarantined data that they consider redundant."""
         if any(status.quarantined for status in _statuses(self._members)):
             self._wait(SWEEP_SECONDS)
 
@@ -267,7 +270,7 @@ class Accidents:
         self._demand(lambda: not silent() or unless(), problem)
 
     def _mount(self, member: SimMember, files: MemoryFiles, part: str, history: str = "") -> MemoryFiles:
-        """Swap a member's data directory, or one subdirectory, and return the previous contents."""
+        """Replace the contents of a member's data directory or subdirectory, and return the old contents."""
         before = member.disk.files
         if part:
             before = MemoryFiles()

@@ -1,7 +1,7 @@
 """Simulation plans. A plan fully determines a run, and can be saved and replayed.
 
-Each seed has its own random parameters, and enables only some kinds of faults ("swarm testing"): a run with
-few kinds explores them more deeply than a run with all. Because a run depends only on its plan, a failure is
+Each seed has its own random parameters, and enables only some kinds of faults ("swarm testing"). A run with
+only a few kinds of faults tests each kind more deeply. Because a run depends only on its plan, a failure is
 minimized by shrinking the plan (`oarlock.sim.campaigns.shrink`).
 """
 
@@ -56,7 +56,7 @@ _DATA: tuple[FaultKind, ...] = ("lose_data", "old_copy", "small_disk")
 """Fault kinds that are drawn from a separate random stream."""
 SAFETY_SECONDS = (4.0, 8.0, 15.0)
 LEADER = "leader"
-"""Target that stands for the current leader."""
+"""The fault target that means whichever member is the leader when the fault starts."""
 _SHOWN_MAX = 40
 """Maximum number of faults listed in a description."""
 
@@ -72,7 +72,7 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     seconds: Seconds = 0.0
     """Duration of the fault."""
     amount: Amount = 0.0
-    """Severity of the fault: see `oarlock.sim.engine.faults` for each kind."""
+    """Severity of the fault, from 0 to 1. `oarlock.sim.engine.faults` explains the meaning for each kind."""
 
 
 class LinkQuality(msgspec.Struct, frozen=True):
@@ -128,9 +128,9 @@ class Parameters(msgspec.Struct, frozen=True, kw_only=True):
     """Number of entries after which a member writes a snapshot."""
     trailing_entries: int = 10
     priorities: tuple[int, ...] = ()
-    """Priorities of the initial members, in order; missing ones are 0."""
+    """Leader priorities of the initial members, in order. Members that are not listed have priority 0."""
     unlogged_renewals: bool = False
-    """Whether leaders renew the leases of the workload `etcd` without the log."""
+    """Whether the leader renews leases without writing Raft log entries, in the `etcd` workload."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -147,7 +147,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def draw(seed: int, *, workload: str | None = None) -> Plan:
-    """Draw the plan of a seed."""
+    """Generate the random plan that a seed determines."""
     rng, links = random.Random(f"{seed}/plan"), random.Random(f"{seed}/plan/links")
     election_timeout = rng.choice((0.15, 0.3, 0.5, 1.0))
     snapshots = rng.random() < 0.6
@@ -208,7 +208,7 @@ def _draw_faults(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...
 
 
 def _draw_losses(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...]:
-    """Draw a few data-loss and disk-space faults, from which a member recovers slowly."""
+    """Draw the data-loss and disk-space faults. There are few of them, because recovery is slow."""
     kinds = [kind for kind in _DATA if rng.random() < 0.3]
     return tuple(
         _draw_fault(kind, rng.uniform(0.0, parameters.safety_seconds), parameters, rng)

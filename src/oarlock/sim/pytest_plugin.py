@@ -1,7 +1,7 @@
 """Pytest plugin with the fixture `storm`, to test your own state machines.
 
-Pytest loads this plugin in every test run wherever Oarlock is installed, so it imports nothing until a test
-uses the fixture.
+Pytest loads this plugin in every test run wherever Oarlock is installed, so the plugin does not import the
+simulator until a test uses the fixture.
 """
 
 from __future__ import annotations

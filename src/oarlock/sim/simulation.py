@@ -8,7 +8,7 @@ must be elected, every member must apply all committed entries, and requests mus
 
 **Verdict.** The combined history of all clients must be linearizable.
 
-**Accident.** Finally, one of `oarlock.sim.accidents` may be injected.
+**Accident.** Finally, a correlated failure from `oarlock.sim.accidents` may be injected.
 """
 
 from __future__ import annotations
@@ -64,8 +64,10 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
     "sessions": SessionsWorkload,
     "recipes": _recipes,
 }
-"""`kv` and `etcd` need LMDB and are imported lazily, because `storm` works without it. No seed draws
-`recipes`, which has its own `plan_of`."""
+"""The `kv` and `etcd` workloads need LMDB, so they are imported lazily: `storm` must work without LMDB.
+
+Random plans never select the `recipes` workload, which generates its plans with its own `plan_of`.
+"""
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -79,7 +81,7 @@ class Report(msgspec.Struct, frozen=True):
     seconds: float
     """Simulated seconds."""
     digest: str
-    """Digest of the event log: equal for equal runs."""
+    """A digest of the event log. Identical runs have the same digest."""
     events: int
     committed: int
     """Number of committed log entries."""
@@ -106,8 +108,8 @@ class Simulation:
     Args:
         log: the event log to append to; by default a new one.
         workload: the state machine and its clients; by default the workload that the plan names.
-        observe: wraps the checkers in an observer, which receives all member events and must forward them to
-            the checkers.
+        observe: a function that wraps the checkers in an observer. The observer receives all member events,
+            and must forward them to the checkers.
     """
 
     def __init__(
@@ -288,7 +290,10 @@ class Simulation:
         self._client_loop.enter(lambda: self._client_loop.create_task(work()))
 
     def _fail(self, what: str) -> None:
-        """Record a failure; `_run_until` and `_demand` end the run. Only the first failure counts."""
+        """Record a failure, which `_run_until` or `_demand` then raises to end the run.
+
+        Only the first failure counts.
+        """
         if self._failure is None:
             self._failure = what
             self.world.halt()

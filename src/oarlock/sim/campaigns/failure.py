@@ -47,7 +47,7 @@ class Failure(msgspec.Struct, frozen=True, kw_only=True):
     seconds: float = 0.0
     """Simulated seconds until the failure."""
     digest: str = ""
-    """Digest of the event log, to tell whether a replay is identical."""
+    """A digest of the event log, which shows whether a replay is identical to the original run."""
     events: int = 0
     versions: dict[str, str] = {}
 

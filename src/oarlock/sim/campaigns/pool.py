@@ -104,7 +104,10 @@ class _Worker:
         return Outcome(plan=plan, failure=answer, real_seconds=seconds, lines=lines)
 
     async def _ask(self, process: asyncio.subprocess.Process, question: bytes, seconds: float) -> bytes | str:
-        """Send a request to the process. Return its response, or the reason why there is none."""
+        """Send a request to the process.
+
+        Return the worker's response, or a message that explains why it did not respond.
+        """
         stdin, stdout = process.stdin, process.stdout
         if stdin is None or stdout is None:
             raise InvariantViolated("a worker is started with pipes")
@@ -179,7 +182,7 @@ class CampaignStats(msgspec.Struct):
     """Number of client requests."""
     faults: int = 0
     accidents: dict[str, int] = {}
-    """Number of simulations per kind of accident."""
+    """Number of simulations for each kind of correlated failure (`oarlock.sim.plan.ACCIDENTS`)."""
 
     @property
     def done(self) -> int:
@@ -209,9 +212,9 @@ async def run_all(
     """Run plans, `jobs` at a time, until none are left.
 
     Args:
-        run: runs one plan: `Pool.run`.
-        on_outcome: receives each outcome. Once it returns False, no more plans start, but those in flight are
-            still reported.
+        run: a function that runs one plan, such as `Pool.run`.
+        on_outcome: receives each outcome. Once this callback returns False, no more simulations start, but
+            the running ones are still reported.
     """
     waiting = iter(plans)
     going = True
@@ -232,10 +235,11 @@ def plans_of(
 ) -> Iterator[Plan]:
     """Yield the plans of these seeds, filtered by workload and cluster size.
 
-    Non-matching seeds are skipped rather than adjusted, so a seed alone is enough to replay a run.
+    A seed whose plan does not match the filters is skipped. Plans are never modified, so a seed alone is
+    enough to replay a run.
 
     Args:
-        short: keep only the plans with the shortest safety phase.
+        short: keep only the plans with the shortest fault injection phase.
     """
     sizes = tuple(members)
     for seed in seeds:

@@ -4,10 +4,10 @@ The method is delta debugging (Zeller and Hildebrandt, 2002): remove or simplify
 the smaller plan if it still fails in the same way. `oarlock.sim.campaigns.failure.kind` decides which
 failures count as the same. The shrinker tries, in this order,
 
-- to end the safety phase at the time of the failure;
+- to end the fault injection phase at the time of the failure;
 - to remove faults, large groups first;
 - to reduce the number of members, clients and keys;
-- to shorten the safety phase;
+- to shorten the fault injection phase;
 - to reset parameters to their defaults;
 - to simplify each fault: fewer targets, and round numbers.
 
@@ -32,9 +32,9 @@ from oarlock.sim.campaigns.worker import Outcome
 from oarlock.sim.plan import LEADER, Parameters, Plan
 
 OTHER_SEEDS = 3
-"""Number of additional seeds tried for each candidate in the final rounds."""
+"""Number of other seeds to try with each smaller plan, once the original seed stops giving progress."""
 _KEPT = frozenset({"workload", "members", "clients", "keys", "safety_seconds"})
-"""Parameters that are not reset to their defaults, because they are fixed or shrunk separately."""
+"""The parameters that the shrinker does not reset to defaults: they are fixed, or have their own pass."""
 _replace = msgspec.structs.replace
 
 

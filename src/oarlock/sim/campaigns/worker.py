@@ -1,8 +1,8 @@
 """The worker process of a campaign: runs the simulations that it reads from standard input.
 
-Start it with `python -m oarlock.sim.campaigns.worker`. Each input line is a JSON plan, and each output line
-is an `Outcome`. The worker exits at EOF. Separate processes use all cores, and a crash or hang fails only the
-current simulation.
+Start the worker with `python -m oarlock.sim.campaigns.worker`. Each input line is a JSON plan, and each
+output line is an `Outcome`. The worker exits at EOF. Separate processes use all cores, and a crash or hang
+fails only the current simulation.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     failure: str | None = None
     """Description of a failure in one line, or None."""
     report: Report | None = None
-    """None if the run did not finish because the process died or was stopped."""
+    """The simulation's report, or None if the worker process died or was stopped before it finished."""
     real_seconds: float = 0.0
     lines: tuple[str, ...] = ()
     """The tail of the event log, or the output of a process that died. Empty if the run passed."""

@@ -1,11 +1,12 @@
-"""Checks a cluster during an accident, which may split it into several histories.
+"""Checks a cluster during a correlated failure, which may split the cluster into several histories.
 
-The simulator tracks where each member's data came from, its true *history*, independently of the history IDs
-under test. Probes write unique keys through all members and verify that
+The simulator records which cluster each member's data really came from: the member's *history*. This record
+does not rely on the members' own history IDs, because those are being tested. The checker sends test requests
+(probes) that write unique keys through all members, and verifies that
 
 - members of different histories exchange no messages;
 - a member that responds has every key acknowledged in its history, which rules out split brain;
-- each acknowledged key is still on some disk, if only in quarantine.
+- each acknowledged key is still on some member's disk, at least in a quarantine directory.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ class _PoisonCommand(bytes):
 
 
 class _BuggyMachine(ObservedMachine):
-    """A state machine with an injected bug: it raises on every probe write."""
+    """A state machine with an injected bug: it raises an exception for each of the checker's test writes."""
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         commands = [
@@ -57,15 +58,16 @@ class _BuggyMachine(ObservedMachine):
 
 
 class AccidentChecker(Checkers):
-    """Replaces the Raft safety checkers, whose properties hold only within one history.
+    """Checks the cluster during a correlated failure, when Raft's safety properties no longer apply.
 
     Attributes:
         of: each member's history, by name; "" until a new member receives a message from its leader.
-        keys: by history, the keys that each of its members must have.
-        acknowledged: the keys that must be on some disk, each with an index at or after that of its entry.
-        answered: by member, the start time of the latest probe that it answered.
+        keys: for each history, the keys that all members with that history must have.
+        acknowledged: the acknowledged keys, which must be on some disk. Each maps to an upper bound for its
+            log index.
+        answered: for each member, the start time of the latest test request that the member responded to.
         damaged: the members with a corrupt store, which may return wrong results until they detect it.
-        buggy: whether members started from now on fail on probes.
+        buggy: whether members that start from now on have a bug that makes test writes fail.
         may_fork: whether the accident can legitimately cause a fork.
         forked: whether a member has reported a fork.
     """
@@ -96,7 +98,7 @@ class AccidentChecker(Checkers):
             self.of[member.name] = f"a second bootstrap of {len(voters)} members"
 
     def stepped(self, member: SimMember) -> None:
-        """Do nothing: only the probes check a member's state."""
+        """Do nothing: a member's state is checked only when the member responds to a test request."""
 
     def watch(self, member: SimMember, machine: Machine) -> Machine:
         watched = _BuggyMachine if self.buggy else ObservedMachine
@@ -119,7 +121,7 @@ class AccidentChecker(Checkers):
             self._senders[_kind(message)][self.of[member.name]] = None
 
     def probe(self, member: SimMember, *, writes: bool) -> None:
-        """Send a member a write or a linearizable read, and check its state on success."""
+        """Send a member a write or a linearizable read, and check the member's keys if it succeeds."""
         runtime, process, history = member.runtime, member.host.process, self.of[member.name]
         if runtime is None or process is None or not history:
             return
@@ -159,7 +161,7 @@ class AccidentChecker(Checkers):
 
 
 def keys_on(files: MemoryFiles) -> set[bytes]:
-    """Return the keys of the probes in all logs and snapshots on a disk."""
+    """Return the checker's test keys in all logs and snapshots on a disk."""
     return {key for path in files.paths() for key in _KEY.findall(files.contents(path))}
 
 
@@ -173,7 +175,7 @@ def _state(member: SimMember) -> Any:
 
 
 def _remove_compacted(store: Any) -> None:
-    """Remove compacted revisions as `SpaceReclaimer` would, because the consistency check waits for that."""
+    """Delete compacted revisions from a store, because the consistency check waits until they are gone."""
     if isinstance(store, Store):
         with suppress(StorageError):  # the store reports corruption itself
             store.remove_compacted()

@@ -56,7 +56,7 @@ class Checkers:
         self.clock = ClockChecker(on_violation)
         self._views: dict[str, CoreState] = {}
         self._changes: Counter[str] = Counter()
-        """By member: number of configuration changes since its last check."""
+        """For each member, the number of configuration changes since the member was last checked."""
         self._members: dict[str, SimMember] = {}
         """All members that have ever run."""
         self._handlers: dict[type, Callable[[SimMember, Any], None]] = {
@@ -130,7 +130,7 @@ class Checkers:
         return ObservedMachine(machine, member.label, self.machines, applied)
 
     def reading(self, member: SimMember, max_staleness: float = 0.0) -> Callable[[], None]:
-        """Register a read that starts now. Call the returned function when the member serves it."""
+        """Register a read that starts now. Call the returned function when the member serves the read."""
         least = self.reads.least(member.world.now, max_staleness)
         return lambda: self.reads.served(member, least)
 

@@ -1,8 +1,8 @@
 """Checks that the cluster clock, which expires leases and sessions, stops while there is no leader.
 
-A leader timestamps each entry with the cluster clock. A new leader resumes from the last timestamp it knows,
-and must not add the time since its last contact with the previous leader: clients cannot renew their leases
-without a leader.
+A leader timestamps each entry with the cluster clock. A new leader resumes the clock from the last timestamp
+that it knows. The time since its last contact with the previous leader must not count, because clients cannot
+renew their leases without a leader.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class _ClockReading(msgspec.Struct):
     at: float
     """When the member received the timestamp, in seconds on its local clock."""
     led: float
-    """When the member last was the leader or had contact with one, on its local clock."""
+    """The member's local time when it last heard from a leader, or was the leader itself."""
 
 
 class ClockChecker:

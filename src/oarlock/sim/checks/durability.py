@@ -2,15 +2,15 @@
 
 A member makes these promises:
 
-- Every message except PreVote promises never to return to an earlier term.
-- A vote promises not to vote for another candidate in that term.
-- An acknowledgement promises that the log is durable up to an index. A leader acknowledges its own entries
-  once they are on its disk.
+- By sending any message except PreVote, a member promises never to return to an earlier term.
+- By voting, a member promises not to vote for another candidate in that term.
+- By acknowledging entries, a member promises that its log is durable up to that index. A leader acknowledges
+  its own entries once they are on its disk.
 
-A leader commits an entry once a quorum has promised to keep it, so everything a member promised must survive
-a restart (dissertation 3.8), except entries that a later leader replaced. A broken promise does harm only if
-an unlucky election follows, so other checks rarely notice one. This checker detects the loss as soon as the
-member restarts.
+A leader commits an entry once a quorum has acknowledged it. A member's term, vote and acknowledged entries
+must therefore survive a restart (dissertation 3.8), unless a later leader overwrote the entries. A lost vote
+or entry does harm only if an unlucky election follows, so the other checks rarely notice the loss. This
+checker detects the loss as soon as the member restarts.
 
 Only the index and term of the last acknowledged entry are checked here; `LogChecker` compares the entries
 themselves.
@@ -36,7 +36,7 @@ from oarlock.raft.messages import (
 
 
 class DurableState(msgspec.Struct):
-    """Everything that one member has promised to the others: a term, a vote, and the log on its disk."""
+    """The state that one member must keep across restarts: its term, vote and acknowledged entries."""
 
     term: Term = 0
     """The highest term that the member has reported."""
@@ -59,7 +59,7 @@ class DurabilityChecker:
         self._on_violation = on_violation
         self._promises: defaultdict[str, DurableState] = defaultdict(DurableState)
         self._added: dict[NodeId, Index] = {}
-        """By member: the index of the configuration that added it."""
+        """For each member, the log index of the configuration entry that added the member."""
         self._voters: frozenset[NodeId] = frozenset()
         """All members that have ever been voters."""
 
@@ -84,7 +84,7 @@ class DurabilityChecker:
             self._voted(name, promise, message.term, message.sender)
 
     def stored(self, name: str, raft: Raft) -> None:
-        """Record that the disk has stored the vote, and the log up to `raft.log.stored_index`."""
+        """Record that a member's term, vote and log (up to `raft.log.stored_index`) are durable."""
         promise = self._promises[name]
         promise.term = max(promise.term, raft.durable.term)
         if raft.durable.voted_for != NOBODY:
@@ -136,9 +136,10 @@ class DurabilityChecker:
                 )
 
     def configured(self, name: str, configuration: Configuration, index: Index) -> None:
-        """Check that a leader lets new members vote only after they have caught up (4.2.1).
+        """Check that a leader makes new members voters only after they catch up (dissertation 4.2.1).
 
-        A caught-up member has the entry that added it, and so everything committed before that entry.
+        A member counts as caught up once it has the configuration entry that added it, and therefore all
+        earlier entries.
         """
         for node_id in configuration.ids:
             self._added.setdefault(node_id, index)

@@ -4,8 +4,8 @@ There are two ways to check linearizability (Herlihy and Wing 1990):
 
 - `judge_history` searches for an order of the requests that explains every response.
 - If the log gives the order in which the requests took effect, no search is needed. A reference model checks
-  the responses in log order, and `find_reversed` checks that order against real time: a request that
-  completed before another was sent must come first.
+  the responses in log order. `find_reversed` then checks that the log order respects real time: a request
+  that completed before another was sent must come first.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from oarlock.linearizability import HistoryError, Model, Operation, Verdict, che
 from oarlock.linearizability.html_report import render_page
 
 STEPS_MAX = 400_000
-"""Step budget of the linearizability search: one or two seconds, 100 times the typical need."""
+"""Step limit of the linearizability search: a second or two of work, 100 times what a typical run needs."""
 
 
 class Call(msgspec.Struct):
@@ -47,7 +47,7 @@ class Recorder:
         self.answered = 0
         """Number of calls that were answered."""
         self.agreed = 0
-        """Number of responses that required a leader and a quorum."""
+        """Number of responses to requests that could not be served without a leader and a quorum."""
         self._names: dict[str, int] = {}
 
     def call(
@@ -64,14 +64,20 @@ class Recorder:
         return call
 
     def returned(self, call: Call, result: Any, now: float, *, alone: bool = False) -> None:
-        """Record a response. `alone` means that the member served it without contacting its peers."""
+        """Record a response.
+
+        `alone` means that the member served the request without contacting its peers.
+        """
         call.result = result
         call.returned = now
         self.answered += 1
         self.agreed += not alone
 
     def failed(self, client: int | str, call: Call, *, unknown: bool) -> None:
-        """Record a failed call. If its outcome is unknown, the client continues under a new name."""
+        """Record a failed call.
+
+        If the request's outcome is unknown, the client continues under a new name.
+        """
         if unknown:
             self._names[str(client)] = self._names.get(str(client), 0) + 1
         else:
@@ -123,7 +129,7 @@ class LoggedOperation(msgspec.Struct, frozen=True):
     returned: float | None
     """None if the operation got no response."""
     index: int
-    """The position of its command or, for a read, of the last command that the read observed."""
+    """The log position of a write. For a read, the position of the last command that the read observed."""
     writes: bool
     what: str
     """Description for messages."""

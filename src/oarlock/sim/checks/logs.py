@@ -36,14 +36,14 @@ class LogChecker:
         self._on_violation = on_violation
         self._leaders: dict[Term, NodeId] = {}
         self._entries: dict[tuple[Index, Term], tuple[Entry, Term, str]] = {}
-        """By index and term: the first entry seen, its predecessor's term, and the member that had it."""
+        """For each index and term: the first such entry seen, the previous entry's term, and the member."""
         self.committed: list[Entry] = [Entry(0, 0)]
         self._terms: list[Term] = [0]
-        """By index: the term in which the entry was committed, which may be later than its own."""
+        """For each index, the term in which the entry was committed (possibly after the entry's term)."""
         self._times: list[float] = [0.0]
-        """By index: when any member first knew the entry to be committed."""
+        """For each index, the earliest time at which any member knew that the entry was committed."""
         self._checked: dict[str, Index] = {}
-        """By member: the index up to which its committed entries have been checked."""
+        """For each member, the index up to which its committed entries have been checked."""
 
     @property
     def commit_index(self) -> Index:
@@ -51,7 +51,7 @@ class LogChecker:
         return len(self.committed) - 1
 
     def commit_index_at(self, time: float) -> Index:
-        """Return the highest commit index that any member had at a time."""
+        """Return the highest commit index that any member had at the given time."""
         return bisect_right(self._times, time) - 1
 
     # ---- Events

@@ -1,8 +1,9 @@
 """Checks that state machines that apply the same commands reach the same state (dissertation, figure 3.2).
 
-`ObservedMachine` sits between a member's runtime and its state machine. The wrapper compares each command's
-result with that of the first member to execute it. Whole states are compared too: after every command for a
-`StateMachine`, and for the key-value store every `STORE_EVERY` entries.
+`ObservedMachine` sits between a member's runtime and its state machine. `ObservedMachine` compares each
+command's result with the result on the first member that executed the command. The members' complete states
+are compared too. A `StateMachine` is compared after every command, and the key-value store after every
+`STORE_EVERY` entries.
 
 If two members diverge, the report names the first command after which they differ.
 """
@@ -34,7 +35,7 @@ _sorted = msgspec.msgpack.Encoder(order="deterministic", enc_hook=repr)
 
 
 _Parts = deque[tuple[Sequence[Command], int]]
-"""The parts of a batch that remain to be applied, each with the applied index after it."""
+"""The unapplied pieces of a batch of commands, each with the applied index that follows the piece."""
 
 
 class _FirstResult(NamedTuple):
@@ -55,9 +56,9 @@ class MachineChecker:
     def __init__(self, on_violation: Callable[[str], None]) -> None:
         self._on_violation = on_violation
         self._results: dict[int, _FirstResult] = {}
-        """Index → the command and its result."""
+        """For each log index, the command and its result."""
         self._states: dict[int, _FirstResult] = {}
-        """Index → the last command before it, and a digest of the state."""
+        """For each log index, the last command applied and a digest of the state at that index."""
 
     def commands(self) -> Iterable[tuple[Command, Any]]:
         """Return every command that any member has applied, with its result, in order."""
@@ -79,7 +80,10 @@ class MachineChecker:
                 return
 
     def state(self, name: str, index: int, last: Command | None, machine: Machine) -> None:
-        """Compare a member's state at `index`; `last` is its last command, if it has just applied one."""
+        """Compare a member's state at `index` with the other members' states.
+
+        `last` is the command that the member has just applied, if any.
+        """
         digest = digest_of(machine)
         if digest is None:
             return
@@ -125,7 +129,7 @@ class ObservedMachine:
         self._is_adapter = isinstance(machine, MachineAdapter)
         self._every = 1 if self._is_adapter else STORE_EVERY
         self._half_way = False
-        """Whether a batch is partly applied, which never happens in a real machine."""
+        """Whether a batch is partly applied. Only this wrapper splits batches; real members never do."""
         if machine.applied_index:
             checker.state(name, machine.applied_index, None, machine)
 
@@ -149,7 +153,7 @@ class ObservedMachine:
         return self._apply(parts, [])
 
     def _apply(self, parts: _Parts, results: list[Any]) -> list[Any]:
-        """Apply the remaining parts one at a time, appending to `results`."""
+        """Apply the remaining pieces of a batch one at a time, appending to `results`."""
         while parts:
             some, index = parts[0]
             try:
@@ -169,7 +173,7 @@ class ObservedMachine:
             return await another.beside(in_thread)
 
     def _note(self, parts: _Parts, results: list[Any], given: list[Any]) -> None:
-        """Check the results of the batch's next part, which was just applied."""
+        """Check the results of the piece of the batch that was just applied."""
         some, index = parts.popleft()
         self._checker.applied(self._name, some, given)
         results += given

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from oarlock.sim.engine.member import SimMember
 
 CLOCK_FACTOR = 2.0
-"""An upper bound on real seconds per second of a member's clock: see `oarlock.sim.engine.faults.DRIFT_MAX`.
+"""The most real time that can pass per second of a member's clock (`oarlock.sim.engine.faults.DRIFT_MAX`).
 """
 
 
@@ -63,7 +63,7 @@ class ReadChecker:
             self.stepped(member)
 
     def stepped(self, member: SimMember) -> None:
-        """Recheck a member's lease, because delayed responses may extend it after the election."""
+        """Check a member's read lease again: late responses may extend it after a new leader is elected."""
         if member.runtime is None or member.host.process is None:
             return
         raft = member.runtime.raft

@@ -11,7 +11,7 @@ flipped in
 Bits are never flipped in
 
 - the last durable record of a log that was not closed, because bit rot there looks like a torn write;
-- the rest of the last segment after that record, which holds no acknowledged data;
+- the space after the last durable record, which holds no acknowledged data;
 - data that is not durable yet;
 - the state machine's store, which has no checksums.
 

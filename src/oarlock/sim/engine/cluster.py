@@ -31,9 +31,9 @@ class Cluster:
             self._add(member.id, initial)
 
     def add(self) -> Member:
-        """Create a machine for a joining member. The caller starts it after the membership change.
+        """Create a machine for a joining member. The caller starts the member after the membership change.
 
-        The member has no name until it starts and publishes one.
+        The cluster's configuration has no name for the member until the member starts and publishes its name.
         """
         number = len(self.members) + 1
         self._add(number, None)
@@ -50,7 +50,10 @@ class Cluster:
 
     @property
     def bootstrapped(self) -> bool:
-        """Whether bootstrap is complete. Before that, losing an initial member would block the rest."""
+        """Whether bootstrap is complete.
+
+        Until then, the cluster cannot survive the loss of an initial member.
+        """
         return all(member.participated for member in list(self.members.values())[: self.parameters.members])
 
     def configuration(self) -> Configuration | None:
@@ -67,7 +70,7 @@ class Cluster:
         return max(leading, key=lambda item: item[0], default=(0, None))[1]
 
     def running(self) -> list[SimMember]:
-        """Return the members whose process has recovered."""
+        """Return the members whose process is running and has finished its startup recovery."""
         return [member for member in self.members.values() if member.runtime is not None]
 
     def participants(self) -> list[SimMember]:

@@ -30,13 +30,13 @@ class Observer(Protocol):
         """Check a member's state after it has handled messages."""
 
     def started(self, member: SimMember) -> None:
-        """Check a member that has recovered."""
+        """Check a member that has started and recovered its state from disk."""
 
     def watch(self, member: SimMember, machine: Machine) -> Machine:
-        """Return the state machine that the member uses: the given one, or a wrapper around it."""
+        """Return the state machine for the member to use: either the given one, or a wrapper around it."""
 
     def reading(self, member: SimMember, max_staleness: float = 0.0) -> Callable[[], None]:
-        """Register a read that starts now. Call the returned function when the member serves it."""
+        """Register a read that starts now. Call the returned function when the member serves the read."""
 
     def applied_commands(self) -> Iterable[tuple[Command, Any]]:
         """Return every committed command with its result, in order."""
@@ -49,11 +49,11 @@ class SimContext(NamedTuple):
     network: Network
     parameters: Parameters
     directory: Path
-    """Holds data that needs real files: the key-value stores."""
+    """A real directory for the key-value stores, which cannot use the simulated disk."""
     make_machine: Callable[[Path], Machine]
     """Creates or opens a state machine in a directory; called for each process."""
     serve: Callable[[SimMember], None]
-    """Called in a member's process once it is ready, to start serving clients."""
+    """A callback that starts serving clients. It runs in a member's process once the member is ready."""
     observer: Observer
     on_bug: Callable[[str], None]
     """Called for each failure that no injected fault explains."""
@@ -77,7 +77,7 @@ class SimContext(NamedTuple):
 
     @property
     def snapshot_policy(self) -> SnapshotPolicy:
-        """When the members write snapshots."""
+        """The policy that decides when the members write snapshots."""
         return SnapshotPolicy(
             entries=self.parameters.snapshot_entries,
             trailing_entries=self.parameters.trailing_entries,
@@ -85,6 +85,6 @@ class SimContext(NamedTuple):
         )
 
     def priority(self, number: int) -> int | None:
-        """The priority of the member on machine `number`; None if the plan gives it none."""
+        """The leader priority of the member on machine `number`, or None if the plan does not set one."""
         priorities = self.parameters.priorities
         return priorities[number - 1] if number <= len(priorities) else None

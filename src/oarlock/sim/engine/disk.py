@@ -5,11 +5,11 @@
 - **Latency.** A write takes virtual time, and changes the files only when it completes (`DiskWorker`). No
   write completes while the disk is stalled.
 - **Killed processes.** Each process accesses the disk through its own `Mount`. When the process is killed,
-  `Mount.cut_short` executes a random prefix of the write in flight. Later writes by a killed process, for
-  example from a finalizer, have no effect.
+  `Mount.cut_short` stops the write in flight after a random number of file operations. Later writes by a
+  killed process, for example from a finalizer, have no effect.
 - **Power cuts.** `Disk.lose_power` loses data that was not synced.
-- **Bit rot.** `Disk.flip` corrupts durable data and records where. The simulation checks that the member
-  detects the corruption at startup.
+- **Bit rot.** `Disk.flip` corrupts durable data and records the position. The simulation checks that the
+  member detects the corruption at startup.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 _WRITES = frozenset({"pwrite", "preallocate", "create", "make_dir", "lock"})
 _OPERATIONS = 12
-"""Typical number of file operations in a job; a process's crash point is drawn from this range."""
+"""Typical number of file operations in one disk job. A kill interrupts a job within this many operations."""
 _WRITTEN = 1
 """Number of file operations after which a log batch is written but not yet synced."""
 
@@ -103,8 +103,7 @@ class Disk:
         """End all disk faults: restore normal speed, free space and working fsync. Bit rot remains.
 
         Random stalls end too. Raft guarantees progress only if disks and links are fast compared to the
-        election timeout (the timing requirement, dissertation 3.9); stalls of twice that timeout cause
-        constant re-elections.
+        election timeout (dissertation 3.9). Disk stalls of two election timeouts cause constant re-elections.
         """
         self.full = self.failing = False
         self.leave_room(None)
@@ -134,7 +133,7 @@ class Disk:
         return flip
 
     def rotten(self) -> list[BitFlip]:
-        """Return the corrupted bytes that have not been deleted or overwritten since."""
+        """Return the corrupted bytes that are still on the disk, neither deleted nor overwritten."""
         files = self.files
         there = set(files.paths())
         self.flips = [
@@ -207,8 +206,8 @@ class Mount:
 class DiskWorker(Generic[T]):
     """Runs a simulated process's writes to its disk, which take virtual time.
 
-    Writes submitted while one is in flight are queued, and then executed as a batch. Real members use
-    `oarlock.storage.worker.ThreadWorker` instead.
+    Writes that are submitted while another write is in flight are queued, and then executed as a batch. Real
+    members use `oarlock.storage.worker.ThreadWorker` instead.
     """
 
     def __init__(self, loop: ProcessLoop, disk: Disk) -> None:

@@ -4,9 +4,9 @@ A line has the time in seconds, the member or client, the kind of event (see `LE
 
        1.204512 n2   role     leader of term 3: elected
 
-`EventLog` keeps all lines or only the tail, and computes a digest for comparing runs. Verbose kinds, such as
-individual messages, are logged only on request. Verbose lines are excluded from the digest, so a verbose
-replay has the same digest as the original run.
+`EventLog` keeps all lines or only the tail, and computes a digest for comparing runs. Verbose kinds of
+events, such as individual messages, are logged only on request. Verbose lines are excluded from the digest,
+so a verbose replay has the same digest as the original run.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ LEGEND: dict[str, str] = {
     "fail": "a client's request failed, and its outcome may be unknown",
     "check": "a violation that a checker found",
 }
-"""Every kind of line with its meaning. Kinds in `CHATTY` are left out by default."""
+"""The meaning of each kind of line in the event log. Kinds in `CHATTY` are left out by default."""
 
 CHATTY = frozenset({"send", "recv", "drop", "append", "commit", "apply"})
 
 NOBODY = "-"
-"""The placeholder for the member in lines that concern the whole run."""
+"""The text that replaces the member's name in lines about the whole simulation."""
 _KEPT = 2_000
 
 

@@ -30,8 +30,9 @@ transfer       the leader is asked to transfer its leadership to the first targe
 change         a member joins, leaves, or is replaced
 =============  ==================================================================================
 
-A member whose data is lost, stale or corrupt rejoins with a new ID, and is unavailable until then. `rot`,
-`lose_data` and `old_copy` are therefore injected only if a majority of the voters remains intact.
+A member whose data is lost, stale or corrupt rejoins with a new ID, and is unavailable until then. The faults
+that damage data (`rot`, `lose_data` and `old_copy`) are therefore injected only if a majority of the voters
+remains intact.
 """
 
 from __future__ import annotations
@@ -54,9 +55,12 @@ if TYPE_CHECKING:
     from oarlock.sim.engine.member import SimMember
 
 DRIFT_MAX = 0.33
-"""Maximum clock drift in runs without lease reads, whose safety does not depend on clocks."""
+"""Maximum clock drift in runs without lease reads. Safety does not depend on clocks in those runs."""
 LEASE_DRIFT_MAX = Config(id=1).clock_drift_bound / 2
-"""Largest clock drift with lease reads: half the bound, since two clocks may drift in opposite directions."""
+"""Maximum clock drift in runs with lease reads.
+
+This is half the drift that leases tolerate, because two clocks may drift in opposite directions.
+"""
 _SIGTERM_BELOW = 0.2
 _CRASH_AT_START_ABOVE = 0.6
 _STALL_ABOVE = 0.7
@@ -72,7 +76,7 @@ class Faults:
     """Injects the faults of one simulation, such as crashes, partitions and full disks.
 
     Attributes:
-        over: whether the safety phase is over, after which no fault starts.
+        over: whether the fault injection phase has ended.
     """
 
     def __init__(self, cluster: Cluster, faults: tuple[Fault, ...]) -> None:

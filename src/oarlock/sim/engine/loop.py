@@ -5,12 +5,12 @@ a process just stops its loop, so its coroutines never resume, as after `kill -9
 paused (SIGSTOP), and its clock can drift or jump.
 
 **Blocking work**, such as a function passed to `asyncio.to_thread`, takes virtual time, and the function is
-called when that time has elapsed. If the process is killed first, the pending function runs at the moment of
-the kill, and the simulated disk may abort it at any file operation.
+called when that time has elapsed. If the process is killed during blocking work, the function is called at
+the moment of the kill. The simulated disk may then abort the function at any file operation.
 
 **Killed processes.** Python runs a coroutine's `finally` blocks when it destroys the coroutine, which a real
-`kill -9` would not. A dead loop therefore keeps its coroutines suspended until the simulation is over
-(`World.end`).
+`kill -9` would not. The event loop of a killed process therefore keeps its coroutines suspended until the
+simulation is over (`World.end`).
 
 **Ordering.** Asyncio keeps tasks and futures in sets, whose iteration order depends on hashes. Default hashes
 derive from memory addresses and differ between runs, so here a task or future hashes to its serial number.
@@ -136,7 +136,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
         self._base_world = world.now
         self._base_local = world.now
         self._floor = 0.0
-        """Lower bound of the local time: the deadline of the latest timer that fired."""
+        """The deadline of the latest timer that fired. The local clock never reads earlier than this."""
 
     # ---- Process control
 
@@ -171,7 +171,10 @@ class ProcessLoop(asyncio.AbstractEventLoop):
             self.resume()
 
     def end(self, finish_job: Callable[[Callable[[], None]], None] | None = None) -> None:
-        """Kill the process. `finish_job` receives each blocking job in flight, to execute it partially."""
+        """Kill the process.
+
+        `finish_job` is called with each blocking job in flight, and may execute a part of that job.
+        """
         if self.dead:
             return
         self.dead = True
@@ -211,7 +214,7 @@ class ProcessLoop(asyncio.AbstractEventLoop):
             self.call_soon(self.create_task, generator.aclose())
 
     def enter(self, run: Callable[..., object], *arguments: Any) -> None:
-        """Run a callback in this process: now, after a pause, or never if the process is dead."""
+        """Run a callback in this process. A paused process defers the callback, and a dead one drops it."""
         if self.dead:
             return
         if self.paused or self._backlog:

@@ -4,7 +4,7 @@ A member's host and disk outlive its processes. `start` launches a new process, 
 like a real member. A process ends in one of these ways:
 
 - `kill` ends it immediately. `kill(power=True)` simulates a power cut: unsynced data may be lost, and the
-  state machine's store is torn (`oarlock.sim.engine.torn_store`).
+  key-value store loses some of its recent writes (`oarlock.sim.engine.torn_store`).
 - `stop` shuts it down cleanly, as on SIGTERM.
 - The process exits when its disk fails, and a simulated supervisor restarts it.
 - The process exits permanently when the member is removed from the cluster.
@@ -60,9 +60,10 @@ class SimMember(Application):
         name: the name of the machine, and of the member.
         runtime: the runtime of the current process, or None if there is no process or it is still recovering.
         participated: whether the member has ever participated in its cluster.
-        lost: whether the member's data is lost or stale. Cleared when it rejoins with a new ID.
+        lost: whether the member's data is lost or stale. The flag is cleared when the member rejoins with a
+            new ID.
         force_flag: whether its processes get `--force-new-cluster`.
-        expected: the error types that are expected during the current accident.
+        expected: the error types that are expected during the correlated failure that is being injected.
     """
 
     def __init__(
@@ -93,7 +94,7 @@ class SimMember(Application):
         self.removed = False
         self.starts = 0
         self.openings = 0
-        """How often the member was opened. Rebuilding or replacing its data reopens it."""
+        """How often the member was opened. A member is also reopened when its data is rebuilt or replaced."""
         self.wanted = True
         """Whether the supervisor restarts the process when it exits."""
         self._setting = setting
@@ -104,15 +105,15 @@ class SimMember(Application):
         self._stored_id: NodeId = number
         self.node: Node | None = None
         self._store_manager: StoreManager | None = None
-        """Manages the key-value store, if that is the state machine."""
+        """The manager of the key-value store, in simulations whose state machine is that store."""
         self._store: Store | None = None
         self._newest: MemoryFiles | None = None
-        """The latest data, saved while the disk holds a stale copy that has not been detected yet."""
+        """The member's up-to-date files, kept while its disk holds a stale copy that no peer has detected."""
         self._on_bug = setting.on_bug
         self._mount = disk.mount()
         self._stopping: asyncio.Future[None] | None = None
         self._parts = AsyncExitStack()
-        """Parts of the open member that are closed in a clean shutdown."""
+        """The member's components that a clean shutdown has to close."""
         self._failed_starts = 0
         self._boots = 0
         self._store_synced = True
@@ -141,12 +142,12 @@ class SimMember(Application):
 
     @property
     def fork(self) -> str:
-        """Why the member left its cluster after finding that the leader lacks committed entries, or ""."""
+        """The error message if the member left because the leader lacks committed entries; otherwise ""."""
         opening = self.node and self.runtime and self.node.instance
         return opening.admission.fork if opening else ""
 
     def status(self) -> Status | None:
-        """Return what the member's process reports, if it has one."""
+        """Return the status that the member reports, or None if the member has no process."""
         process, node, found = self.host.process, self.node, list[Status]()
         if process is not None and node is not None:
             process.enter(lambda: found.append(node.status()))
@@ -178,7 +179,10 @@ class SimMember(Application):
         loop.enter(lambda: loop.create_task(self._run(loop)))
 
     def kill(self, *, power: bool = False) -> None:
-        """Kill the process immediately. With `power`, unsynced data is lost too."""
+        """Kill the process immediately.
+
+        With `power`, simulate a power cut, which also loses unsynced data.
+        """
         process = self.host.process
         if process is not None and not process.dead:
             self.log("stop", "power lost" if power else "killed")
@@ -395,7 +399,7 @@ class SimMember(Application):
         return reason
 
     def _check_staleness(self, runtime: Runtime) -> None:
-        """Restore the latest data if the member starts with a stale directory that no peer detected.
+        """Undo the rollback of a member's data directory if no peer detects the stale data at startup.
 
         A member with undetected stale data can violate safety in any Raft system, because only its peers
         remember what it acknowledged.
@@ -471,7 +475,7 @@ class SimMember(Application):
         return error if self._store_manager is None else await self._store_manager.diagnose(error)
 
     def _returned(self, member_id: NodeId) -> None:
-        """Record the member's new ID once it is durable and the old data is gone."""
+        """Record a rejoining member's new ID, once the ID is durable and the old data is gone."""
         self.log("start", f"returns as n{member_id}")
         self._stored_id = member_id
         self.lost, self._newest = False, None

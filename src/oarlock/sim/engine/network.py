@@ -1,7 +1,7 @@
 """A simulated network between hosts: delay, loss, duplication, reordering, partitions, slow links.
 
-The network carries immutable values between ports on hosts. A cut link drops every packet that is sent or due
-to arrive.
+The network carries immutable values between ports on hosts. While a link is cut, it drops both new packets
+and in-flight packets that become due.
 
 `Network.send` sends one packet. `Network.call` sends a request on its own connection and awaits the response.
 If no response arrives, the caller has the same information as with a real socket:
@@ -12,7 +12,7 @@ If no response arrives, the caller has the same information as with a real socke
 **Process exit.** When a process exits, a real machine closes its connections, which its peers notice. A
 simulated machine reports the exit to all hosts that listen on `ENDED_PORT`, and to clients with requests in
 flight. The machine then refuses packets until a new process listens. A machine without power, or behind a cut
-link, reports nothing.
+link, sends no notification of the exit.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from oarlock.sim.plan import LinkQuality
 
 Reply = Callable[[Any], None]
 Handler = Callable[[str, Any, Reply], None]
-"""Receives the sender's host, the value, and a reply callback (a no-op if no reply is expected)."""
+"""A packet handler, which receives the sender's host, the payload, and a callback for sending a reply."""
 
 ENDED_PORT = "ended"
 """The port for process exit notifications, which carry the number of the process that exited."""
@@ -55,7 +55,7 @@ class Host:
 
     Attributes:
         listened: number of processes that have listened on this host so far.
-        unread: by sending host, the bytes buffered while this host's process is paused.
+        unread: for each sending host, the bytes that are buffered while this host's process is paused.
         calls: the requests in flight by number, each with the receiving process and a callback that resets
             the connection.
     """
@@ -95,13 +95,15 @@ class Network:
         self.hosts: dict[str, Host] = {}
         self._random = random
         self._cut: Counter[tuple[str, str]] = Counter()
-        """The directed links that are cut, with the number of faults cutting each."""
+        """For each directed link that is cut, the number of active faults that cut it."""
         self._slow: dict[tuple[str, str], float] = {}
         """The extra latency of slow directed links, in seconds."""
         self._last: dict[tuple[str, str], float] = {}
         """Arrival time of each link's latest packet, for in-order delivery."""
         self._free: dict[tuple[str, str, str], float] = {}
-        """When each link's send queue drains; per port, so that a bulk transfer does not block other ports.
+        """The time at which each send queue will be empty.
+
+        A link has one queue per port, so that a bulk transfer does not block other ports.
         """
         self._number = 0
         self.on_link: Callable[[str, str, str], None] = lambda source, target, state: None
@@ -175,8 +177,8 @@ class Network:
         """Send one packet of `size` bytes, without expecting a reply.
 
         With `resent`, a lost packet is retransmitted as in TCP, unless the link is cut. If no process is
-        listening, `refused` is called in the sender's process with the number of the last process that
-        listened.
+        listening, the callback `refused` is called in the sender's process. Its argument is the number of the
+        last process that listened on the target host.
         """
         process = self.hosts[source].process
 
@@ -200,7 +202,7 @@ class Network:
             resent: whether lost packets are retransmitted as in TCP, unless the link is cut.
 
         Raises:
-            Refused: no process is listening; the request was definitely not executed.
+            ConnectionRefused: no process is listening; the request was definitely not executed.
             TimeoutError: no response arrived in time; the outcome is unknown.
             ConnectionReset: the process exited before responding; the outcome is unknown.
         """
@@ -252,7 +254,7 @@ class Network:
             self._dropped(source, target, "the receiver does not read, and the buffers are full")
 
     def _read(self, host: Host, source: str, size: int, handler: Handler, value: Any, answer: Reply) -> None:
-        """Deliver what arrived while the process was paused."""
+        """Deliver the packets that arrived while the process was paused."""
         host.unread[source] -= size
         handler(source, value, answer)
 

@@ -1,14 +1,14 @@
 """The simulated operator, who changes the membership and transfers leadership.
 
 The operator sends one request at a time, to the leader or another member. Rejections and timeouts are normal
-outcomes. Each request is a fault in the plan, and the operator's random choices depend only on that fault's
-`amount`, so removing other faults does not change them.
+outcomes. Each operator request is listed as a fault in the plan. The operator's random choices depend only on
+that fault's `amount`, so they stay the same when the shrinker removes other faults.
 
 **Bounds.** The operator must not make recovery impossible: there are always at least three voters, and a
 majority of them has intact data. Any member may be removed or demoted, including the leader and members that
 are down or partitioned.
 
-Two voter removals with unknown outcomes could together violate these bounds. Each removal is therefore
+Two voter removals with unknown outcomes could together leave too few intact voters. Each removal is therefore
 conditional on the configuration that the operator saw (`Change.expected_index`), and is rejected if the
 configuration has changed since.
 """
@@ -38,7 +38,7 @@ VOTERS_MAX = 7
 NEW_MACHINES_MAX = 8
 """Maximum number of machines added in one run."""
 _TIMEOUT_FACTOR = 2.0
-"""How long the operator waits for a response, in request timeouts."""
+"""How long the operator waits for a response, as a multiple of the request timeout."""
 
 _PLACEHOLDER = Member(NOBODY, "")
 """Placeholder for a machine that has not been created yet."""
@@ -52,7 +52,7 @@ class Operator:
 
     Attributes:
         shrinking: voter removals that may still take effect. Faults must not damage a member that the cluster
-            would need afterwards.
+            would need after those removals.
     """
 
     def __init__(self, cluster: Cluster) -> None:
@@ -61,7 +61,10 @@ class Operator:
         self.shrinking: list[Change] = []
 
     def transfer(self, fault: Fault, members: list[SimMember]) -> None:
-        """Request a leadership transfer to the first target, or to any member if the target is the leader."""
+        """Request a leadership transfer to the fault's first target.
+
+        If that target is already the leader, any other member may take over.
+        """
         cluster = self._cluster
         leader = cluster.leader()
         if leader is None or leader.runtime is None:
@@ -155,8 +158,8 @@ class ChangePicker:
     """Chooses the next membership change that the operator of a simulated cluster requests.
 
     Args:
-        runtime: the runtime of the member that receives the request, on whose configuration the change is
-            based.
+        runtime: the runtime of the member that receives the request. The change is based on this member's
+            configuration.
         rng: the random number generator.
     """
 
@@ -188,7 +191,7 @@ class ChangePicker:
         return len(after) >= min(VOTERS_MIN, len(before.voters)) and can_run(self._cluster, after, NOBODY)
 
     def _returning(self) -> set[NodeId]:
-        """Return the lost voters and their replacements, which the cluster swaps without the operator."""
+        """Return the voters that lost their data, and the members that are automatically replacing them."""
         configuration = self._configuration
         slots = {member.id: replaced_voters(configuration, member.id) for member in configuration.members}
         return {node_id for replacement, lost in slots.items() if lost for node_id in (replacement, *lost)}
@@ -267,8 +270,8 @@ def can_run(cluster: Cluster, voters: tuple[NodeId, ...], without: NodeId) -> bo
 def can_lose(cluster: Cluster, shrinking: list[Change], member: SimMember) -> bool:
     """Whether the cluster can survive the permanent loss of a member's data.
 
-    Bootstrap must be complete, and a quorum must survive in every configuration that is in effect on any
-    member or may result from a pending request.
+    The loss is survivable if bootstrap is complete and every possible configuration keeps a quorum. That
+    includes each member's current configuration, and any configuration that a pending request may produce.
     """
     runtimes = [each.runtime for each in cluster.members.values() if each.runtime is not None]
     found = [each.configuration for each in runtimes] + [each.committed_configuration for each in runtimes]

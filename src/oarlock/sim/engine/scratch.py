@@ -4,7 +4,7 @@ The key-value store uses LMDB, which needs real files and fsyncs them on close. 
 would dominate the cost of starting and stopping a simulated member.
 
 A killed process leaves its directory behind, so stale directories could fill the memory. Each directory is
-therefore locked while in use, and creating a new one removes the unlocked ones.
+therefore locked while in use, and unlocked directories are removed whenever a new directory is created.
 """
 
 from __future__ import annotations

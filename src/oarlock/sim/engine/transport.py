@@ -1,17 +1,17 @@
 """Carries messages between members over the simulated network.
 
 Simulated members use `SimTransport` in place of `TcpTransport`. Messages are encoded by `oarlock.wire`, as on
-a real connection, which exposes unencodable values and keeps members from sharing objects.
+a real connection. Encoding detects values that cannot be sent, and keeps members from sharing objects.
 
 **Harsher than TCP.** Individual messages may be lost, reordered or duplicated, all of which Raft must
 tolerate. Only `Propose` is never duplicated: the protocol relies on TCP to prevent that.
 
-**Connections.** The transport sends a hello to every peer once a second. The peer responds as on a real
-connection (`oarlock.transport.handshake`), which is how a member learns that it was removed or has lost its
-data. Messages are accepted only from a process whose latest hello was accepted, and sent only to peers whose
-latest response was not a rejection. When a peer's process exits, its machine reports the exit, and the
-transport immediately repeats the handshake. If no new process is listening, the transport reports the peer as
-lost.
+**Connections.** Once a second, the transport sends a handshake request (a hello) to every peer. The peer
+responds as on a real connection (`oarlock.transport.handshake`), which is how a member learns that it was
+removed or has lost its data. The transport accepts messages from a process only if it accepted that process's
+latest handshake. It sends no messages to a peer that rejected the latest handshake. When a peer's process
+exits, its machine reports the exit, and the transport immediately repeats the handshake. If no new process is
+listening, the transport reports the peer as lost.
 
 **Snapshots** are fetched in chunks, so a slow or dead receiver delays nothing else.
 """
@@ -50,7 +50,7 @@ _OnDelivered = Callable[[list[Message]], None]
 
 
 class _Frame(NamedTuple):
-    """A packet between two simulated members: a hello, its response, or a batch of messages."""
+    """A packet between two simulated members: a handshake request or response, or a batch of messages."""
 
     kind: Literal["hello", "answer", "messages", "reset"]
     """As in TCP, a reset reports that messages arrived without a connection."""
@@ -59,7 +59,7 @@ class _Frame(NamedTuple):
     """Number of the sender's process."""
     receiver: NodeId
     answers: int = 0
-    """In a response, the number of the process that sent the hello."""
+    """In a handshake response, the number of the process that sent the request."""
     handshake: Hello | HelloAccepted | HelloRejected | None = None
     group: int = 0
     payload: bytes = b""
@@ -79,7 +79,7 @@ class _FetchRejected(NamedTuple):
 
     why: str
     unavailable: bool = False
-    """Whether the snapshot does not exist here. If False, the receiver may retry."""
+    """True if the sender does not have the requested snapshot. If False, the receiver may retry."""
 
 
 def url_of(host: str) -> str:
@@ -93,7 +93,7 @@ def _host_at(url: str) -> str:
 
 
 def asking(network: Network, host: str) -> Ask:
-    """Return the function that sends join requests from this host, before it has a transport."""
+    """Return a function that sends join requests for a member that has no transport yet."""
 
     return lambda address, join: network.call(host, address.host, JOIN_PORT, join, _JOIN_SECONDS, resent=True)
 
@@ -127,13 +127,13 @@ class SimTransport(BaseTransport[str]):
         self._callers: dict[NodeId, str] = {}
         """The hosts of connected peers, which get replies even if they are not known members."""
         self._present: dict[NodeId, int] = {}
-        """By peer: the serial number of its connected process, unless that is known to have exited."""
+        """For each peer, the serial number of the connected process, unless it is known to be dead."""
         self._accepted: dict[NodeId, int] = {}
-        """By peer: the serial number of the process whose hello was accepted."""
+        """For each peer, the serial number of the process whose handshake this member accepted."""
         self._rejecting: dict[NodeId, None] = {}
         """The peers whose latest handshake response counts as a rejection."""
         self._unlogged: dict[NodeId, int] = {}
-        """By peer: the serial number of its latest process with unlogged lease renewals."""
+        """For each peer, the latest process that supports renewing leases without a Raft log entry."""
         self.remembered = (0, 0)
         """The highest term and index that any peer has recorded for this member."""
         self._number = 0
@@ -217,7 +217,7 @@ class SimTransport(BaseTransport[str]):
         return found
 
     def ask_founders(self, incarnation: int) -> None:
-        """Repeat the handshake with all peers, announcing this incarnation."""
+        """Repeat the handshake with all peers, to announce this member's incarnation during bootstrap."""
         self.handshaker.incarnation = incarnation
         for peer in self._peers():
             self._send_hello(peer)
@@ -330,7 +330,7 @@ class SimTransport(BaseTransport[str]):
             self._on_delivered(messages)
 
     def _answered(self, frame: _Frame) -> None:
-        """Handle the response to our hello."""
+        """Handle a peer's response to this member's handshake request."""
         peer, answer = frame.sender, frame.handshake
         if answer is None or isinstance(answer, Hello):
             return

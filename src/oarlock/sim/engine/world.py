@@ -4,8 +4,8 @@ Everything in a simulation is a callback in one queue, ordered by virtual time a
 Nothing blocks: when no callback is due, time jumps to the next one. A run therefore depends only on its plan,
 never on a real clock, a thread or a memory address.
 
-Each component, such as a disk, draws random numbers from its own stream, seeded by the plan's seed and the
-stream's name, so components do not perturb each other's numbers.
+Each component, such as a disk, draws random numbers from its own stream, which is seeded with the plan's seed
+and the stream's name. One component's draws therefore never change the numbers that another component gets.
 """
 
 from __future__ import annotations
@@ -111,7 +111,10 @@ class World:
         return self.at(self.now + seconds, run, *arguments)
 
     def cancel(self, scheduled: ScheduledCallback) -> None:
-        """Cancel a callback. Most timers are cancelled, so the heap is compacted now and then."""
+        """Cancel a callback.
+
+        Most timers are eventually cancelled, so their entries are periodically removed from the heap.
+        """
         if scheduled.cancelled:
             return
         scheduled.cancelled = True
@@ -132,7 +135,7 @@ class World:
         self._halted = True
 
     def run(self, until: Callable[[], bool], deadline: float) -> bool:
-        """Run until the condition holds, which is checked whenever time is about to advance.
+        """Run until the condition holds. The condition is checked whenever time is about to advance.
 
         Returns False if the deadline passed or `halt` was called first.
 

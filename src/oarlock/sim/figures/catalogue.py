@@ -22,13 +22,16 @@ class Series(msgspec.Struct, frozen=True):
 
     label: str
     setup: ElectionSetup
-    """The setup comparable to the dissertation's. The "as shipped" variant adds `ElectionSetup.pre_vote`."""
+    """The election setup that matches the dissertation's experiment.
+
+    The variant with Oarlock's normal behaviour ("as shipped") also enables `ElectionSetup.pre_vote`.
+    """
     expected: dict[str, float]
-    """The published results, or those of the formula, by the names in `summary.MEASURES`."""
+    """The dissertation's measured or computed results, keyed by the names in `summary.MEASURES`."""
     unit: float = MS
     """Unit of the times in `expected`, in seconds."""
     runs: int = 0
-    """Number of elections, if it differs from the rest of the figure."""
+    """Number of elections to simulate for this series, if it differs from the figure's default."""
     curve: tuple[tuple[float, float], ...] = ()
     """Points of the published CDF: a time, and the fraction of elections completed by then."""
 
@@ -88,8 +91,8 @@ LAN = ElectionSetup(
 )
 """The cluster of figure 9.8, except for the timeouts. Two of the four live servers have outdated logs.
 
-Latency, disk time and timer delay were not published separately. These parameters were fitted once for all
-curves: see docs/internals/figures.md.
+Latency, disk time and timer delay are not given separately in the dissertation. One set of values for these
+parameters was fitted to all published curves: see docs/internals/figures.md.
 """
 
 

@@ -4,16 +4,17 @@ This reproduces the experiments of the Raft dissertation (chapter 9) on virtual 
 without an event loop or sockets, and each message has a random latency. An election takes about a millisecond
 of real time, so ten thousand are practical.
 
-The dissertation's servers did not use PreVote (9.6). Oarlock's core always uses PreVote, so a `ElectionSetup`
-is simulated in two ways. In the variant *as shipped*, PreVote takes a round trip. In the variant *like for
-like*, PreVote is instantaneous, so the core behaves like Raft without it.
+The dissertation's servers did not use PreVote (9.6). Oarlock's core always uses PreVote, so each setup is
+simulated in two ways. In the variant called *as shipped*, PreVote takes a network round trip, as in a real
+cluster. In the variant called *like for like*, PreVote takes no time, so the core behaves like the
+dissertation's Raft without PreVote.
 
 Two differences remain:
 
-- *From the dissertation's measurements.* After contact with a leader, a simulated server denies votes for the
-  minimum election timeout (4.2.3). The dissertation's servers had no leader stickiness.
-- *From a real Oarlock cluster.* A simulated server always waits for its election timeout. A real member
-  campaigns earlier if it detects that the leader's process has exited (`Raft.peer_lost`).
+- *Difference from the dissertation's measurements.* After contact with a leader, a simulated server denies
+  votes for the minimum election timeout (4.2.3). The dissertation's servers had no leader stickiness.
+- *Difference from a real Oarlock cluster.* A simulated server always waits for its election timeout. A real
+  member campaigns earlier if it detects that the leader's process has exited (`Raft.peer_lost`).
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class ElectionSetup(msgspec.Struct, frozen=True, kw_only=True):
     servers: int
     """Size of the whole cluster."""
     down: int = 0
-    """Number of servers that are down: those with the lowest IDs."""
+    """Number of servers that are down. The servers with the lowest IDs are chosen."""
     timeout_min: float
     """Lower bound of the election timeouts, which are drawn uniformly."""
     timeout_max: float
@@ -68,14 +69,14 @@ class ElectionSetup(msgspec.Struct, frozen=True, kw_only=True):
     lengths: tuple[int, ...] = ()
     """Number of extra log entries for each running server; empty if all logs are equal."""
     until_heard: bool = False
-    """Whether the election ends only when all servers know the new leader, rather than when it wins."""
+    """Whether to measure until all servers know the new leader, rather than until a candidate wins."""
     pre_vote: bool = False
-    """Whether PreVote runs as shipped. Otherwise, the simulation grants each PreVote instantly."""
+    """Whether PreVote takes a network round trip. Otherwise, the simulation grants each PreVote instantly."""
 
 
 class Outcome(NamedTuple):
     seconds: float
-    """Time from the old leader's crash, or from the beginning, to the new leader."""
+    """Time until a new leader is elected, counted from the old leader's crash or the simulation's start."""
     terms: int
     """Number of terms that the election took: more than one after a split vote."""
 
@@ -110,7 +111,10 @@ class Election:
         self.now = 0.0
         self._serial = 0
         self._events: list[tuple[float, int, NodeId, Message | None]] = []
-        """Time, serial number, server, and the arriving message, or None for the server's timer or disk."""
+        """The pending events, as (time, serial number, server, message).
+
+        The message is None for a timer event or a disk event.
+"""
         self._crashed_at = 0.0
         self.servers: dict[NodeId, _Server] = {}
         voters = tuple(range(1, setup.servers + 1))
@@ -211,7 +215,7 @@ class _Server:
         self._queue: deque[Ready] = deque()
         """The `Ready` batches that are not durable yet, in order."""
         self._syncing = 0
-        """How many elements of the queue the current write covers."""
+        """Number of queued `Ready` batches that the disk write in progress will make durable."""
         self._synced_at = 0.0
         self._granted: list[PreVoteReply] = []
 

@@ -12,16 +12,16 @@ from oarlock.errors import invariant
 
 
 def earliest_timeout(servers_up: int, time: float) -> float:
-    """Probability that any server has timed out `time` after the shortest possible timeout (figure 9.3)."""
+    """Probability that a server times out within `time` after the minimum election timeout (figure 9.3)."""
     return float(1.0 - (1.0 - time) ** servers_up)
 
 
 def time_without_split_vote(servers_up: int, latency: float, write: float = 0.0) -> float:
     """Mean time from the leader's crash to the next leader if the first candidate wins (section 9.1).
 
-    The mean is the sum of the minimum timeout, the smallest random addition, a round trip and the disk write
-    of the vote. A quarter timeout is subtracted, because the leader crashes on average half-way between two
-    heartbeats.
+    The mean is the sum of the earliest of the servers' randomized timeouts, one round trip, and the disk
+    write of the vote. A quarter timeout is subtracted, because the leader crashes on average half-way between
+    two heartbeats.
     """
     return 1 + 1 / (servers_up + 1) + 2 * latency + write - 1 / 4
 
@@ -30,8 +30,8 @@ def split_vote_rate(servers: int, servers_up: int, latency: float) -> float:
     """Probability that a term has no winner, if all messages take the same time (figure 9.5).
 
     The first candidate gets the votes of all servers that do not time out before its request arrives. The
-    vote is split if `c` or more become candidates within one latency, counting the first, because too few
-    voters remain.
+    vote is split if `c` or more servers, including the first candidate, time out within one network latency.
+    Too few servers are then left to give the first candidate a majority.
     """
     invariant(
         0 < servers_up <= servers and 0 <= latency <= 1, "give the running servers, and a share of the range"
@@ -47,7 +47,7 @@ def time_of_election(servers: int, servers_up: int, latency: float, write: float
     """Mean time from the leader's crash to the next leader, including split votes (figure 9.7).
 
     The formula treats each term like the first, although the servers' timers are further apart after a split
-    vote. The result is infinite if no vote can be won.
+    vote. The result is infinite if every term ends in a split vote.
     """
     split = split_vote_rate(servers, servers_up, latency)
     if split >= 1:

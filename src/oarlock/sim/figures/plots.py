@@ -14,7 +14,7 @@ _SHARES = (*(number / 200 for number in range(1, 200)), 0.999, 1.0)
 
 
 def plots(figure: Figure, played: Sequence[MeasuredSeries]) -> dict[str, str]:
-    """Return file names and the SVG text of each."""
+    """Return the file name and SVG text of each plot."""
     draw = {"9.5": _split_votes, "9.7": _expected_time}.get(figure.number, _distribution)
     return {f"{figure.number}.svg": draw(figure, played)}
 

@@ -28,7 +28,7 @@ class PublishedCurve(msgspec.Struct, frozen=True):
         return tuple(zip(self.quantiles, SHARES, strict=False))
 
     def measures(self) -> dict[str, float]:
-        """Return the known measures, by their names in `summary.Summary`."""
+        """Return the published statistics, keyed by their names in `summary.Summary`."""
         at = dict(zip(SHARES, self.quantiles, strict=False))
         known = {
             "mean": self.mean,

@@ -90,7 +90,7 @@ def _runs(figure: Figure, series: Series, runs: int) -> int:
 
 
 def _plays(figure: Figure, series: Series, seed: int, runs: int) -> tuple[_Experiment, _Experiment]:
-    """Return the two variants of a series: like for like, and as shipped."""
+    """Return the two experiments for a series: with instantaneous PreVote, and with real PreVote."""
     count = _runs(figure, series, runs)
     shipped = msgspec.structs.replace(series.setup, pre_vote=True)
     return _Experiment(series.setup, series.label, seed, count), _Experiment(

@@ -23,7 +23,7 @@ class Summary(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, outcomes: Sequence[Outcome], unit: float) -> Summary:
-        """Summarise outcomes; `unit` is in seconds."""
+        """Summarise the outcomes of elections. `unit` is the figure's time unit, in seconds."""
         times = sorted(outcome.seconds / unit for outcome in outcomes)
         return cls(tuple(times), sum(outcome.terms > 1 for outcome in outcomes))
 
@@ -32,7 +32,7 @@ class Summary(msgspec.Struct, frozen=True):
         return self.times[max(0, math.ceil(share * len(self.times)) - 1)]
 
     def measures(self) -> dict[str, float]:
-        """Return the measures by the names in `MEASURES`; shares are in per cent."""
+        """Return the statistics, keyed by the names in `MEASURES`. Fractions are given as percentages."""
         found = {"mean": math.fsum(self.times) / len(self.times)}
         found |= {name: self.quantile(share) for name, share in _QUANTILES.items()}
         found["split votes"] = 100 * self.split / len(self.times)

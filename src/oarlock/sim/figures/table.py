@@ -13,9 +13,13 @@ _NOTHING = "–"
 
 
 def text(figure: Figure, played: Sequence[MeasuredSeries]) -> str:
-    """Format a figure as a table, with three lines for each series: published, like for like, as shipped.
+    """Format the results of a figure as a table.
 
-    Differences are in per cent of the published value; those of split votes are in percentage points.
+    Each series has three lines: the published results, the simulation with instantaneous PreVote ("like for
+    like"), and the simulation with real PreVote ("as shipped").
+
+    Differences are given as a percentage of the published value, except that split vote rates differ by
+    percentage points.
     """
     shown = [name for name in MEASURES if any(name in each.series.expected for each in played)]
     rows = [[f"in {figure.unit}", "", *shown]]

@@ -6,11 +6,11 @@ only the positions of the queries must be found. The conditions are that
 
 - each client received the result that its command had when the log was executed;
 - log order is consistent with real time: a command that completed before another started comes first;
-- each query has a log position at which the machine returns the response that the client received, after all
-  calls that completed before the query started, and before all calls that started after it completed.
+- each query can be given a log position at which the machine returns the response that the client received.
+  That position must respect the real-time order between the query and all other calls.
 
-Each query takes the earliest valid position. The earliest position constrains later queries least, so a valid
-order is always found if one exists.
+Each query takes the earliest valid position. Choosing the earliest position leaves the most options for later
+queries, so a valid order is always found if one exists.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Response(msgspec.Struct, frozen=True):
     value: Canonical
     member: str
     tag: int = 0
-    """For a command, its number in the ledger."""
+    """For a command, its sequence number among the commands that the replicas have executed."""
     unfit: str = ""
     """Why the result cannot be returned to the client; "" if it can."""
 
@@ -50,7 +50,7 @@ class Request(msgspec.Struct, eq=False):
     """For a command, its position among the executed commands, starting at 1."""
     lowest: int = 0
     highest: int = 0
-    """For a query, the first and last position that real time allows."""
+    """For a query, the first and last log position that is consistent with real-time order."""
 
     @property
     def text(self) -> str:

@@ -70,7 +70,7 @@ def digest(tree: Canonical) -> bytes:
 
 
 def differences(one: Canonical, other: Canonical, path: str = "") -> list[tuple[str, str, str]]:
-    """Return the first few differences between two canonical forms: the path, and both values."""
+    """Return the first few differences between two canonical forms, each as a path and the two values."""
     if isinstance(one, dict) and isinstance(other, dict):
         found: list[tuple[str, str, str]] = []
         for name in sorted(set(one) | set(other)):

@@ -59,11 +59,11 @@ class ExecutedCommand(msgspec.Struct):
     data: bytes
     result: Canonical
     state: Canonical
-    """None if it is not kept."""
+    """None if the state was not retained."""
     digest: bytes
     """Digest of the result and the state."""
     replicas: list[str]
-    """Replicas that have agreed so far."""
+    """The replicas that have executed this command with the same result and state so far."""
 
 
 class ExecutionHistory:
@@ -73,11 +73,11 @@ class ExecutionHistory:
         self.machine = machine
         self._done: dict[int, ExecutedCommand] = {}
         self._restored: dict[str, int] = {}
-        """Replica → the index of the snapshot from which its state was last restored."""
+        """For each replica, the index of the snapshot from which its state was last restored."""
         self._first: dict[bytes, int] = {}
-        """Command → its first index."""
+        """For each command, the first log index at which it appears."""
         self._tags: dict[int, int] = {}
-        """Tag of a client's call → the log index that produced its response."""
+        """For each client call, identified by its tag, the log index that produced the call's response."""
 
     def commands(self) -> list[ExecutedCommand]:
         """Return the commands in the order of the log."""

@@ -10,11 +10,12 @@ command that depends on the environment then diverges between replicas, and is d
 - The process ID and the host name differ.
 - `os.urandom`, `uuid`, `secrets` and `id()` keep their real results, which differ between replicas anyway.
 
-The module records which of these functions the user's code calls, as the likely cause of any divergence.
-Other threads see the real values.
+This module records which nondeterministic functions the user's code calls, so that a report of divergence can
+name the likely cause. Other threads see the real values.
 
-Names are patched in the standard modules, and in the user's own modules that import them
-(``from time import time``). Names that other modules have imported are not patched.
+The functions are patched in the standard library, and in the user's own modules that import them by name
+(``from time import time``). If any other module has imported such a function by name, that module keeps the
+real function.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class FakeEnvironment:
 
     def __init__(self, number: int, clock: Callable[[], float], modules: tuple[str, ...] = ()) -> None:
         self.used: dict[str, None] = {}
-        """The parts of the environment that the code has used since `forget`, in order."""
+        """The faked functions that the user's code has called since the last `forget`, in order."""
         self._number = number
         self._clock = clock
         self._random = random.Random(f"replica {number}").getstate()

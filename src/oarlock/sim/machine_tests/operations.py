@@ -26,7 +26,7 @@ _QUERY_SHARE = 0.3
 
 
 def apply(data: bytes) -> None:
-    """A stand-in for the command of a `Machine`, which has no method."""
+    """A placeholder method for the commands of a low-level `Machine`, which are plain bytes."""
 
 
 class Operations:
@@ -69,7 +69,7 @@ class Operations:
 
     @property
     def queries(self) -> list[tuple[Method, Draw]]:
-        """The queries that can be generated independently of the user's `operations` function."""
+        """The queries that can be generated without calling the user's `operations` function."""
         return [] if self._drawn is not None else self._queries
 
     def draw(self, rng: random.Random) -> tuple[Method, tuple[Any, ...]]:

@@ -84,7 +84,7 @@ class Mismatch(msgspec.Struct, frozen=True):
     state: Canonical
     used: list[str]
     restored: int = 0
-    """Index after which the state was restored from a snapshot; 0: never."""
+    """The log index at which the state was restored from a snapshot, or 0 if it was not restored."""
 
 
 def origin_of(make: Any) -> ImportPath | None:
@@ -166,7 +166,8 @@ def elsewhere(origin: ImportPath, ledgers: Sequence[ExecutionHistory]) -> tuple[
     """Execute the commands of all runs in fresh processes.
 
     Returns:
-        The first run with a different outcome, and the difference, or None.
+        The first run whose replay had a different outcome, together with the difference. None if all replays
+        match.
 
     Raises:
         UsageError: a fresh process cannot import the class.

@@ -53,9 +53,10 @@ class ReplicaUnderTest:
         number: determines the clock, the random numbers and the process ID that the replica sees.
         modules: the user's own modules, in which the clock and the like are replaced.
         clock: returns the virtual seconds since the start of the simulation.
-        ledger: the results of all replicas, with which this one is compared. None: nothing is compared.
+        ledger: the results of all replicas, with which this one is compared. If None, nothing is compared.
         check: the user's own check, called with the machine after every command.
-        overlap: limits the comparison while replicas may run different classes.
+        overlap: during a rolling upgrade, restricts the comparison to what the old and new classes have in
+            common.
         atomic: whether a command that raises must leave the state unchanged.
     """
 
@@ -152,7 +153,7 @@ class ReplicaUnderTest:
         return self._overlap if self._overlap is not None and self._overlap.applies(self.adapter) else None
 
     def state(self) -> Canonical:
-        """Return the replicated state: that of `snapshot`, or else the object's attributes."""
+        """Return the replicated state: the result of `snapshot` if available, or the object's attributes."""
         overlap = self._limit()
         with self.environment.entered():
             if overlap is None and not self.can_snapshot and not isinstance(self.adapter, BytesAdapter):
@@ -192,7 +193,10 @@ class ReplicaUnderTest:
             )
 
     def ask(self, query: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
-        """Run a query, and return its result or exception. Raises `Finding` if it changes the state."""
+        """Run a query, and return its result or exception.
+
+        Raises `Finding` if the query changes the state.
+        """
         before = self.state()
         self.environment.forget()
         try:

@@ -1,11 +1,11 @@
 """`storm`: tests a user's state machine under crashes, power cuts, partitions and other faults.
 
-For each seed, a simulated cluster replicates the machine, first under faults and then while it recovers. The
-storm checks that
+For each seed, a simulated cluster replicates the machine, first while faults are injected and then while the
+cluster recovers. The storm checks that
 
 - all replicas return the same results and are in the same state, after every command;
 - fresh processes with different hash seeds, and machines restored from a snapshot, behave the same;
-- queries change nothing, and neither do commands that raise;
+- the state is unchanged after a query, and after a command that raises an exception;
 - the clients' history is linearizable;
 - your own `check` holds after every command.
 
@@ -45,7 +45,7 @@ class StormFailed(OarlockError, AssertionError):
 
 
 class Storm(msgspec.Struct, frozen=True):
-    """The summary of a passed storm: how thoroughly the state machine was tested."""
+    """The summary of a successful `storm` run, which shows how thoroughly the state machine was tested."""
 
     machine: str
     seeds: tuple[int, ...]
@@ -93,11 +93,11 @@ def storm(
 
     Args:
         machine: the class, or a factory function.
-        upgrade_to: a new class to deploy in a rolling upgrade, with rollbacks. Commands come from both
-            classes; queries and `check` apply to the new one.
-        commands: the commands to call, or None for all. Each item is a method, whose arguments are generated
-            from its annotations, or a pair of a method and a function that takes a `random.Random` and
-            returns an argument tuple.
+        upgrade_to: a new class to deploy in a rolling upgrade, with rollbacks. Clients call the commands of
+            both the old and the new class, but queries and `check` run only on the new class.
+        commands: the commands to call, or None for all. If an item is a method, its arguments are generated
+            from its annotations. An item can also be a (method, function) pair, where the function takes a
+            `random.Random` and returns an argument tuple.
         queries: which queries to call, in the same form.
         operations: an alternative to `commands` and `queries`: a function that takes a `random.Random` and
             returns a call such as ``(Counter.add, 5)``, or bytes for a `Machine`.
@@ -163,7 +163,10 @@ def storm(
 
 
 def _example(make: Any) -> Any:
-    """Return an instance of the class under test. Raises `UsageError`, also for unserializable types."""
+    """Return an instance of the class under test.
+
+    Raises `UsageError` if the class cannot be tested, for example because its types are not serializable.
+    """
     made: Any = make() if callable(make) else None
     if not isinstance(made, StateMachine) and not hasattr(made, "apply"):
         raise UsageError(

@@ -1,8 +1,8 @@
 """`Upgrade`: a simulated rolling upgrade to a new class, with occasional rollbacks.
 
-Newly added members get either class. Old code that encounters the version switch or a newer snapshot must
-reject it, and is then upgraded, as an operator would do. All members are upgraded by the end of the safety
-phase.
+A newly added member may run either the old or the new class. A member that runs the old class must reject the
+version switch and newer snapshots. The simulator then upgrades that member, as an operator would. All members
+are upgraded by the end of the fault injection phase.
 """
 
 from __future__ import annotations
@@ -22,14 +22,15 @@ Make = Callable[[], StateMachine]
 
 _ROLLBACK_SHARE = 0.25
 _STEPS_PER_MEMBER = 3
-"""Approximate number of restarts per member during the safety phase."""
+"""Approximate number of restarts per member during the fault injection phase."""
 _DOWN_SECONDS = 0.1
 
 
 class CommonState:
     """The results and state shared by an old and a new class, which must match during an upgrade.
 
-    A result or part is common if it has the same annotated type in both classes.
+    A command's result or a nested state machine is compared only if it has the same annotated type in both
+    classes.
     """
 
     def __init__(self, old: MachineAdapter, new: MachineAdapter) -> None:
@@ -70,7 +71,7 @@ class Upgrade:
         self.overlap = CommonState(MachineAdapter(old()), MachineAdapter(new()))
         self._cluster: Cluster | None = None
         self._upgraded: dict[str, bool] = {}
-        """Whether each machine has the new class for its next process."""
+        """For each host, whether its next process will run the new class."""
         self.ran_new: set[NodeId] = set()
         self._over = False
 
@@ -86,7 +87,7 @@ class Upgrade:
         cluster.world.at(0.99 * seconds, self._finish, cluster)
 
     def code_for(self, name: str) -> Make:
-        """Return the class of a machine's next process."""
+        """Return the state machine class that a host's next process will run."""
         if self._cluster is not None and name not in self._upgraded:
             self._upgraded[name] = self._over or self._rng.random() < 0.5
         return self._new if self._upgraded.get(name) else self.old
@@ -97,7 +98,7 @@ class Upgrade:
             self._cluster.world.soon(self._deploy, self._cluster.members[name], True, True)
 
     def check_switch(self, name: str, index: Index) -> None:
-        """Raise `Finding` unless every member at the version switch has run the new class."""
+        """Raise `Finding` if the cluster switched versions before every member had run the new class."""
         runtime = None if self._cluster is None else self._cluster.members[name].runtime
         if runtime is None:
             return  # another member checks it

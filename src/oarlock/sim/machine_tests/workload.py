@@ -46,16 +46,16 @@ from oarlock.sim.machine_tests.upgrades import Upgrade
 from oarlock.sim.workloads.workload import Client, MemberResponse, RequestFailed, failed
 
 _SESSION_MS = 24 * 60 * 60 * 1000
-"""Long enough that no session expires: the storm tests exactly-once execution, not expiry."""
+"""A session timeout so long that no session expires: `storm` tests exactly-once execution, not expiry."""
 _PAUSE = 0.05
 _NOT_ADMITTED = "NotAdmitted"
-"""The kind of error for a call that a member's code or version does not allow."""
+"""The error kind for a call that the member's class, or the cluster's version, does not support."""
 
 
 class Submit(msgspec.Struct, frozen=True):
     data: bytes
     tag: int
-    """Identifies this call in the ledger."""
+    """A tag that identifies this call in the record of executed commands."""
 
 
 class Query(msgspec.Struct, frozen=True):
@@ -139,7 +139,7 @@ class MachineWorkload:
         return replica
 
     def member_started(self, member: SimMember) -> None:
-        """Start the version rollout and enable the snapshot on shutdown, as a `Replica` does."""
+        """Set the member up as `Replica` does: negotiate version upgrades, and snapshot at shutdown."""
         replica = self._replicas[member.name]
         if member.runtime is not None and (self.upgrade is not None or replica.adapter.code_version > 1):
             member.spawn(Rollout(member.runtime, replica.adapter).run())
@@ -243,7 +243,10 @@ class MachineWorkload:
         again: bool = False,
         target: str | None = None,
     ) -> None:
-        """Send and record a request. With `again`, which is safe in a session, retry until it succeeds."""
+        """Send and record a request.
+
+        With `again`, retry the request until it succeeds. Retries are safe in a client session.
+        """
         text = f"{method.__name__}({', '.join(show(argument) for argument in arguments)})"
         unknown = False
         with client.calling(text, method.__name__, arguments, reads=isinstance(request, Query)) as call:
@@ -294,9 +297,9 @@ class MachineWorkload:
 
 
 class _Replica(ReplicaUnderTest):
-    """A replica under test that also reports findings to the `MachineWorkload`.
+    """A replica under test that also reports the bugs that it detects to the `MachineWorkload`.
 
-    Without such a report, the runtime would treat a finding as a failure of the member.
+    Without this report, a bug in the user's state machine would look like a failure of the member.
     """
 
     def __init__(

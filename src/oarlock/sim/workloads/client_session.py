@@ -50,7 +50,10 @@ class ClientSession:
         self._outstanding: dict[int, None] = {}
 
     async def open(self) -> bool:
-        """Try to open a session. If the response is lost, the session stays unused and expires."""
+        """Try to open a session.
+
+        If the response is lost, the session that was opened is never used, and eventually expires.
+        """
         try:
             self.id = await self._client.ask(Submit(encode_open(int(self.timeout * 1000))))
         except RequestFailed:
@@ -58,7 +61,7 @@ class ClientSession:
         return self.id != 0
 
     async def close(self) -> None:
-        """Close the session. If the request fails, the session expires instead."""
+        """Close the session. If the close request fails, the session is left to expire."""
         self.ended = "it was closed"
         await self._management(encode_close(self.id))
 
@@ -73,8 +76,8 @@ class ClientSession:
             timeout: seconds after which the client stops retrying.
 
         Raises:
-            RequestFailed: with `unknown`, the command was executed at most once; otherwise it was not
-                executed.
+            RequestFailed: if its `unknown` attribute is set, the command was executed at most once. Otherwise
+                the command was not executed.
             ConflictingResults: the command got two responses with different results.
         """
         serial = self._next_serial

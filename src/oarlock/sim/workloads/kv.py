@@ -1,7 +1,7 @@
 """Simulates clients that put, get, delete and swap a few keys in the production store, `oarlock.server.kv`.
 
-Values are unique, so a read shows which write it saw. A swap puts a key if the key is unchanged since the
-client last saw it. A failed swap reads the key instead. There are three kinds of gets:
+Values are unique, so a read shows which write it saw. A swap (compare-and-swap) puts a key if the key is
+unchanged since the client last saw it. A failed swap reads the key instead. There are three kinds of gets:
 
 - A *linearizable* get returns the latest value.
 - A *serializable* get returns the member's local value, however stale.
@@ -85,7 +85,7 @@ class Response(msgspec.Struct, frozen=True):
     revision: int
     """The store's revision after the operation."""
     pair: KeyValuePair | None = None
-    """The key-value pair read by a get or a failed swap or, if requested, the one that was replaced."""
+    """The key-value pair that a get or a failed swap read. For a write, the previous pair, if requested."""
     done: int = 1
     """Number of keys that a delete or a compare-and-swap has changed."""
 
@@ -110,9 +110,9 @@ class KvWorkload:
         self._asked: dict[bytes, Change] = {}
         """The request behind each encoded command."""
         self._seen: dict[tuple[int, str], KeyValuePair] = {}
-        """By client and key: the pair that the client last saw."""
+        """For each client and key, the key-value pair that the client last saw."""
         self._latest: dict[str, int] = {}
-        """By process: the revision of its latest serializable read."""
+        """For each member process, the revision of the latest serializable read that it served."""
         self._went_back: str | None = None
 
     def make_machine(self, directory: Path) -> Machine:
@@ -235,7 +235,7 @@ class KvWorkload:
 
 
 def command_of(request: Change) -> bytes:
-    """Convert a change to the command that etcd's clients propose."""
+    """Convert a simulated write request to the store command that is proposed to the Raft log."""
     key = request.key.encode()
     if isinstance(request, Put):
         put = rpc_pb2.PutRequest(key=key, value=request.value.encode(), prev_kv=request.previous)

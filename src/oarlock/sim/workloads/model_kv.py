@@ -1,8 +1,8 @@
 """A reference model of a key-value store with revisions, for checking simulated responses.
 
 The model follows etcd's documentation and shares no code with `oarlock.server.kv`: it simply keeps one dict
-of all keys per revision. By executing the commands that the cluster committed, it computes the only correct
-response to every command and read.
+of all keys per revision. By executing the commands that the cluster committed, the model computes the only
+correct response to every command and read.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class KeyValuePair(msgspec.Struct, frozen=True):
     version: int
     """Number of writes since the key was created."""
     lease: int = 0
-    """ID of the key's lease; 0: none."""
+    """ID of the key's lease, or 0 if the key has no lease."""
 
 
 class KvModel:

@@ -8,10 +8,10 @@ The state machine is `Vault`. `Vault` has registers, a list of notes, and accoun
 the workload checks that
 
 - the registers' history is linearizable (`oarlock.linearizability` checks this);
-- a note appears once if the client got a response, never if the request definitely failed, and at most once
-  if the outcome is unknown;
-- there are no other notes;
-- if one request completed before another started, its note comes first;
+- each appended note is in the list once if the request succeeded, not at all if the request definitely
+  failed, and at most once if the outcome is unknown;
+- the list contains only notes that clients have sent;
+- if one append completed before another started, the notes are in that order in the list;
 - money is neither created nor lost;
 - a command always has the same result, even if several members answer it;
 - the members' states and sessions are equal in the end.
@@ -49,7 +49,7 @@ from oarlock.sim.workloads.workload import Client, MemberResponse, RequestFailed
 _LANES = 3
 """Maximum number of commands in flight per client."""
 _IDLE_SHARE = 0.01
-"""Fraction of commands before which a client sleeps until its session has expired."""
+"""Probability that a client deliberately lets its session expire before it sends a command."""
 _CLOSE = 0.01
 _TIMEOUTS = (0.5, 2.0, 60.0)
 _TIMEOUT_FACTOR = 3

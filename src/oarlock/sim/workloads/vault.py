@@ -1,7 +1,9 @@
-"""A state machine for testing client sessions. Each part exposes a different kind of bug.
+"""A state machine for testing client sessions.
+
+The state has three parts, each of which exposes a different kind of bug.
 
 - *Accounts*: money is moved but never created or lost, so the total never changes.
-- *Registers* are read, written, and compared and swapped. A stale read or a lost write shows in the results.
+- *Registers* support read, write and compare-and-swap. A stale read or a lost write shows in the results.
 - *Notes*: a list in which each note must appear once. A command that is executed twice leaves two notes, and
   a lost one leaves none. The notes are in the order in which the commands were executed.
 """
@@ -43,7 +45,10 @@ class Vault(StateMachine):
 
     @command
     def transfer(self, source: str, target: str, amount: int) -> int:
-        """Move money; returns what is left. Raises `Overdrawn`."""
+        """Move money between two accounts, and return the source account's remaining balance.
+
+        Raises `Overdrawn`.
+        """
         balances = self.contents.balances
         if balances[source] < amount:
             raise Overdrawn(f"{source} has {balances[source]}")
@@ -57,7 +62,7 @@ class Vault(StateMachine):
 
     @command
     def cas(self, register: str, old: int | None, new: int) -> bool:
-        """Write `new` if the register is `old` (None: never written); returns whether it was."""
+        """Write `new` if the register holds `old` (None if never written). Return whether it matched."""
         if self.contents.registers.get(register) != old:
             return False
         self.contents.registers[register] = new

@@ -1,8 +1,8 @@
 """Workloads: which state machine a simulated cluster replicates, and what its clients request.
 
-A workload has two sides. `Workload.serve` handles one request at one member, using production code.
-`Workload.client` is a coroutine that sends requests sequentially and records each call and its outcome. After
-the run, `Workload.judge` checks these records.
+A workload has a server side and a client side. `Workload.serve` handles one request at one member, using
+production code. `Workload.client` is a coroutine that sends requests sequentially and records each call and
+its outcome. After the run, `Workload.judge` checks these records.
 
 A request has one of three outcomes:
 
@@ -31,7 +31,7 @@ from oarlock.sim.engine.network import ConnectionRefused, Reply
 
 CLIENT_PORT = "client"
 CLIENTS = "c"
-"""The clients' host. Faults may partition this host, but never stop it."""
+"""The clients' host. Faults may partition the clients' host, but never stop it."""
 
 
 class MemberResponse(msgspec.Struct, frozen=True):
@@ -124,7 +124,7 @@ class Client:
 
         Args:
             text: describes the call in the event log.
-            lane: name for one of several requests that this client has in flight at once.
+            lane: a name that distinguishes this request from the client's other concurrent requests.
             reads: the request changes nothing, so its outcome is never unknown.
         """
         who = lane or self.number
@@ -137,7 +137,10 @@ class Client:
             self.log("fail", f"{text}: {error}")
 
     def returned(self, call: Call, result: Any, text: str, *, alone: bool = False) -> None:
-        """Record a response. `alone` means that the member served it without contacting its peers."""
+        """Record a response.
+
+        `alone` means that the member served the request without contacting its peers.
+        """
         self.recorder.returned(call, result, self.now, alone=alone)
         self.log("reply", text)
 
@@ -193,7 +196,7 @@ def serving(workload: Workload) -> Callable[[SimMember], None]:
 
 
 def failed(error: BaseException) -> MemberResponse:
-    """Convert an error to an `MemberResponse`."""
+    """Convert an error to a `MemberResponse`."""
     kind = type(error).__name__
     unexpected = isinstance(error, OutcomeUnknown) or not isinstance(error, OarlockError)
     unknown = unexpected or bool(getattr(error, "outcome_unknown", False))

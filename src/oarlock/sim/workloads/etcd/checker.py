@@ -27,7 +27,7 @@ from oarlock.sim.workloads.etcd.requests import (
 from oarlock.sim.workloads.etcd.service import ServedRead, ServiceRecord, store_of
 
 Logged = dict[Change, list[tuple[int, Response]]]
-"""Change → its log indexes, with the result at each."""
+"""For each write request, the log indexes at which it appears, with the result at each index."""
 
 
 def problem_of(evidence: ServiceRecord, recorder: Recorder, cluster: Cluster) -> str | None:
@@ -37,7 +37,7 @@ def problem_of(evidence: ServiceRecord, recorder: Recorder, cluster: Cluster) ->
 
 
 def _replay(evidence: ServiceRecord, cluster: Cluster, logged: Logged) -> str | None:
-    """Compare all results and reads with the model, and fill `logged`."""
+    """Compare all results and reads with the model, and record each write's log indexes in `logged`."""
     model, index, lives = EtcdModel(), 0, LeaseLifetimes()
     reads = deque(sorted(evidence.reads, key=lambda served: served.index))
     for command, result in cluster.observer.applied_commands():

@@ -104,7 +104,7 @@ class EtcdModel(KvModel):
         return Response(self.revision, pairs=tuple((key, state[key]) for key in sorted(found)))
 
     def changes(self, revision: int) -> list[tuple[str, str]]:
-        """Return the changes of a revision by key: the new value, or "" for a deletion."""
+        """Return the keys that changed at a revision, each with its new value, or "" for a deletion."""
         before, after = self.states[revision - 1 : revision + 1]
         put = [(key, pair.value) for key, pair in after.items() if pair.mod_revision == revision]
         return put + [(key, "") for key in before if key not in after]
@@ -127,7 +127,10 @@ class EtcdModel(KvModel):
         return "NoSpace" if "NOSPACE" in kinds and isinstance(change, Txn | Grant) else ""
 
     def _forbidden(self, change: Change, who: AuthInfo) -> str:
-        """Return why the user may not make the change, or "". A lease requires access to all its keys."""
+        """Return why the user may not make the change, or "".
+
+        To attach a key to a lease or revoke the lease, the user needs write permission for all its keys.
+        """
         match change:
             case Txn():
                 read = [(key, "") for key, _ in change.expected]

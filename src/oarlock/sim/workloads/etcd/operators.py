@@ -28,7 +28,7 @@ ROLES = ("r0", "r1")
 RANGES = (("k0", ""), ("k0", "k2"), ("k1", "k3"), ("k2", "k9"), ("k", "l"))
 """Some ranges touch or overlap, so that two roles together may permit what neither permits alone."""
 STRANGERS = range(100, 103)
-"""Nonexistent member IDs, for fake CORRUPT alarms. An alarm for a real member indicates a bug."""
+"""Nonexistent member IDs, for fake CORRUPT alarms. A CORRUPT alarm for a real member indicates a bug."""
 
 SETUP: tuple[UserChange, ...] = (
     AddUser(ROOT),
@@ -44,7 +44,7 @@ SETUP: tuple[UserChange, ...] = (
 
 
 def who_asks(rng: Random) -> str:
-    """Draw the user of a request: usually root, so that most requests succeed."""
+    """Choose the user who sends a request. The user is usually root, so that most requests succeed."""
     return ROOT if rng.random() < 0.85 else rng.choice(USERS)
 
 

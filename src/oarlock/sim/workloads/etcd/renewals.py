@@ -1,4 +1,4 @@
-"""Unlogged lease renewals, and the check that no lease expired early."""
+"""Records the lease renewals that bypass the Raft log, and checks that no lease expired early."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _NEVER = 1 << 63
 
 
 class Renewal(msgspec.Struct, frozen=True):
-    """A simulated leader's response to a lease renewal that it did not log."""
+    """A simulated leader's response to a lease renewal that was not written to the Raft log."""
 
     lease: int
     began: int
@@ -30,9 +30,9 @@ class LeaseLifetimes:
         self._stamps: list[tuple[int, int]] = []
         """Index and time of each command."""
         self._begun: dict[int, int] = {}
-        """Lease → the index from which it existed."""
+        """For each lease, the log index at which the lease was granted."""
         self._ended: dict[int, tuple[int, int]] = {}
-        """Lease → index and time of the command that ended it."""
+        """For each lease, the log index and time of the command that revoked or expired it."""
         self._revoked: set[int] = set()
 
     def note(self, index: int, time: int, leases: Iterable[int], *, revoked: bool) -> None:

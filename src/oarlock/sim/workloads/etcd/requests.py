@@ -1,4 +1,4 @@
-"""The requests and responses of simulated etcd clients, and their conversion for the store."""
+"""Defines simulated etcd clients' requests and responses, and converts the requests to store commands."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ class Txn(msgspec.Struct, frozen=True):
     """
 
     expected: tuple[tuple[str, int], ...]
-    """Pairs of key and mod revision; 0: the key does not exist."""
+    """Pairs of a key and its expected mod revision, where 0 means that the key must not exist."""
     puts: tuple[tuple[str, str], ...]
     """Values are unique, so no two transactions are equal."""
     deletes: tuple[str, ...] = ()
     lease: int = 0
-    """Lease of the keys that are put; 0: none."""
+    """The lease to attach to the keys that are put, or 0 for no lease."""
     large: bool = False
     """Whether the values are padded with spaces to `VALUE_BYTES`."""
 
@@ -47,7 +47,7 @@ class Renew(msgspec.Struct, frozen=True):
 
 
 class RenewAll(msgspec.Struct, frozen=True):
-    """A leader's command that logs previously unlogged renewals, or merely advances the clock."""
+    """A command that writes the leader's in-memory lease renewals to the log, or just advances the clock."""
 
     leases: tuple[int, ...]
 
@@ -90,7 +90,7 @@ class Read(msgspec.Struct, frozen=True):
     key: str
     end: str = ""
     revision: int = 0
-    """Revision to read at; 0: the current one."""
+    """The revision to read at, or 0 for the current revision."""
     linearizable: bool = True
 
 
@@ -119,15 +119,15 @@ class Response(msgspec.Struct, frozen=True):
     pairs: tuple[tuple[str, KeyValuePair], ...] = ()
     """The key-value pairs that were read, omitting missing keys."""
     time: int = 0
-    """For a lease, the time on the cluster clock."""
+    """In the response to a lease request, the time on the cluster clock."""
     ttl: int = 0
-    """For a lease: seconds until it expires; 0: it does not exist."""
+    """In the response to a lease request, the remaining TTL in seconds, or 0 if the lease does not exist."""
     error: str = ""
     """The name of the `KvError` or `AuthReason` if the request failed."""
 
 
 def command_of(change: Change) -> bytes:
-    """Convert a change to the command that etcd's clients, or a leader, propose."""
+    """Convert a simulated write request to the store command that is proposed to the Raft log."""
     match change:
         case Renew(lease):
             return command_of(RenewAll((lease,)))

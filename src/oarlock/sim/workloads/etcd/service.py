@@ -8,8 +8,8 @@ These parts of `oarlock.server.api` do most of the work:
 - `UnloggedRenewals` renews and expires leases in half of the runs. In the other runs, clients trigger lease
   expiry.
 
-This module does the rest, like the real services: it signs each command with the user's name, checks
-permissions on reads, and removes compacted data.
+Like the real gRPC services, this module attaches the user's name to each command, checks permissions on
+reads, and removes compacted data.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ from oarlock.sim.workloads.etcd.watches import Watch
 from oarlock.sim.workloads.workload import MemberResponse, failed, read
 
 STEP, STEP_SECONDS = 3, 0.2
-"""Number of records that a member examines per sweep step, and the seconds between steps."""
+"""Number of records that a member examines in each step of a compaction, and the seconds between steps."""
 QUOTA_BYTES = 140 << 10
 """The storage quota, which about 40 large values exhaust. A compacted store takes 20 to 60 KiB."""
 COMPARE_SECONDS = TIMEOUT_SECONDS = 1.0
@@ -68,7 +68,7 @@ class SignedRequest(msgspec.Struct, frozen=True):
     """A simulated client's request to a member, with the name of its user."""
 
     user: str
-    """Name of the user, which the member trusts."""
+    """The user's name, which the member accepts without authentication."""
     request: Request
 
 
@@ -94,7 +94,7 @@ class ServiceRecord:
         asked: for each command that a member proposed for a client, the client's request and its user.
         reads: all reads that members have answered.
         watches: all watches that clients have opened.
-        renewals: all lease renewals that leaders served without the log.
+        renewals: all lease renewals that leaders served without writing a log entry.
     """
 
     def __init__(self) -> None:
@@ -177,7 +177,7 @@ class Service:
     def _renew(
         self, unlogged: UnloggedRenewals, user: str, request: Renew, answer: Callable[[MemberResponse], None]
     ) -> None:
-        """Renew a lease without the log if possible, as `oarlock.server.api.lease` does."""
+        """Renew a lease without writing a log entry if possible, as `oarlock.server.api.lease` does."""
         store, began = self._store, self._store.applied_index
 
         def renewed(ttls: Sequence[int | None], error: BaseException | None) -> None:
@@ -193,7 +193,7 @@ class Service:
         unlogged.renew((request.lease,), renewed, TIMEOUT_SECONDS)
 
     async def _sweep(self) -> None:
-        """Remove compacted data, as `SpaceReclaimer` does; faster if space is short."""
+        """Remove compacted data, as `SpaceReclaimer` does. The removal is faster when space is low."""
         place: ResumePoint | None = None
         while True:
             await asyncio.sleep(STEP_SECONDS)
@@ -238,7 +238,7 @@ def store_of(member: SimMember) -> Store:
 
 
 def _answer(result: Any, error: BaseException | None) -> MemberResponse:
-    """Convert a result or error to an `MemberResponse`. A store error counts as a valid response."""
+    """Convert a result or error to a `MemberResponse`. A store error counts as a valid response."""
     if error is None or isinstance(error, KvError):
         return MemberResponse(response_of(error or result))
     return failed(error)

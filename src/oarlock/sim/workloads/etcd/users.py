@@ -88,7 +88,7 @@ UserChange = (
 
 
 def request_of(change: UserChange) -> tuple[bytes, Message]:
-    """Convert a change to the kind and the request of the command that etcd's clients propose."""
+    """Convert a simulated access control change to the store's command kind and etcd's request message."""
     match change:
         case SetAuthEnabled(on=True):
             return commands.AUTH_ENABLE, rpc_pb2.AuthEnableRequest()
@@ -124,7 +124,7 @@ Keys = tuple[str, str]
 
 
 class AuthInfo(msgspec.Struct, frozen=True):
-    """The signature of a command: its user, and the auth revision when the command arrived.
+    """The user who sent a command, and the auth revision at the time when the command arrived.
 
     The revision is 0 if access control was off.
     """
@@ -151,7 +151,7 @@ class UserModel:
         self._roles: dict[str, dict[Keys, str]] = {}
 
     def change(self, change: UserChange, who: AuthInfo) -> str:
-        """Execute a command. Return why it is rejected, or ""."""
+        """Execute a command. Return the reason if the change is rejected, or "" on success."""
         return self._forbidden_to(who) or self._problem(change) or self._do(change)
 
     def refuses(self, who: AuthInfo, read: Iterable[Keys] = (), write: Iterable[Keys] = ()) -> str:
@@ -207,7 +207,7 @@ class UserModel:
         return ""
 
     def _do(self, change: UserChange) -> str:
-        """Make the change; always returns ""."""
+        """Apply a valid change to the users or roles, and return "" for success."""
         match change:
             case SetAuthEnabled(on) if on or not self.on:
                 self.on = on
@@ -241,7 +241,8 @@ class UserModel:
 def _covers(granted: Iterable[Keys], keys: Keys) -> bool:
     """Whether the granted ranges together cover a range.
 
-    It suffices to check the start of the range, and every point inside it at which a granted range ends.
+    A gap can begin only at the start of the requested range or at the end of a granted range, so only those
+    keys are checked.
     """
     spans = [(begin, end or begin + "\0") for begin, end in granted]
     first, last = keys[0], keys[1] or keys[0] + "\0"

@@ -27,8 +27,8 @@ class Watch(Watcher):
 
     Attributes:
         delivered: the revision that the client has reached.
-        history_begins: the oldest remaining revision if a compaction deleted events that this watch still
-            needed, else None.
+        history_begins: normally None. If a compaction deleted events that this watch still needed, the oldest
+            remaining revision.
         writable: whether the client accepts more events now.
     """
 
@@ -41,7 +41,7 @@ class Watch(Watcher):
         self._pause = pause
         self.writable = True
         self._received: list[tuple[int, str, str]] = []
-        """Revision, key and value; "" is a deletion."""
+        """The received events, as (revision, key, value). The value "" means a deletion."""
         self._problem: str | None = None
 
     # ---- The WatchHub's interface
@@ -71,7 +71,7 @@ class Watch(Watcher):
     # ---- Verdict
 
     def wrong(self, model: EtcdModel) -> str | None:
-        """Return what is wrong with the received events; `model` has executed the whole log."""
+        """Describe any error in the received events. `model` must have executed the whole log."""
         problem, oldest = self._problem, self.history_begins
         if oldest is not None and not self.delivered + 1 < oldest <= model.compacted:
             problem = f"was told that history begins at {oldest}, but needs {self.delivered + 1}"

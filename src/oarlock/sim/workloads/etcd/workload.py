@@ -1,9 +1,10 @@
 """Simulates clients that use etcd's transactions, leases, compaction, watches and access control.
 
-- *Transactions* change several keys atomically, if one of them is unchanged since the client last saw it.
-- *Leases.* Clients grant, attach keys to, renew, revoke or abandon leases. Members propose expiring the
-  leases that are due. Sometimes a member proposes expiring all leases, as if its clock were wrong; even then,
-  only overdue leases may expire.
+- *Transactions* compare one key with the revision that the client last saw, and change several keys
+  atomically if it matches.
+- *Leases.* Clients grant leases and attach keys to them. They then renew, revoke or abandon the leases.
+  Members propose the revocation of expired leases. Sometimes a member proposes expiring all leases, as if its
+  clock were wrong; even then, only overdue leases may expire.
 - *Compaction* deletes old revisions, while clients read old and current ones.
 - *Watches* deliver all changes from a start revision. When the member's process dies, the client resumes at
   another member: see `watches`.
@@ -19,8 +20,8 @@ model in `model`, and verifies
 - that the clients' history is linearizable: responses match the log, and log order matches real time;
 - that watches deliver every revision once, in order;
 - that the members' consistency checks never find a difference;
-- that in the end, abandoned leases have expired, a compaction has freed space, and all members have the same
-  data.
+- that at the end of the run, abandoned leases have expired, a compaction has freed space, and all members
+  have the same data.
 """
 
 from __future__ import annotations
@@ -85,7 +86,7 @@ _SHARES = {
 }
 """The mix of client requests, in percent."""
 _SHARES_UNLOGGED = {**_SHARES, "lease": 60, "end": 0}
-"""The mix if leaders renew leases without the log."""
+"""The mix of client requests in runs where lease renewals bypass the Raft log."""
 
 
 class EtcdWorkload:
@@ -101,14 +102,17 @@ class EtcdWorkload:
         self._needs_compaction = False
         """Whether a request failed with NOSPACE, so that a compaction is needed."""
         self._held: dict[int, int] = {}
-        """By client: the lease that it uses."""
+        """The lease that each client currently uses."""
         self._left: deque[int] = deque(maxlen=30)
-        """Abandoned leases. With unlogged renewals, clients sometimes renew one that is about to expire."""
+        """Abandoned leases.
+
+        If renewals bypass the Raft log, clients sometimes renew a lease that is about to expire.
+        """
         self._services: dict[str, Service] = {}
         """By process name."""
         self._evidence = ServiceRecord()
         self._watching: dict[int, Watch] = {}
-        """By client: its latest watch."""
+        """The latest watch of each client."""
 
     def make_machine(self, directory: Path) -> Machine:
         store = Store.open(directory, map_bytes=MAP_BYTES)
@@ -171,7 +175,7 @@ class EtcdWorkload:
         return EVERYTHING
 
     def _change(self, client: Client) -> Txn:
-        """Put two keys and delete a third, if the first is unchanged since this client saw it."""
+        """Put two keys and delete a third, if the first key is unchanged since this client saw it."""
         first, second, third = client.random.sample([f"k{n}" for n in range(client.parameters.keys + 2)], 3)
         lease = self._held.get(client.number, 0) if client.random.random() < 0.7 else 0
         puts = ((first, self._value()), (second, self._value()))
@@ -190,7 +194,7 @@ class EtcdWorkload:
         return Revoke(lease) if dice < 0.3 else Renew(lease)
 
     def _leader(self, client: Client) -> str | None:
-        """Return a member that believes it is the leader, if unlogged renewals require one."""
+        """If lease renewals bypass the Raft log, return a member that believes it is the leader."""
         leaders = [
             member.name
             for member in client.cluster.running()
@@ -200,7 +204,7 @@ class EtcdWorkload:
         return client.random.choice(leaders) if asked else None
 
     def _watch(self, client: Client) -> WatchAll:
-        """Resume after the previous watch, or start from a past revision."""
+        """Open a watch that resumes the client's previous watch, or that starts at a past revision."""
         before = self._watching.get(client.number)
         if before is None or before.history_begins is not None:
             revision = max(self._revision - client.random.randrange(60), 1)
@@ -213,7 +217,7 @@ class EtcdWorkload:
         return f"v{self._serial}"
 
     async def final(self, client: Client) -> None:
-        """Read everything at every member, after the leases and alarms have ended; then wait for all watches.
+        """Wait for leases and alarms to end, read all keys at every member, and let the watches catch up.
 
         Leases expire because no client renews them, and alarms clear because compaction frees space. Only an
         operator can clear the alarm of a member that has stopped permanently.
