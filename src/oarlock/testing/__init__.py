@@ -1,6 +1,6 @@
 """Contract tests for custom storages and transports, and a disk that hangs on demand.
 
-To test an implementation, inherit from one of the suites. Oarlock's own implementations and the simulator's
+To test an implementation, inherit from one of the suites. Oarlock's production and simulated implementations
 pass the same suites. The suites do not depend on pytest, but their `async` test methods need a runner, such
 as pytest-asyncio in "auto" mode.
 """

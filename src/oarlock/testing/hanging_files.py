@@ -1,4 +1,4 @@
-"""A disk that hangs on demand, on top of real files, to test how a process copes with it.
+"""Wraps real files so that their syncs hang on demand, to test how a process copes with a hung disk.
 
 A dying disk or a frozen network mount often reports no errors: syncs just never return. `HangingFiles`
 simulates such a hang while a trigger file exists::

@@ -66,7 +66,7 @@ class StorageSuite:
     """Tests for a `LogStorage`: inherit and implement `open`."""
 
     def open(self) -> Storage:
-        """Open the storage with everything that the test stored before; the previous instance is closed."""
+        """Open the storage with all data that the test has stored so far. Any earlier instance is closed."""
         raise NotImplementedError
 
     def _loaded(self) -> Storage:

@@ -128,13 +128,13 @@ class TransportSuite:
         raise NotImplementedError
 
     def member(self, transport: Any, node_id: int) -> Member:
-        """Return the member record through which others reach this transport."""
+        """Return a `Member` with the URLs at which other members reach this transport."""
         raise NotImplementedError
 
     async def connected(
         self, sender: Any, inbox: Inbox, source: int, to: int, group: int = GROUP
     ) -> list[Message]:
-        """Send until something arrives, because messages may be dropped until a connection exists.
+        """Keep sending until a message arrives, because messages may be dropped while connecting.
 
         Returns the received messages, and empties the inbox.
         """
@@ -152,7 +152,7 @@ class TransportSuite:
         return seen
 
     async def pair(self, **callbacks: Callable[[int], None]) -> tuple[Any, Any, Inbox, Inbox]:
-        """Return members 1 and 2, connected both ways, and their inboxes.
+        """Return two transports (members 1 and 2) that are connected to each other, and their inboxes.
 
         The callbacks are registered on member 1.
         """
