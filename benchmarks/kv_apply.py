@@ -17,9 +17,10 @@ from typing import Any
 
 from oarlock.machine.ports import Command
 from oarlock.rpc.etcd_pb import rpc_pb2
-from oarlock.server.api.header import HeaderEncoder, field
+from oarlock.server.api.header import HeaderEncoder
 from oarlock.server.kv import PUT, PutResult, Store
 from oarlock.server.kv.commands import decode
+from oarlock.server.kv.protobuf import field
 
 VALUE = bytes(range(256))
 

@@ -784,7 +784,7 @@ async def test_a_timeout_in_a_session_says_whether_the_command_may_still_be_appl
     for name in [name for name in team.members if name != member.name]:
         await team.members.pop(name).close()
     await eventually(lambda: not member.is_leader and member.leader is None)
-    session._patience = 0.3
+    session._request_timeout = 0.3
     with pytest.raises(oarlock.RequestTimeout) as error:
         await session.submit(Counter.add, 1)
     assert not error.value.outcome_unknown

@@ -33,7 +33,7 @@ def install(source: Path, directory: Path) -> None:
     sys.path.insert(0, str(directory))
     for name, module in _SHARED.items():
         sys.modules[f"{NAME}.{name}"] = module
-    before("simulated_transport")._Denied = transport._FetchRejected
+    before("simulated_transport")._FetchRejected = transport._FetchRejected
 
 
 def uninstall(directory: Path) -> None:
