@@ -100,3 +100,13 @@ def test_an_item_that_was_changed_in_place_is_read_back() -> None:
     depot.by_name.setdefault(1, []).append(1.5)
     with pytest.raises(CaptureFailed, match=r"part by_name.*Expected `int`, got `float`"):
         list(adapter.capture().chunks())
+
+
+def test_clearing_a_dict_during_an_iteration_fails_as_for_any_dict() -> None:
+    adapter = MachineAdapter(numbers := Dict[int, int]())
+    numbers.update({1: 1, 2: 2})
+    capture, keys = adapter.capture(), iter(numbers)
+    numbers.clear()
+    with pytest.raises(RuntimeError, match="changed size"):
+        next(keys)
+    assert adapter.prepare(capture.chunks()).state.items == [(1, 1), (2, 2)]

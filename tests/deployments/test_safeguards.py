@@ -98,11 +98,15 @@ async def test_a_replay_that_only_changes_the_state_is_refused(
             assert await replica.query(Accounts.balances) == {"ann": balance}
 
 
-def test_no_snapshot_is_taken_before_the_replayed_state_is_verified() -> None:
+@pytest.mark.parametrize("kind", ["state", "results"])
+def test_no_snapshot_is_taken_before_the_replay_is_verified(kind: str) -> None:
     deposit = encode_call(Quiet.deposit, ("ann", 100), {}, Quiet())
     recorded, before = RecordedChecksums(), MachineAdapter(Quiet())
     before.apply([Command(1, 1, deposit), Command(2, 1, deposit)], 2)
-    recorded.states[2] = state_sums(before)
+    if kind == "state":
+        recorded.states[2] = state_sums(before)
+    else:
+        recorded.add_results(1, before.fingerprints.between(1, 2))
     replayed = CheckedMachine(MachineAdapter(Quiet()), None)
     replayed.expect(recorded)
     replayed.apply([Command(1, 1, deposit)], 1)

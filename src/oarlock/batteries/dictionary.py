@@ -114,7 +114,9 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
 
     @command
     def clear(self) -> None:
-        self._items, self._replaced_values = {}, []
+        for key in self._items if any(self._readers) else ():
+            self._preserve(key)
+        self._items.clear()
         deadlines_of(self).clear()
 
     @query

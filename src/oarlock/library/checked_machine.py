@@ -79,7 +79,7 @@ class CheckedMachine:
         self._equal_at = 0
         """The latest index at which the replayed state is known to match the recorded state."""
         self._last_recorded = 0
-        """The index of the last recorded state."""
+        """The index of the last recorded result or state."""
         self._seconds = 0.0
 
     @property
@@ -100,7 +100,7 @@ class CheckedMachine:
         indexes = sorted(index for index in recorded.states if index > self.applied_index)
         for index in indexes[:: -(len(indexes) // _STATES_MAX + 1)]:
             self.at(index, partial(self._check_state, recorded.states[index], last=index == indexes[-1]))
-        self._last_recorded, recorded.states = max(indexes, default=0), {}
+        self._last_recorded, recorded.states = max([recorded.last, *indexes]), {}
 
     def apply(self, commands: Sequence[Command], applied_index: int) -> list[Any]:
         if not self._opened:
