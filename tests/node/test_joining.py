@@ -35,7 +35,7 @@ async def test_a_learner_rejoins_if_its_replacement_commits_after_its_volume_is_
         first = oarlock.Replica(Dict[str, int](), name="a", data_dir=tmp_path / "a", initial_cluster={"a": a})
         async with first:
             await first.submit(Dict.set, "x", 1)
-            old_id = await first.add_member("b", b, learner=True)
+            old_id = await first.add_member("b", f"{b}/", learner=True)  # another spelling
 
             def make_second() -> oarlock.Replica[Dict[str, int]]:
                 return oarlock.Replica(

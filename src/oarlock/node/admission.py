@@ -37,7 +37,7 @@ from oarlock.node.rules import HandshakeParty, HistoryRelation, LogPosition, Los
 from oarlock.node.suspect_data import SuspectData, SuspectDataError
 from oarlock.raft import NOBODY, Configuration, Message, NodeId, Raft
 from oarlock.raft.messages import AppendEntries, InstallSnapshot
-from oarlock.transport.addresses import parse_peer_url
+from oarlock.transport.addresses import Address, parse_peer_url
 from oarlock.transport.handshake import HandshakePolicy
 from oarlock.wire.handshake import Hello, HelloAccepted, HelloRejected, History, Origin, RejectionCode
 
@@ -104,6 +104,10 @@ def _is_peer_url(url: str) -> bool:
     return True
 
 
+def _addresses(urls: tuple[str, ...]) -> set[Address]:
+    return {parse_peer_url(url) for url in urls if _is_peer_url(url)}
+
+
 def _no_entries(index: int) -> None:
     return None
 
@@ -143,7 +147,7 @@ class Admission(HandshakePolicy):
         self._timeout = patience
         self._skip = skip
         self._history = history
-        self._peer_urls = frozenset(peer_urls)
+        self._addresses = _addresses(peer_urls)
         self._marks = HighWaterMarks()
         self._replies: dict[NodeId, HelloAccepted | HelloRejected | None] = {}
         """The latest handshake reply of each peer; None if the peer was unreachable."""
@@ -239,7 +243,7 @@ class Admission(HandshakePolicy):
         # A replacement that was requested while the volume was missing may commit after it is back.
         if self._raft is not None and self._raft.removed and not self._skip:
             members = self._raft.committed_configuration.members
-            if any(self._peer_urls.intersection(member.peer_urls) for member in members):
+            if any(self._addresses & _addresses(member.peer_urls) for member in members):
                 self._suspect(LossCause.REPLACED)
 
     def forked(self, leader: NodeId, error: LogForked) -> None:
@@ -293,7 +297,8 @@ class Admission(HandshakePolicy):
             self._early[peer] = max(self._early.get(peer, answer), answer, key=_evidence)
         elif rejection is None:
             self._on_reply(peer, answer)
-        elif answer.history is not None:
+        elif answer.history is not None and not self._is_alone():
+            # A sole member only dials back, which does not show that the peer's cluster expects it.
             self._yield_to(HandshakeParty(peer, answer.history))
         return rejection or answer
 

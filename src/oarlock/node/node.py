@@ -458,8 +458,9 @@ class Node:
             asking.cancel()
             configured.cancel()
             await asyncio.gather(asking, configured, return_exceptions=True)
-        if asking in done:
-            asking.result()
+        if runtime.failed.done():
+            raise runtime.failed.result()
+        (configured if configured in done else asking).result()
         if self.state is State.JOINING:
             self._enter(State.STARTING)
 

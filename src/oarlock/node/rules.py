@@ -224,8 +224,8 @@ def yields_to(own: HandshakeParty, peer: HandshakeParty, *, has_data: bool, alon
 
     Args:
         has_data: whether the member has anything but the bootstrap entry.
-        alone: whether its cluster has never had another member. A single-member cluster never connects to
-            peers, so any handshake means that another cluster has a member with this address.
+        alone: whether its cluster has never had another member. Such a member only asks this about peers
+            that have dialed it, whose cluster therefore has a member with this address.
     """
     ours, theirs = own.history, peer.history
     if supersedes(theirs, ours):

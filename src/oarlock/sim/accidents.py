@@ -276,7 +276,8 @@ class Accidents:
             before = MemoryFiles()
             _move(member.disk.files, before, member.directory / part)
             _move(files, member.disk.files, member.directory / part)
-            self._checker.of[member.name] = ORIGINAL  # also if it was replaced, and had no entry yet
+            # A member that was replaced meanwhile may not have received its first entry yet.
+            self._checker.of[member.name] = self._checker.of[member.name] or ORIGINAL
         else:
             self._checker.of[member.name] = history
             member.disk.replace(files)

@@ -304,11 +304,12 @@ class Simulation:
             return
         # A simulated transfer takes many seconds, because its chunks are tiny. Let one in progress finish.
         statuses = [member.status() for member in self.cluster.members.values()]
-        if not (
-            any(each and each.snapshot.received for each in statuses) and self._run_until(until, seconds)
-        ):
-            self._fail(f"{problem()} {seconds:.0f} s after everything was healed")
-            raise _CheckFailed
+        if any(each and each.snapshot.received for each in statuses):
+            if self._run_until(until, seconds):
+                return
+            seconds *= 2
+        self._fail(f"{problem()} {seconds:.0f} s after everything was healed")
+        raise _CheckFailed
 
     def _client_error(self, message: str, error: BaseException | None) -> None:
         self._fail(f"a client: {message}: {error!r}")
