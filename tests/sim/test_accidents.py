@@ -32,3 +32,10 @@ def test_a_cluster_survives_an_accident_which_is_counted(accident: Accident) -> 
     tally = CampaignStats()
     tally.add(outcome)
     assert tally.accidents == {accident: 1}
+
+
+def test_voters_elect_a_leader_although_a_learner_has_the_newest_disk_snapshot() -> None:
+    with quiet():
+        outcome = run_plan(draw(26_102_697))
+    assert outcome.plan.accident == "rewind"
+    assert outcome.passed, "\n".join(outcome.lines[-30:])

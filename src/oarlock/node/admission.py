@@ -164,6 +164,7 @@ class Admission(HandshakePolicy):
         """Called on data loss. It is None while `begin` is still running, because `begin` raises errors
         directly."""
         self._lost: DataLost | None = None
+        self._deferred_to: set[NodeId] = set()
         self._quorum: BootstrapQuorum | None = None
         self._grace_deadline = math.inf
         """The time by which the other initial members must confirm that this member is new."""
@@ -420,7 +421,7 @@ class Admission(HandshakePolicy):
         if not self._skip:
             self._compare(member, answer)
         if isinstance(answer, HelloAccepted):
-            self._defer_to(answer)
+            self._defer_to(member, answer)
             if self._quorum is not None and answer.bound:
                 self._quorum.bound(member, answer.takes_part)
             elif self._quorum is not None:
@@ -454,13 +455,18 @@ class Admission(HandshakePolicy):
                 mark,
             )
 
-    def _defer_to(self, answer: HelloAccepted | HelloRejected | None) -> None:
-        """Let a peer with more committed entries campaign first, in case a majority has stale data."""
+    def _defer_to(self, peer: NodeId, answer: HelloAccepted | HelloRejected | None) -> None:
+        """Let a peer with more committed entries campaign first, in case a majority has stale data.
+
+        Each peer gets one chance, because it may be unable to campaign, for example as a learner.
+        """
         raft, theirs = self._raft, None if answer is None else answer.history
-        if raft is None or theirs is None or raft.leader_id != NOBODY:
+        if raft is None or theirs is None or raft.leader_id != NOBODY or peer in self._deferred_to:
             return
         if any(landmark.index > raft.log.last_index for landmark in theirs.landmarks):
             raft.defer_election()
+            if self.admitted:  # the election timer only starts then
+                self._deferred_to.add(peer)
 
     def _suspect(self, cause: LossCause, reason: str = "", mark: HighWaterMark | None = None) -> None:
         if self._lost is not None:
@@ -501,7 +507,7 @@ class Admission(HandshakePolicy):
         take_part()
         for peer, answer in self._replies.items():
             if self._history is not None and self._history.of(peer) is not None:
-                self._defer_to(answer)
+                self._defer_to(peer, answer)
         self.on_admitted()
 
     async def _wait(

@@ -224,13 +224,12 @@ def digest_of(machine: Machine) -> bytes | None:
     if not isinstance(machine, MachineAdapter) or not machine.can_snapshot:
         return None
     try:
-        _, now, sessions, *_ = msgspec.msgpack.decode(b"".join(machine.capture().chunks()))
+        _, now, sessions, *rest = msgspec.msgpack.decode(b"".join(machine.capture().chunks()))
     except CaptureFailed:
         return None  # the runtime reports the error when it needs a snapshot
     state = machine.machine.snapshot()  # type: ignore[attr-defined]  # the stored bytes know no sets
-    return hashlib.blake2b(
-        _sorted.encode((now, sessions, state, machine.extensions.encode())), digest_size=16
-    ).digest()
+    extensions = msgspec.msgpack.encode(rest[3:])  # not sorted: the order of waiters matters
+    return hashlib.blake2b(_sorted.encode((now, sessions, state, extensions)), digest_size=16).digest()
 
 
 def unequal(members: Iterable[SimMember]) -> str | None:
