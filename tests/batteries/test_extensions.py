@@ -10,7 +10,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, Dict, Locks, Parts, PriorityQueue, Queue
 from oarlock.machine import Command, MachineAdapter, at, encode_call, encode_close
-from oarlock.machine.extensions import NotEnabled
+from oarlock.machine.extensions import ENABLE, NotEnabled
 from oarlock.machine.lock_table import LockTable
 from tests.batteries.restoring import restored
 
@@ -20,6 +20,12 @@ def apply(adapter: MachineAdapter, seconds: float, method: Any = None, *args: An
     data = encode_close(0) if method is None else encode_call(method, args, {}, machine, prefix=prefix)
     index = adapter.applied_index + 1
     return adapter.apply([Command(index, 1, data, True, round(seconds * 1000))], index)[0]
+
+
+def enable(adapter: MachineAdapter) -> MachineAdapter:
+    index = adapter.applied_index + 1
+    adapter.apply([Command(index, 1, ENABLE, None, 0)], index)
+    return adapter
 
 
 def snapshot(adapter: MachineAdapter) -> bytes:
@@ -78,7 +84,7 @@ class Custom(oarlock.StateMachine):
 
 
 def test_ttls_survive_the_snapshot_of_a_class_that_does_not_know_them() -> None:
-    source, target = MachineAdapter(Custom()), MachineAdapter(Custom())
+    source, target = enable(MachineAdapter(Custom())), MachineAdapter(Custom())
     assert "inside a container" in str(apply(source, 0, Custom.remember, "x", True))
     apply(source, 1, Custom.remember, "a")
     apply(source, 5, Custom.remember, "b")
@@ -126,14 +132,14 @@ def test_logged_commands_see_expired_locks_and_tasks_as_in_0_1() -> None:
         assert (guard.locks.holder("door"), guard.jobs.waiting()) == (None, 1)
 
 
-def test_the_snapshot_format_changes_only_when_an_extension_is_used() -> None:
+def test_the_snapshot_format_changes_only_when_the_extensions_are_enabled() -> None:
     adapter = MachineAdapter(Queue[str]())
     apply(adapter, 0, Queue.put, "x")
     assert msgspec.msgpack.decode(snapshot(adapter)) == [1, 0, [], [100_000, 1, 0, [[1, 0, "x", 0, 0, 0.0]]]]
     for method, args in ((Queue.put, ("x", 0.0)), (Queue.get, (1.0, 5)), (Queue.bury, (1,))):
         with pytest.raises(NotEnabled):
             adapter.commands.admit(encode_call(method, args, {}, adapter.machine), 1)
-    apply(adapter, 0, Queue.put, "y", 5.0)
+    apply(enable(adapter), 0, Queue.put, "y", 5.0)
     assert msgspec.msgpack.decode(snapshot(adapter))[0] == 3
 
 
@@ -159,7 +165,7 @@ def test_a_subclass_keeps_its_own_names() -> None:
     call = encode_call(Existing.dead_letters, (), {}, adapter.machine)
     assert adapter.commands.admit(call, 1) == call
     assert apply(adapter, 0, Existing.dead_letters) == "mine"
-    assert apply(adapter, 0, Queue.put, "x", 1.0) is None
+    assert apply(enable(adapter), 0, Queue.put, "x", 1.0) is None
     assert apply(adapter, 1, Queue.get).item == "x"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -279,3 +280,24 @@ async def test_the_command_line_calls_methods_with_json(members: Members, capsys
         code, output = await call(*arguments)
         assert code != 0
         assert message in output
+
+
+async def test_a_client_does_not_use_its_session_in_a_cluster_that_was_bootstrapped_again(
+    members: Members,
+) -> None:
+    replica = await members.start()
+
+    async def has_history() -> bool:
+        return bool(replica._access.running().committed_configuration.history)
+
+    await eventually(has_history)
+    old = members.connect()
+    await old.part(old.machine.hits).submit(Counter.add, "a")
+    await members.stop("a")
+    shutil.rmtree(members.directory / "a")
+    await members.start()
+    new = members.connect()
+    for _ in range(2):
+        await new.part(new.machine.hits).submit(Counter.add, "b", 100)
+    with pytest.raises(oarlock.UsageError, match="another cluster"):
+        await old.part(old.machine.hits).submit(Counter.add, "a")

@@ -86,4 +86,4 @@ async def test_the_extensions_wait_for_the_last_upgrade_and_then_prevent_a_rollb
     assert await upgraded.part(upgraded.machine.stock).query(Dict.copy) == {"oar": 1, "sail": 1}
     await members.stop("c")
     _, errors = await (await start_old()).communicate(b"\n")
-    assert b"the snapshot has format 3" in errors
+    assert b"data format 3 is newer" in errors

@@ -14,7 +14,7 @@ from oarlock.errors import UsageError
 from oarlock.machine import command, now, query
 from oarlock.machine.clock import deadline, has_passed, query_clock
 from oarlock.machine.declare import extension
-from oarlock.machine.extensions import use_extensions
+from oarlock.machine.extensions import require_extensions
 from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 
 T = TypeVar("T")
@@ -111,8 +111,10 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
             attempts: An item that was already handed out this often becomes a dead letter instead.
         """
         until = deadline(seconds)
-        if attempts is not None and attempts < 1:
-            raise UsageError(f"attempts must be at least 1, not {attempts}")
+        if attempts is not None:
+            require_extensions()
+            if attempts < 1:
+                raise UsageError(f"attempts must be at least 1, not {attempts}")
         self._end_tasks()
         while self.__delayed and self.__delayed[0][0] <= now():
             entry = self._own(self._entries[heapq.heappop(self.__delayed)[1]])
@@ -177,6 +179,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     @extension()
     def bury(self, token: int) -> bool:
         """Make a task's item a dead letter. Return False if the worker has lost the task."""
+        require_extensions()
         if token not in self._tasks:
             return False
         entry = self._own(self._tasks[token])
@@ -265,13 +268,11 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         self._last_id += 1
         self._entries[self._last_id] = Entry(self._last_id, priority, item, attempts, 0, due)
         if due:
-            use_extensions()
             heapq.heappush(self.__delayed, (due, self._last_id))
         else:
             heapq.heappush(self._waiting, (priority, self._last_id))
 
     def __bury(self, entry: Entry[T]) -> None:
-        use_extensions()
         entry.token, entry.until = _DEAD, 0.0
         self.__dead.add(entry.id)
 
@@ -317,4 +318,7 @@ def _due(delay: float) -> float:
     """Return the cluster time at which a delay ends, or 0 for no delay. Raises `UsageError`."""
     if not 0 <= delay < math.inf:
         raise UsageError(f"a delay must be a finite number of seconds from 0, not {delay}")
-    return now() + delay if delay else 0.0
+    if not delay:
+        return 0.0
+    require_extensions()
+    return now() + delay

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import secrets
 import socket
@@ -38,6 +39,8 @@ from oarlock.runtime import Runtime, Status
 from oarlock.runtime.proposals import settle
 
 T = TypeVar("T")
+
+_log = logging.getLogger("oarlock.library")
 
 NOT_STARTED = "the replica was not started: use `async with`"
 CLOSED = "the replica was closed"
@@ -375,7 +378,8 @@ class LocalAccess(MemberAccess):
     async def upgrade(self, timeout: float) -> int:
         self.running()
         version = await self._safeguards.rollout.switch(timeout)
-        await self.frontend.enable_extensions(timeout, by_operator=True)
+        if obstacle := await self.frontend.await_extensions(timeout, by_operator=True):
+            _log.warning("cannot enable the built-in locks, TTLs, delays and dead letters: %s", obstacle)
         return version
 
     async def snapshot(self, backup: Path | None, timeout: float) -> int:

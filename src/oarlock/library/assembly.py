@@ -7,17 +7,20 @@ import random
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
+from typing import cast
 
 import msgspec
 
 from oarlock.errors import DataDirError, UsageError
 from oarlock.host.clock import monotonic
+from oarlock.library.checked_machine import CheckedMachine
 from oarlock.library.handover import when_released
 from oarlock.library.identity import BootstrapArguments
 from oarlock.library.monitoring import serve_pages
 from oarlock.library.remote.security import ServeSettings
 from oarlock.machine import Machine
 from oarlock.monitoring.health import catch_up
+from oarlock.node.instance import MemberInstance
 from oarlock.node.node import Node
 from oarlock.node.ports import Application, Environment, NodeSettings, OnRoundTrip
 from oarlock.raft import Config
@@ -62,7 +65,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
                     f"listening on {address} needs tls=oarlock.Certificates(cert_file=…, key_file=…)"
                 )
 
-    async def start(self, machine: Machine, parts: AsyncExitStack) -> Runtime:
+    async def start(self, machine: CheckedMachine, parts: AsyncExitStack) -> Runtime:
         """Recover the stored state, and start participating in the cluster.
 
         Args:
@@ -73,7 +76,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
         """
         return await when_released(self.data_dir, lambda: self._start(machine, parts))
 
-    async def _start(self, machine: Machine, parts: AsyncExitStack) -> Runtime:
+    async def _start(self, machine: CheckedMachine, parts: AsyncExitStack) -> Runtime:
         origin = self.origin
         settings = NodeSettings(
             name=origin.name,
@@ -95,6 +98,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
             host=partial(Host, clock=monotonic),
         )
         node = Node(settings, _Embedded(self, machine), environment)
+        machine.on_extended = lambda: cast(MemberInstance, node.instance).exclude_0_1()
         async with AsyncExitStack() as opened:
             pages = serve_pages(node, self.monitor, self.certificates, opened)
             try:

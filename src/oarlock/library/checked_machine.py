@@ -60,6 +60,7 @@ class CheckedMachine:
     Attributes:
         files: The stored checksums, from the first entry on.
         halted: Returns why the state must not go into a snapshot, or None.
+        on_extended: Called once when the extensions are enabled, before any later result is acknowledged.
         closing: Whether the member is shutting down. The snapshot is optional then, so it is verified
             strictly.
         snapshot_problem: Why the latest capture failed, or "".
@@ -69,6 +70,8 @@ class CheckedMachine:
         self.adapter = adapter
         self.files: ChecksumFiles | None = None
         self.halted: Callable[[], OarlockError | None] = lambda: None
+        self.on_extended: Callable[[], None] = lambda: None
+        self._extended = False
         self.closing = False
         self.snapshot_problem = ""
         self._data_dir = data_dir
@@ -145,6 +148,8 @@ class CheckedMachine:
 
     def install(self, prepared: Any, applied_index: int) -> None:
         self.adapter.install(prepared, applied_index)
+        if self.adapter.extensions.enabled and not self._extended:
+            self._report_extended()
         self._stops = {index: calls for index, calls in self._stops.items() if index > applied_index}
         self._equal_at, self.snapshot_problem = applied_index, ""
 
@@ -197,12 +202,18 @@ class CheckedMachine:
         adapter = self.adapter
         first = adapter.applied_index + 1
         results = adapter.apply(commands, applied_index)
+        if adapter.extensions.enabled and not self._extended:
+            self._report_extended()
         if sums := adapter.fingerprints.between(first, applied_index):
             if self._recorded.results:
                 self._check_results(first, sums)
             if self.files is not None:
                 self.files.add_results(first, sums)
         return results
+
+    def _report_extended(self) -> None:
+        self.on_extended()
+        self._extended = True
 
     def _check_results(self, first: int, sums: bytes) -> None:
         recorded, end = self._recorded.results, first + len(sums) // SUM_BYTES

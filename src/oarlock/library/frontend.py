@@ -67,7 +67,8 @@ class Frontend:
             try:
                 command = self.machine.commands.admit(command, self.machine.version)
             except NotEnabled as rejection:
-                await self._await_extensions(rejection, timeout)
+                if obstacle := await self.await_extensions(timeout):
+                    raise WrongVersion(f"{rejection}: {obstacle}") from None
             except WrongVersion as rejection:
                 if not rejection.needed:
                     raise
@@ -88,13 +89,15 @@ class Frontend:
         await self.runtime.submit(ENABLE, None, timeout)
         return ""
 
-    async def _await_extensions(self, rejection: NotEnabled, timeout: float) -> None:
+    async def await_extensions(self, timeout: float, *, by_operator: bool = False) -> str:
+        """Like `enable_extensions`, but wait briefly for the members' announcements."""
         await self.runtime.barrier(timeout)
         deadline = self._loop.time() + min(timeout, _SWITCH_SECONDS)
-        while obstacle := await self.enable_extensions(timeout):
+        while obstacle := await self.enable_extensions(timeout, by_operator=by_operator):
             if self._loop.time() + _POLL_SECONDS >= deadline:
-                raise WrongVersion(f"{rejection}: {obstacle}")
+                break
             await asyncio.sleep(_POLL_SECONDS)
+        return obstacle
 
     async def _await_version(self, rejection: WrongVersion, timeout: float) -> None:
         """Wait for a switch that this member has yet to apply, or that is imminent. Raises `WrongVersion`."""

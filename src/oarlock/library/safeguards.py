@@ -15,7 +15,6 @@ from oarlock.library.in_thread import in_thread
 from oarlock.library.repair import Repair
 from oarlock.library.replica_check import ReplicaCheck
 from oarlock.library.watchdog import Watchdog
-from oarlock.machine.extensions import ENABLE_NAME
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
 from oarlock.runtime.status import MachineStatus
@@ -103,12 +102,6 @@ class Safeguards:
             newest = self._runtime.raft.snapshots.newest
             covered = 0 if newest is None else newest.snapshot.index
             await in_thread(self._maintain_files, covered)
-            # compat: 0.1. It would skip the extensions' commands in the log, but rejects such a snapshot.
-            enabled_at = self._machine.adapter.last_run.get(ENABLE_NAME, 0)
-            sound = self._runtime.halted is None and not self._machine.snapshot_problem
-            if covered < enabled_at and self._machine.can_snapshot and sound:
-                with suppress(StorageError, RequestError):
-                    await self._runtime.write_snapshot()
             await asyncio.sleep(_MAINTENANCE_SECONDS)
 
     def _maintain_files(self, covered: int) -> None:

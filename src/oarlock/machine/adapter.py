@@ -360,6 +360,7 @@ class MachineAdapter:
             )
         if wanted > self.version:  # even without an upgrade, because `snapshot` may depend on the version
             self.last_run[SWITCH] = self.changed_at = command.index
+            self.extensions.enable()  # all members have announced a version, so none runs 0.1
         due = [each for each in self.commands.upgrades if self.version < each[0] <= wanted]
         for self._version.number, method in sorted(due, key=lambda each: each[0]):
             try:

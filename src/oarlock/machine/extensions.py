@@ -4,8 +4,9 @@ Like client sessions, this state is stored outside the application's `snapshot`.
 of existing classes, including subclasses of batteries, are therefore unaffected.
 
 Oarlock 0.1 has no extensions, and would skip their commands silently. Commands and parameters that are marked
-with `extension` are therefore rejected until the cluster has logged `enable`, which it does only once all
-members run 0.2. From then on, snapshots have a format that 0.1 rejects.
+with `extension` are therefore rejected until `Extensions.enable` has run. Only a log entry that is proposed
+once all members run 0.2 calls it: `ENABLE`, or a version switch. From then on, 0.1 rejects the data directory
+and the snapshots, and the members reject peers that run 0.1.
 """
 
 from __future__ import annotations
@@ -181,10 +182,13 @@ def _expire_unreplicated(now: float) -> None:
 clock.on_test_time.append(_expire_unreplicated)
 
 
-def use_extensions() -> None:
-    """Record that the running command stores something that Oarlock 0.1 would misread."""
-    if (extensions := clock.running_extensions()) is not None:
-        extensions.enabled = True
+def require_extensions() -> None:
+    """Raise `UsageError` unless the running command may store something that Oarlock 0.1 would misread."""
+    if (extensions := clock.running_extensions()) is not None and not extensions.enabled:
+        raise UsageError(
+            "this cluster has not enabled TTLs, delays and dead letters yet: call `upgrade()` once, while "
+            "all members are up and run Oarlock 0.2"
+        )
 
 
 def deadlines_of(battery: StateMachine) -> dict[Any, float]:
@@ -197,15 +201,15 @@ def prepare_expiry(battery: StateMachine, ttl: float) -> Callable[[Any], None]:
     """Return a function that makes a key expire after `ttl` seconds.
 
     Raises:
-        UsageError: The TTL is invalid, or the battery cannot have one. So call this before changing anything.
+        UsageError: The TTL is invalid, or is not available here. So call this before changing anything.
     """
     if not 0 < ttl < math.inf:
         raise UsageError(f"a TTL must be a positive number of seconds, not {ttl}")
     until, extensions = clock.now() + ttl, clock.running_extensions()
     deadlines = _find_deadlines(battery)
     if extensions is not None:
+        require_extensions()
         deadlines = deadlines or extensions.add_deadlines(battery)
-        extensions.enabled = True
         extensions.on_deadline(until)
     elif deadlines is None:
         _unreplicated.append(deadlines := Deadlines(weakref.ref(battery)))

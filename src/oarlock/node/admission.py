@@ -84,6 +84,7 @@ _CONFLICTS = {
     HistoryRelation.OTHER: "the two members belong to different histories: see `oarlock doctor`",
     HistoryRelation.FORKED: "the two members have different committed entries: see `oarlock doctor`",
 }
+_TOO_OLD = "one of the two members runs Oarlock 0.1, but the cluster has enabled commands that need 0.2"
 _ONE_IS_EMPTY = "one of the two members has started without its data, and needs a new ID"
 
 
@@ -142,6 +143,7 @@ class Admission(HandshakePolicy):
         self.on_admitted: Callable[[], None] = lambda: None
         self.admitted = False
         self.fork = ""
+        self._rejects_0_1 = False
         self._record = record
         self._transport = transport
         self._timeout = patience
@@ -256,6 +258,14 @@ class Admission(HandshakePolicy):
         for peer in sorted({leader, *self._transport.peer_status()}):
             self._transport.disconnect(peer)
 
+    def reject_0_1(self) -> None:
+        """Reject peers that run release 0.1 from now on, and disconnect those that may. Idempotent."""
+        if not self._rejects_0_1:
+            self._rejects_0_1 = True
+            for peer in sorted(self._transport.peer_status()):
+                if self._history is not None and self._history.of(peer) is None:
+                    self._transport.disconnect(peer)
+
     async def close(self) -> None:
         """Stop waiting. Idempotent."""
         if self._task is not None:
@@ -278,6 +288,8 @@ class Admission(HandshakePolicy):
             if is_stranger and isinstance(usual, HelloRejected) and rejection.code == RejectionCode.HISTORY:
                 rejection = replace(rejection, reason=usual.reason)  # that reason names the flags to check
             return rejection
+        if self._rejects_0_1 and hello.history is None and isinstance(usual, HelloAccepted):  # compat: 0.1
+            usual = HelloRejected(_TOO_OLD)
         if isinstance(usual, HelloAccepted):
             usual = self._bind(hello, usual)
         mark = self._marks.of(hello.sender)
@@ -301,6 +313,8 @@ class Admission(HandshakePolicy):
         elif answer.history is not None and not self._is_alone():
             # A sole member only dials back, which does not show that the peer's cluster expects it.
             self._yield_to(HandshakeParty(peer, answer.history))
+        if self._rejects_0_1 and answer.history is None and isinstance(answer, HelloAccepted):  # compat: 0.1
+            return HelloRejected(_TOO_OLD)
         return rejection or answer
 
     def unreachable(self, peer: NodeId) -> None:

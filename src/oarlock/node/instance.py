@@ -101,6 +101,7 @@ class MemberInstance:
         self._identity = identity
         self._quarantines = quarantines
         self._background: BackgroundFiles
+        self._directory: DataDir | None = None
 
     async def open(self, application: Application, join_response: JoinResponse | None) -> None:
         """Open everything except the application's services. Raises like `Runtime.start`.
@@ -110,7 +111,7 @@ class MemberInstance:
         """
         settings, environment, parts = self._settings, self._environment, self.parts
         cluster_id, member_id = self._identity
-        directory = self._open_directory()
+        self._directory = directory = self._open_directory()
         stored = self._stored_history(directory)
         initial = self._initial_configuration(stored)
         others = () if initial is None else [voter for voter in initial.voters if voter != member_id]
@@ -133,6 +134,8 @@ class MemberInstance:
             history=self.history,
             peer_urls=settings.peer_urls,
         )
+        if directory is not None and directory.extended:
+            self.admission.reject_0_1()
         # Inbound peers are dialed back before the log is loaded, and need our address if the log lacks it.
         itself = Member(member_id, "", settings.peer_urls)
         transport.set_members(GROUP, [itself])
@@ -170,6 +173,12 @@ class MemberInstance:
             if isinstance(self._files, RealFiles):
                 parts.callback(runtime.spawn(self._watch_mount(self._files, directory.path)).cancel)
             self._store_peers(directory.path)
+
+    def exclude_0_1(self) -> None:
+        """Keep release 0.1 out of the data directory and the cluster, permanently. Raises `StorageError`."""
+        if self._directory is not None:
+            self._directory.mark_extended()
+        self.admission.reject_0_1()
 
     def _open_directory(self) -> DataDir | None:
         settings = self._settings

@@ -51,6 +51,8 @@ GUARDED_VERSION = 2
 
 Builds that support neither quarantine nor forced recovery refuse to open a directory with this version.
 """
+EXTENDED_VERSION = 3
+"""Permanent format version of a directory whose log may contain commands that release 0.1 would skip."""
 T = TypeVar("T")
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -84,6 +86,8 @@ class Identity(msgspec.Struct, frozen=True):
 
     def changed(self, **fields: Any) -> Identity:
         """Return a copy with these fields replaced and the checksum recomputed."""
+        if self.format_version == EXTENDED_VERSION:  # it outlasts a quarantine order or a forced recovery
+            fields.pop("format_version", None)
         copy = msgspec.structs.replace(self, **fields)
         return msgspec.structs.replace(copy, checksum=copy.expected_checksum)
 
@@ -114,6 +118,7 @@ class DataDir:
         kv_dir: the directory of the state machine's store. This directory is empty if the store has to be
             rebuilt.
         created: whether the directory is new: no member had used it before.
+        extended: whether the directory has the format `EXTENDED_VERSION`.
         boot_id_matches: whether the machine has not rebooted since the directory was last used.
         clean_shutdown: whether the directory was closed cleanly after the last use.
         store_discarded: whether `open` deleted the store, because it might have been damaged.
@@ -125,6 +130,7 @@ class DataDir:
         self.snapshots_dir = path / "snapshots"
         self.kv_dir = path / "kv"
         self.created = False
+        self.extended = False
         self.boot_id_matches = False
         self.clean_shutdown = False
         self.store_discarded = False
@@ -226,10 +232,10 @@ class DataDir:
             raise unusable(path, error) from None
         if found is None:
             return None
-        if found.format_version > GUARDED_VERSION:
+        if found.format_version > EXTENDED_VERSION:
             raise DataDirError(
                 f"{path}: data format {found.format_version} is newer than this program's "
-                f"{GUARDED_VERSION}: use the newer version of Oarlock"
+                f"{EXTENDED_VERSION}: use the newer version of Oarlock"
             )
         if found.checksum not in (None, found.expected_checksum):  # compat: 0.1 (None)
             raise _damaged(path / "IDENTITY", "the checksum is wrong")
@@ -238,6 +244,15 @@ class DataDir:
         except ValueError as error:
             raise _damaged(path / "IDENTITY", error) from None
         return found
+
+    def mark_extended(self) -> None:
+        """Durably switch to `EXTENDED_VERSION`, which release 0.1 rejects. Raises `StorageError`."""
+        if not self.extended and (identity := self.identity(self.path, self._files)) is not None:
+            try:
+                self.write("IDENTITY", identity.changed(format_version=EXTENDED_VERSION))
+            except OSError as error:
+                raise unusable(self.path, error, "cannot write IDENTITY") from error
+            self.extended = True
 
     def mark_store(self) -> DirtyMarkerFile:
         """Return the key-value store's `DirtyMarkerFile`, which the caller must notify of every write.
@@ -289,6 +304,7 @@ class DataDir:
             self.write("IDENTITY", wanted.changed())
             self.created = True
             return
+        self.extended = found.format_version == EXTENDED_VERSION
         for what in ("cluster", "member"):
             its, ours = getattr(found, f"{what}_id"), getattr(wanted, f"{what}_id")
             if its != ours:

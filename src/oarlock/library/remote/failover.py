@@ -72,7 +72,7 @@ class Endpoints:
             if objection := check_endpoint(address, certificates):
                 raise UsageError(f"endpoint {address}: {objection}")
         self.learned: list[Address] = []
-        self.cluster_id = 0
+        self.cluster_id = self.history_id = 0
         self.dial = dial or self._dial
         self.random = random or Random()
         self._certificates = certificates
@@ -87,6 +87,14 @@ class Endpoints:
     def greeting(self) -> bytes:
         token = read_tokens(self._token_file)[0] if self._token_file else ""
         return frame(0, Connect(OLDEST_VERSION, VERSION, token))
+
+    def is_other_cluster(self, heartbeat: Heartbeat) -> bool:
+        """Whether a member belongs to another cluster than the one that this client has used."""
+        other_history = self.history_id and heartbeat.history_id not in (0, self.history_id)
+        # A member that is still replaying its log may report the history from before a forced recovery.
+        return self.cluster_id not in (0, heartbeat.cluster_id) or bool(
+            other_history and not heartbeat.problem
+        )
 
     def learn(self, source: Address, urls: Sequence[str]) -> None:
         """Replace the learned endpoints. A member cannot redirect to less security, or to our loopback."""
@@ -202,15 +210,19 @@ class FailoverLink(Link):
             channel.abort(notice.exception(self._find_class))
         elif not isinstance(notice, Heartbeat) or not OLDEST_VERSION <= notice.version <= VERSION:
             channel.abort(WireError("it does not speak the client protocol of this version"))
-        elif endpoints.cluster_id not in (0, notice.cluster_id):
+        elif endpoints.is_other_cluster(notice):
             # Session IDs, indexes and fencing tokens mean something else there.
-            channel.abort(UsageError("it belongs to another cluster, perhaps a restored one: connect again"))
+            channel.abort(
+                UsageError("it belongs to another cluster, perhaps a new or restored one: connect again")
+            )
         else:
             if notice.endpoints != self._urls and not (notice.problem and endpoints.learned):
                 self._urls = notice.endpoints
                 endpoints.learn(address, notice.endpoints)
             if notice.problem:
                 channel.abort(ConnectionError(notice.problem))
+            elif endpoints.history_id and not notice.history_id:
+                channel.abort(ConnectionError("it has no history ID yet, so it may belong to a new cluster"))
             elif not self.is_connected:
                 endpoints.cluster_id, self.address = notice.cluster_id, address
                 self._problems.pop(address, None)
@@ -219,6 +231,7 @@ class FailoverLink(Link):
             elif self._ready.result() is not channel:
                 channel.abort(ConnectionError("another member responded first"))
             if not channel.closed.done():
+                endpoints.history_id = notice.history_id
                 self.index = max(self.index, notice.index)
 
 

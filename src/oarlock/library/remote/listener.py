@@ -29,6 +29,7 @@ from oarlock.library.remote.security import ServeSettings
 from oarlock.library.remote.service import REQUEST_BYTES_MAX, Connection, Service
 from oarlock.machine.calls import decode_call
 from oarlock.machine.sessions import OPEN
+from oarlock.node.history import logged_id
 from oarlock.raft import NodeId
 from oarlock.tls import Acceptor, server_context, stop_listening
 from oarlock.transport.tcp import listen_problem
@@ -219,6 +220,7 @@ class RemoteService(Service):
         frontend = self.frontend
         # Clients stay through an ordinary election, instead of all reconnecting at once.
         timeout = max(HEARTBEAT_SECONDS, 3 * frontend.runtime.raft.config.election_timeout)
+        history_id = 0
         while True:
             try:
                 await frontend.barrier(timeout)
@@ -226,8 +228,8 @@ class RemoteService(Service):
                 problem = ""
             except RequestError as error:
                 problem = "it cannot reach a quorum" if isinstance(error, RequestTimeout) else str(error)
-            if problem != self._problem:
-                self._problem = problem
+            if (found := (problem, logged_id(frontend.runtime.raft))) != (self._problem, history_id):
+                self._problem, history_id = found
                 self._announce()
                 self.broadcast(self._heartbeat())
             if not problem:
@@ -253,7 +255,8 @@ class RemoteService(Service):
         }
         urls = (*self._settings.advertised, *sorted(self._urls.values()))
         index = self.frontend.machine.applied_index
-        return frame(0, Heartbeat(VERSION, runtime.cluster_id, index, self._problem, urls))
+        history_id = logged_id(runtime.raft)
+        return frame(0, Heartbeat(VERSION, runtime.cluster_id, index, self._problem, urls, history_id))
 
 
 def _rejection(why: str) -> bytes:

@@ -10,13 +10,13 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from oarlock.errors import OarlockError, Stopped, UsageError
+from oarlock.errors import OarlockError, Stopped, UsageError, WrongVersion
 from oarlock.library.access import NOT_STARTED, ClusterView, MemberAccess
 from oarlock.library.assembly import Assembly
 from oarlock.library.remote.access import LinkAccess
 from oarlock.library.remote.failures import Failure, any_imported
 from oarlock.library.remote.link import Channel, Link
-from oarlock.library.remote.messages import Response, StatusUpdate, encode, frame
+from oarlock.library.remote.messages import Response, StatusUpdate, Submit, encode, frame
 from oarlock.library.session import Session
 from oarlock.library.shared import type_reference
 from oarlock.library.shared.messages import Hello, Start
@@ -24,6 +24,7 @@ from oarlock.library.shared.rendezvous import connect
 from oarlock.library.shared.type_reference import Program, TypeReference
 from oarlock.library.source_code import code_of, source_files
 from oarlock.machine import MachineAdapter
+from oarlock.machine.calls import decode_call
 from oarlock.raft import Configuration
 from oarlock.runtime import Status
 from oarlock.runtime.status import ended
@@ -38,6 +39,7 @@ _ATTEMPTS_MAX = 6
 """How often the connection may end before the first response, as it does while the process is exiting."""
 _EXITING_SECONDS = 0.1
 """Time for an exiting process to stop listening. It grows with each attempt."""
+_OLD_MEMBER = "Oarlock 0.1 runs the shared member: stop all its workers, and start them again"
 
 
 class SharedLink(Link):
@@ -150,11 +152,24 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
             link.removed = link.loop.create_future()
         return link.removed
 
+    async def send(self, command: bytes, timeout: float) -> Any:
+        link = self._here()
+
+        def request(left: float) -> Submit:
+            if not _latest(link).version:  # compat: 0.1. Such a member logs any command without checking it.
+                call = decode_call(command)
+                found = self.commands.by_name.get(call.name)
+                if found is not None and len(call.arguments) > found.spec.plain_arguments:
+                    raise WrongVersion(f"this call of {call.name} needs Oarlock 0.2, but {_OLD_MEMBER}")
+            return Submit(command, left)
+
+        return self.methods.decode_result(command, await link.ask(request, timeout))
+
     async def wait(self, call: bytes, known: bytes, rationed: bool, timeout: float) -> bytes | None:
         link = self._here()
         await link.connected(timeout)
         if not _latest(link).version:  # compat: 0.1
-            raise UsageError("Oarlock 0.1 runs the shared member: stop all its workers, and start them again")
+            raise UsageError(_OLD_MEMBER)
         return await super().wait(call, known, rationed, timeout)
 
     def applied_index(self) -> int:

@@ -84,6 +84,7 @@ class ReplicaUnderTest:
         with self.environment.entered():
             self.machine = make()
         self.adapter = adapter_for(self.machine)
+        self.adapter.extensions.enable()  # as after `upgrade`: no simulated member runs 0.1
 
     @property
     def name(self) -> str:

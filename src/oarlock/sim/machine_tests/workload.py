@@ -28,7 +28,6 @@ from oarlock.machine import (
 )
 from oarlock.machine.bytes_adapter import adapter_for, encode_bytes
 from oarlock.machine.declare import kind_of
-from oarlock.machine.extensions import NotEnabled
 from oarlock.machine.versions import SWITCH, NewerVersion
 from oarlock.runtime import Runtime
 from oarlock.runtime.rollout import Rollout
@@ -165,8 +164,6 @@ class MachineWorkload:
             tag = request.tag
             try:
                 data = replica.adapter.commands.admit(request.data, replica.adapter.version)
-            except NotEnabled:
-                data = request.data  # a `Replica` would enable the extensions: no member runs 0.1
             except (UsageError, WrongVersion) as error:
                 answer(MemberResponse(error=str(error), kind=_NOT_ADMITTED))
                 return
