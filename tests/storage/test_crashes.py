@@ -9,13 +9,14 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from oarlock.errors import CorruptLog, DiskFailure
 from oarlock.raft.types import Entry, HardState
 from oarlock.storage import MemoryFiles
 from oarlock.storage import disk as disk_storage
+from oarlock.storage.record import MAGIC
 from oarlock.testing.storage_suite import make_entries, store
 from tests.polling import eventually
 from tests.storage.helpers import SAMPLE, WAL, Batch, State, loaded, open_storage, run_log, states
@@ -194,13 +195,14 @@ def test_any_damage_to_any_log_is_repaired_or_reported(batches: list[Batch], dat
     contents = bytearray(files.contents(path))
     offset = data.draw(st.integers(0, len(contents) - 1))
     junk = data.draw(st.binary(max_size=64))
+    # Junk over both the closing record and the record before it looks exactly like a torn write.
+    assume(not (path == max(paths) and offset < contents.rfind(MAGIC) < offset + len(junk)))
     contents[offset : offset + len(junk)] = junk
     files.overwrite(path, bytes(contents))
     try:
         found = loaded(open_storage(files))
     except CorruptLog:
         return
-    # Closed in good order, so nothing passes for torn, except where the junk hit the closing mark.
     assert found == states(batches)[-1]
 
 

@@ -40,11 +40,10 @@ def finished() -> PassedRun:
 def run(finished: PassedRun) -> Iterator[PassedRun]:
     """Yield a run that a test may change; everything is restored afterwards."""
     known = finished.simulation.checkers.machines._results
-    values = {index: each.value for index, each in known.items()}
+    before = dict(known)
     with finished.restoring(finished.workload.reads):
         yield finished
-    for index, value in values.items():
-        known[index].value = value
+    known.update(before)
 
 
 def test_all_kinds_of_requests_are_made(run: PassedRun) -> None:
@@ -102,7 +101,8 @@ def test_results_of_the_store_are_compared_with_the_model(run: PassedRun) -> Non
     index, known = next(
         (i, known) for i, known in results.items() if known.command and known.command.data[:1] == PUT
     )
-    known.value = msgspec.structs.replace(known.value, revision=known.value.revision + 1)
+    wrong = msgspec.structs.replace(known.value, revision=known.value.revision + 1)
+    results[index] = known._replace(value=wrong)
     problem = run.judge().problem
     assert problem is not None
     assert problem.startswith(f"the command at {index} returned Response(")
