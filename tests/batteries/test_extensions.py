@@ -183,3 +183,21 @@ def test_the_lock_table_skips_dead_waiters_and_forgets_abandoned_locks() -> None
         with at(100 + number):
             table.acquire(str(number), "ann", 0.5, False, 1)
     assert len(table.semaphores) == 1
+
+
+def test_a_stored_snapshot_of_format_3_still_opens() -> None:
+    stored = bytes.fromhex(
+        "9703cd03e89092ce000186a09292a46b6570740192a86578706972696e67020180930181a4646f6f72930181a3616e6e"
+        "82a5746f6b656e01a5756e74696ccb404e80000000000081a3626f62cb404e80000000000081a09291a8657870697269"
+        "6e6791cb4026000000000000"
+    )
+    adapter = MachineAdapter(cache := Dict[str, int]())
+    adapter.install(adapter.prepare([stored]), 5)
+    assert cache.copy() == {"kept": 1, "expiring": 2}
+    door = adapter.extensions.locks.semaphores["door"]
+    assert ({owner: grant.token for owner, grant in door.holders.items()}, list(door.waiters)) == (
+        {"ann": 1},
+        ["bob"],
+    )
+    apply(adapter, 12)
+    assert cache.copy() == {"kept": 1}
