@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import msgspec
@@ -10,6 +12,7 @@ import pytest
 import oarlock
 from oarlock.batteries import Counter, Dict, Locks, Parts, PriorityQueue, Queue
 from oarlock.machine import Command, MachineAdapter, at, encode_call, encode_close
+from oarlock.machine.clock import QueryClock, query_clock
 from oarlock.machine.extensions import ENABLE, NotEnabled
 from oarlock.machine.lock_table import LockTable
 from tests.batteries.restoring import restored
@@ -20,6 +23,15 @@ def apply(adapter: MachineAdapter, seconds: float, method: Any = None, *args: An
     data = encode_close(0) if method is None else encode_call(method, args, {}, machine, prefix=prefix)
     index = adapter.applied_index + 1
     return adapter.apply([Command(index, 1, data, True, round(seconds * 1000))], index)[0]
+
+
+@contextmanager
+def querying_at(seconds: float) -> Iterator[None]:
+    """Like `at`, but queries see the deadlines that have passed, as they do on a replica."""
+    with at(seconds):
+        before = query_clock.set(QueryClock(seconds))
+        yield
+        query_clock.reset(before)
 
 
 def enable(adapter: MachineAdapter) -> MachineAdapter:
@@ -105,7 +117,7 @@ def test_delayed_and_dead_items_survive_a_snapshot() -> None:
         assert queue.give_back(queue.get().token, 7)
         assert (queue.get(), queue.waiting()) == (None, 0)
     for each in (queue, restored(queue)):
-        with at(10):
+        with querying_at(10):
             assert each.waiting() == 3
             assert [each.get(60, 1).item, each.get(60, 1)] == ["late", None]
             assert each.dead_letters() == ["dead", "crashes", "retried"]
@@ -129,6 +141,8 @@ def test_logged_commands_see_expired_locks_and_tasks_as_in_0_1() -> None:
     apply(adapter, 0, Queue.get, 1.0, prefix="jobs.")
     assert apply(adapter, 5, Guard.inspect) == (True, 0)
     with at(5):
+        assert guard.inspect() == (True, 0)
+    with querying_at(5):
         assert (guard.locks.holder("door"), guard.jobs.waiting()) == (None, 1)
 
 
@@ -175,7 +189,7 @@ def test_the_lock_table_skips_dead_waiters_and_forgets_abandoned_locks() -> None
         assert table.acquire("a", "ann", 10, True, 1) == 1
         for owner, seconds in (("dead", 5), ("bob", 30), ("cid", 30)):
             assert table.acquire("a", owner, seconds, True, 1) is None
-    with at(10):
+    with querying_at(10):
         assert (table.turn("a", "bob"), table.turn("a", "cid"), table.holders("a")) == (None, 0, {})
         assert not table.renew("a", "ann", 10)
         assert (table.turn("a", "bob"), table.holders("a")["bob"].until) == (2, 30)

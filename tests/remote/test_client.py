@@ -184,6 +184,10 @@ def test_unprotected_settings_are_rejected_before_anything_listens_or_connects(t
     for options, message in (
         ({"serve": "http://0.0.0.0:1", "token_file": token}, "open to the network"),
         ({"serve": "https://0.0.0.0:1", "tls": own}, "open to the network"),
+        (
+            {"serve": "https://0.0.0.0:1", "tls": msgspec.structs.replace(own, trusted_ca_file="ca")},
+            "serve_tls=",
+        ),
         ({"serve": "https://0.0.0.0:1", "tls": anyone}, "open to the network"),
         ({"serve": "https://0.0.0.0:1", "tls": own, "admin_token_file": token}, "open to the network"),
         ({"serve": "https://0.0.0.0:1", "token_file": token}, "needs tls="),

@@ -359,3 +359,40 @@ async def test_the_recipes_work_without_asyncio(members: Members, kind: str) -> 
         if kind == "shared" and (process := member_in(directory)):
             os.kill(process, signal.SIGTERM)
             await eventually(partial(has_ended, directory))
+
+
+async def test_cancelling_a_worker_does_not_use_up_an_attempt(members: Members) -> None:
+    replica = await members.start()
+    jobs, working = replica.part(replica.machine.jobs), asyncio.Event()
+
+    async def work() -> None:
+        async with jobs.take(attempts=1):
+            working.set()
+            await asyncio.Event().wait()
+
+    await jobs.submit(Queue.put, "x", 0.0)
+    worker = asyncio.create_task(work())
+    await working.wait()
+    worker.cancel()
+    await asyncio.wait([worker])
+    async with jobs.take(attempts=1, timeout=0) as job:
+        assert (job.item, job.attempt) == ("x", 1)
+
+
+async def test_a_lease_that_only_may_have_expired_is_still_ended(members: Members) -> None:
+    replica = await members.start()
+    jobs = replica.part(replica.machine.jobs)
+    await jobs.submit(Queue.put, "x")
+    async with jobs.take(ttl=LONG) as job:
+        job._renewed_at -= LONG  # as if the handler had blocked the event loop
+    assert await jobs.query(Queue.size) == 0
+    with pytest.raises(oarlock.LockLost):
+        async with replica.lock("door", ttl=LONG) as held:
+            held._renewed_at -= LONG
+    assert await replica._built_in_locks().query(LockTable.holders, "door") == {}
+
+
+async def test_a_ttl_below_the_latency_is_reported(members: Members) -> None:
+    replica = await members.start()
+    with pytest.raises(oarlock.RequestTimeout, match="ttl=1e-06 is too short"):
+        await replica.lock("door", ttl=1e-6, timeout=PATIENCE).__aenter__()

@@ -157,16 +157,19 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
     @command
     @extension("delay")
-    def give_back(self, token: int, delay: float | None = None) -> bool:
+    def give_back(self, token: int, delay: float | None = None, refund: bool = False) -> bool:
         """Return a task's item to the queue. Return False if the worker has lost the task.
 
         Args:
             delay: Seconds after which the item is available again, behind the items that are queued now.
                 None: it immediately regains its old position.
+            refund: Whether this attempt does not count.
         """
         due = 0.0 if delay is None else _due(delay)
         if token not in self._tasks:
             return False
+        if refund:
+            self._own(self._tasks[token]).attempts -= 1
         if delay is None:
             self._wait_again(token)
         else:

@@ -18,9 +18,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from oarlock.batteries.queue import Queue
+from oarlock.batteries.queue import Queue, Task
 from oarlock.errors import LockLost, OarlockError, OutcomeUnknown, RequestError, RequestTimeout, UsageError
-from oarlock.library.lease import Lease
+from oarlock.library.lease import ABANDON_SECONDS, Lease
 from oarlock.library.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
 from oarlock.machine import encode_query
 
@@ -95,30 +95,56 @@ class Job(Lease, Generic[T]):
     async def _acquire(self, deadline: float) -> None:
         queue, clock, self._drained = self._queue, self._loop.time, False
         call = encode_query(queue.machine, Queue.waiting, (), {}, prefix=queue._prefix)
-        linearizable = queue._with(queue.machine, queue._prefix)
+        linearizable, maybe_taken = queue._with(queue.machine, queue._prefix), False
         while True:
             if (seconds := deadline - clock()) > 0:
                 available = await wait_while_zero(queue._access, call, seconds, rationed=True)
             else:  # only a linearizable read can confirm that the queue is empty
-                available = await linearizable.query(Queue.waiting)
+                limited = linearizable.within(self._request_seconds(queue._timeout, deadline))
+                try:
+                    available = await limited.query(Queue.waiting)
+                except RequestTimeout as error:
+                    if not maybe_taken:
+                        raise
+                    raise RequestTimeout(
+                        self._timeout or 0.0, True, "the cluster does not respond"
+                    ) from error
                 if not available:
                     self._drained = True
-                    raise RequestTimeout(self._timeout or 0.0, False, "the queue is empty")
+                    raise RequestTimeout(self._timeout or 0.0, maybe_taken, "the queue is empty")
             if not available:
                 continue
             self._renewed_at = clock()
             try:
-                task = await queue.submit(Queue.get, self._ttl, self._attempts)
+                task = await self._get(deadline)
             except OUTAGE as error:  # an item that was handed out returns after the TTL
+                maybe_taken |= error.outcome_unknown
                 if seconds <= 0:
-                    raise RequestTimeout(self._timeout or 0.0, False, str(error)) from None
+                    raise RequestTimeout(self._timeout or 0.0, maybe_taken, str(error)) from None
                 await asyncio.sleep(PAUSE_SECONDS)
                 continue
             if task is not None:
                 self.token, self.item, self.attempt = task.token, task.item, task.attempt
+                latency = clock() - self._renewed_at
                 if self._is_fresh or await self._refresh():
                     return
                 self.token = 0
+                self._count_stale_grant(latency)
+
+    async def _get(self, deadline: float) -> Task[T] | None:
+        """Call `Queue.get`. If the caller is cancelled meanwhile, try to give the item back."""
+        queue, seconds = self._queue, self._request_seconds(self._queue._timeout, deadline)
+        limited = queue if seconds == queue._timeout else queue.within(seconds)
+        getting: asyncio.Task[Task[T] | None]
+        getting = self._loop.create_task(limited.submit(Queue.get, self._ttl, self._attempts))
+        try:
+            return await asyncio.shield(getting)
+        except asyncio.CancelledError:
+            with suppress(TimeoutError, OarlockError):  # the task then expires
+                async with asyncio.timeout(ABANDON_SECONDS):
+                    if (task := await getting) is not None:
+                        await queue.submit(Queue.give_back, task.token, None, True)
+            raise
 
     async def _refresh(self) -> bool:
         """Renew a task whose `get` was slow, so that the item's attempt is not wasted."""
@@ -135,7 +161,7 @@ class Job(Lease, Generic[T]):
             return await self._acknowledge()
         submit: Any = self._queue.submit
         if not issubclass(kind, Exception):  # the worker was cancelled, which is not the item's fault
-            request = partial(submit, Queue.give_back, self.token)
+            request = partial(submit, Queue.give_back, self.token, None, True)
         elif self._attempts is not None and self.attempt >= self._attempts:
             request = partial(submit, Queue.bury, self.token)
         else:
@@ -143,6 +169,11 @@ class Job(Lease, Generic[T]):
             request = partial(submit, Queue.give_back, self.token, delay)
         with suppress(TimeoutError, OarlockError):  # the task then expires
             await self._retry(request, self._loop.time() + min(self._queue._timeout, self._ttl))
+
+    async def _release_lost(self, completed: bool) -> bool:
+        if completed:  # `Queue.done` succeeds unless another worker has been given the item
+            await self._acknowledge()
+        return completed
 
     async def _acknowledge(self) -> None:
         maybe_applied = False

@@ -146,5 +146,5 @@ def is_interruption(error: Exception) -> bool:
         return all(map(is_interruption, error.exceptions))
     interrupted = isinstance(error, LeadershipLost | LockLost | RequestTimeout | OutcomeUnknown | Busy)
     if interrupted:
-        _log.warning("the leader's job was interrupted: %s", error)
+        _log.warning("a job was interrupted: %s", error)
     return interrupted

@@ -13,12 +13,18 @@ from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Self
 
-from oarlock.errors import LockLost, OarlockError, UsageError
+from oarlock.errors import LockLost, OarlockError, RequestTimeout, UsageError
 from oarlock.library.watch import OUTAGE, PAUSE_SECONDS
 from oarlock.machine.clock import SECONDS_MAX
 
 RENEW_AFTER = 1 / 3
 """The fraction of the TTL after which a lease is renewed."""
+ABANDON_SECONDS = 1.0
+"""How long a caller tries to return what it no longer wants, which otherwise expires."""
+_REQUEST_SECONDS_MIN = 1.0
+"""How long one request may take, even if the caller's `timeout` is shorter."""
+_STALE_GRANTS_MAX = 4
+"""How many grants in a row may arrive too late to be used."""
 _TRUSTED = 0.9
 """The fraction of the TTL for which the holder relies on a renewal."""
 
@@ -42,6 +48,7 @@ class Lease(ABC):
         self._timeout = timeout
         self._renewed_at = -math.inf
         """When the latest successful renewal was sent, on the event loop's clock."""
+        self._stale_grants = 0
         self._used = False
         self._ended = "it has not been acquired yet"
 
@@ -56,6 +63,10 @@ class Lease(ABC):
     @abstractmethod
     async def _release(self, kind: type[BaseException] | None) -> None:
         """End the lease, after the block has raised an exception of this class, or none."""
+
+    @abstractmethod
+    async def _release_lost(self, completed: bool) -> bool:
+        """End a lease that may have expired, and return whether a completed block counts nevertheless."""
 
     def check(self) -> None:
         """Raise `LockLost` if the lease is lost or may have expired. This sends no request.
@@ -83,6 +94,7 @@ class Lease(ABC):
     ) -> None:
         """Release the lease. Raise `LockLost` if it was lost and the block raised nothing else."""
         self._renewing.cancel()
+        completed = kind is None
         try:
             await self._block.__aexit__(kind, error, traceback)
         except TimeoutError:
@@ -91,7 +103,7 @@ class Lease(ABC):
             self.check()
         except LockLost as lost:
             self._ended = self._ended or "it could not be renewed in time"
-            if kind is None:
+            if not await self._release_lost(completed) and kind is None:
                 raise lost from None
             return
         self._ended = "it was released at the end of its block"
@@ -105,6 +117,19 @@ class Lease(ABC):
     def _is_fresh(self) -> bool:
         """Whether enough of the lease is left to enter the block."""
         return self._loop.time() < self._renewed_at + 2 * RENEW_AFTER * self._ttl
+
+    def _request_seconds(self, usual: float, deadline: float) -> float:
+        """Return the timeout for a request of `_acquire`, so that an outage cannot delay it much."""
+        if self._timeout == 0:  # the only attempt gets its full time
+            return usual
+        return min(usual, max(deadline - self._loop.time(), _REQUEST_SECONDS_MIN))
+
+    def _count_stale_grant(self, latency: float) -> None:
+        """Raise `RequestTimeout` if grants keep arriving when most of their TTL is over."""
+        self._stale_grants += 1
+        if self._stale_grants >= _STALE_GRANTS_MAX:
+            why = f"ttl={self._ttl:g} is too short for {self._what}, because a command takes {latency:.2g} s"
+            raise RequestTimeout(self._ttl, False, why)
 
     async def _retry(self, request: Callable[[], Awaitable[bool]], deadline: float) -> bool:
         """Retry an idempotent request during an outage. Raises `TimeoutError` at the deadline."""

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from oarlock.batteries.locks import Locks
 from oarlock.errors import OarlockError, RequestTimeout, UsageError
 from oarlock.library.leadership import is_interruption
-from oarlock.library.lease import RENEW_AFTER, Lease
+from oarlock.library.lease import ABANDON_SECONDS, RENEW_AFTER, Lease
 from oarlock.library.watch import OUTAGE, PAUSE_SECONDS, wait_while_zero
 from oarlock.machine import encode_query
 from oarlock.machine.lock_table import NAME_MAX, OWNERS_MAX, WAITING, LockTable
@@ -27,9 +27,6 @@ if TYPE_CHECKING:
     from oarlock.library.requests import Requests
 
 R = TypeVar("R")
-
-_ABANDON_SECONDS = 1.0
-"""How long a caller that stops waiting tries to leave the wait queue. Otherwise, its place expires."""
 
 
 class Lock(Lease):
@@ -82,7 +79,7 @@ class Lock(Lease):
             self.token = await self._wait_in_queue(deadline)
         except (RequestTimeout, asyncio.CancelledError):
             if self._maybe_queued:
-                await self._leave(_ABANDON_SECONDS)
+                await self._leave(ABANDON_SECONDS)
             raise
 
     async def _wait_in_queue(self, deadline: float) -> int:
@@ -90,14 +87,20 @@ class Lock(Lease):
         options = (waits, self._permits) if self._kind is LockTable else (self._ttl if waits else 0.0,)
         while True:
             sent_at, self._maybe_queued = clock(), True
+            seconds = self._request_seconds(table._timeout, deadline)
+            limited = table if seconds == table._timeout else table.within(seconds)
             try:
-                token = await table.submit(self._kind.acquire, self.name, self.owner, self._ttl, *options)
+                token = await limited.submit(self._kind.acquire, self.name, self.owner, self._ttl, *options)
             except OUTAGE as error:
                 why = str(error)
                 await asyncio.sleep(PAUSE_SECONDS)
             else:
                 why, self._renewed_at = f"{self._what} is held by others", sent_at
                 self._maybe_queued = waits or token is not None
+                if token is None:
+                    self._stale_grants = 0
+                elif not self._is_fresh:
+                    self._count_stale_grant(clock() - sent_at)
                 if token is None and waits:
                     token = await self._await_turn(min(sent_at + RENEW_AFTER * self._ttl, deadline))
                 if token and self._is_fresh:  # a grant inherits the lease of the place in the wait queue
@@ -118,6 +121,10 @@ class Lock(Lease):
 
     async def _release(self, kind: type[BaseException] | None) -> None:
         await self._leave(min(self._table._timeout, self._ttl))
+
+    async def _release_lost(self, completed: bool) -> bool:
+        await self._leave(ABANDON_SECONDS)  # the cluster may still count this owner as the holder
+        return False
 
     async def _leave(self, seconds: float) -> None:
         with suppress(TimeoutError, OarlockError):  # the lease then expires

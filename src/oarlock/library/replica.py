@@ -105,8 +105,8 @@ class Replica(ClusterHandle[M]):
             server, share one member. The member then runs in a separate process, which is started and
             restarted automatically: see `oarlock.library.shared`.
         serve: The URL on which to accept remote clients (`oarlock.connect`), such as
-            ``https://0.0.0.0:7101``. Off loopback, it must be https, and clients need a token or a
-            certificate.
+            ``https://0.0.0.0:7101``. Off loopback, it must be https, and needs a `token_file`, or a
+            `serve_tls` that requires client certificates.
         token_file: A file with the tokens that remote clients may present, one per line.
         admin_token_file: The same, for clients that may also change the membership, upgrade and snapshot.
         serve_tls: The certificates for `serve`; with a `trusted_ca_file`, clients need a certificate. None:

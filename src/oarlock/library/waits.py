@@ -138,7 +138,7 @@ class Waits:
         if self._count >= WAITERS_MAX:
             raise Busy(f"{WAITERS_MAX:,} callers are already waiting on this member")
         group = self._groups.get((call, rationed)) or self._add(call, query, rationed)
-        self._set_validity(group, clock.valid_until)
+        self._set_validity(group, min(group.valid_until, clock.valid_until))  # others may be due already
         future: asyncio.Future[bytes | None] = self._loop.create_future()
         timer = self._loop.call_later(timeout, time_out, future)
         group.waiters[future] = known

@@ -117,10 +117,6 @@ def at(seconds: float) -> Iterator[None]:
     if clock is not None and clock.milliseconds is not None:
         raise UsageError("a command cannot change its time, which must be the same on every member")
     with CommandClock(round(seconds * 1000)).running():
-        before = query_clock.set(QueryClock(now()))
-        try:
-            for callback in on_test_time:
-                callback(now())
-            yield
-        finally:
-            query_clock.reset(before)
+        for callback in on_test_time:
+            callback(now())
+        yield

@@ -70,11 +70,12 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
             )
         if address.tls and not certificates.cert_file:
             raise UsageError(f"serve={serve!r} needs tls=oarlock.Certificates(cert_file=…, key_file=…)")
-        authenticated = token_file is not None or certificates.trusted_ca_file
+        # A certificate from the peers' authority would also let a client pose as a member.
+        authenticated = token_file is not None or (serve_tls is not None and serve_tls.trusted_ca_file)
         if not is_loopback(address.host) and not (address.tls and authenticated):
             raise UsageError(
                 f"serve={serve!r} would be open to the network: use an https URL, and require a token with "
-                "token_file=…, or client certificates with Certificates(trusted_ca_file=…)"
+                "token_file=…, or client certificates with serve_tls=Certificates(trusted_ca_file=…)"
             )
         settings = cls(
             serve=address,
