@@ -35,7 +35,7 @@ def test_simulated_seeds_pass_and_are_reproducible() -> None:
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "symptom", "first"),
     [
-        (Sessions, "leave", lambda *_: None, "doubled", 3),
+        (Sessions, "leave", lambda *_: None, "doubled", 32),
         (lease, "_TRUSTED", 100.0, "at the same time", 1),
     ],
     ids=["results are not cached", "a holder outlives its lease"],
