@@ -24,6 +24,11 @@ async def test_a_member_that_lost_its_data_cannot_help_to_forget_acknowledged_wr
     try:
         cluster.start()
         await cluster.wait_ready()
+
+        async def knows_a_commit() -> None:
+            assert (tmp_path / absent.name / "LANDMARKS").exists()
+
+        await comes_true(knows_a_commit)  # otherwise, it cannot show that its cluster has ever worked
         absent.kill()
         async with Client([witness.endpoint, forgetful.endpoint], timeout=PATIENCE) as client:
             for number in range(10):

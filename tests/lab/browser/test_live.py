@@ -52,14 +52,21 @@ def demo() -> Iterator[str]:
 def test_the_demo_is_killed_paused_and_started_from_the_page(demo: str, open_page: Pages) -> None:
     page = open_page(demo, ready=READY)
     headline, rows = page.locator("#headline"), page.locator("tbody tr")
-    expect(headline).to_contain_text("leads in term", timeout=PATIENCE)
-    old = (headline.text_content() or "")[:2]
+
+    def leader(other_than: str = "") -> str:
+        """Wait for a headline that names a leader. On a busy machine, others come in between."""
+        pattern = re.compile(f"^(?!{other_than} )(m[123]) leads in term")
+        while not (found := pattern.match(headline.text_content() or "")):
+            expect(headline).to_have_text(pattern, timeout=PATIENCE)
+        return found[1]
+
+    old = leader()
     page.get_by_role("button", name=f"kill {old}").click()
     gone = re.compile(f"m[123] leads in term .*{old} does not answer")
     expect(headline).to_have_text(gone, timeout=PATIENCE)
     expect(rows.filter(has_text=old)).to_contain_text("it was leader in term")
     assert Axe().run(page).violations_count == 0, Axe().run(page).generate_report()
-    new = (headline.text_content() or "")[:2]
+    new = leader(other_than=old)
     page.get_by_role("button", name=f"pause {new}").click()
     expect(headline).to_contain_text("Quorum lost", timeout=PATIENCE)
     page.get_by_role("button", name=f"continue {new}").click()
