@@ -139,7 +139,7 @@ _HOMES = {
     "restore": "oarlock.library.restore",
     "upgrade": "oarlock.machine",
 }
-"""The modules of the names that are not from `oarlock.errors`."""
+"""The module that defines each exported name, except for the names in `oarlock.errors`."""
 
 
 def __getattr__(name: str) -> object:

@@ -36,8 +36,8 @@ class Stored(msgspec.Struct, Generic[T], array_like=True, frozen=True):
 class Battery(GenericMachine, StateMachine):
     """The base class of the replicated collections, queues and locks.
 
-    The command `limit` sets the capacity. It is part of the replicated state, so every member rejects the
-    same commands.
+    The command `limit` sets the capacity. The capacity is part of the replicated state, so every member
+    rejects the same commands.
     """
 
     def __init__(self) -> None:
@@ -75,9 +75,10 @@ class Battery(GenericMachine, StateMachine):
     def _exact(self, method: Callable[..., Any], *values: Any) -> list[Any]:
         """Return copies of a method's arguments, as they would be decoded from the log or a snapshot.
 
-        A command of the enclosing machine can pass any object to a part, and mutate it later.
+        The copies are needed because a command of the enclosing state machine can pass any object to a
+        battery, and mutate that object later.
 
         Raises:
-            UsageError: A value does not match its type, or would change.
+            UsageError: A value does not match its type, or would be altered by serialization.
         """
         return spec_of(method, self).pack(values, {})[1]

@@ -1,4 +1,4 @@
-"""`Counter`: replicated numbers that can be changed by any amount."""
+"""`Counter`: replicated integer counters, one for each key."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 T = TypeVar("T")
 
 _NUMBER_MAX = 2**63 - 1
-"""Larger numbers cannot be stored."""
+"""The largest value that a counter can store."""
 
 
 class Counter(Battery, CopyOnWriteMachine, Generic[T]):
     """Replicated integers, one for each key: ``Counter[str]()``.
 
-    Each number starts at 0. A key whose number is 0 takes no memory: `copy` omits it, and `size` does not
+    Each counter starts at 0. A key whose count is 0 takes no memory: `copy` omits it, and `size` does not
     count it.
     """
 
@@ -31,10 +31,10 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
     @command
     @extension("ttl")
     def add(self, key: T, amount: int = 1, ttl: float | None = None) -> int:
-        """Add to the number of a key, or subtract from it. Return the new number.
+        """Increase or decrease the count of a key. Return the new number.
 
         With `ttl`, the key expires after that many seconds, unless it already has a TTL: later additions do
-        not extend it. Raises `Full`, or `OverflowError` if the number has more than 64 bits.
+        not extend it. Raises `Full`, or `OverflowError` if the count does not fit in 64 bits.
         """
         key, amount = self._exact(Counter.add, key, amount)
         expire = None if ttl is None else prepare_expiry(self, ttl)
@@ -53,7 +53,7 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
 
     @command
     def pop(self, key: T) -> int:
-        """Set the number of a key to 0. Return the previous number."""
+        """Reset the count of a key to 0. Return the previous number."""
         deadlines_of(self).pop(key, None)
         return self._numbers.pop(key, 0)
 
@@ -68,12 +68,12 @@ class Counter(Battery, CopyOnWriteMachine, Generic[T]):
 
     @query
     def copy(self) -> dict[T, int]:
-        """Return all numbers that are not 0."""
+        """Return all nonzero counts."""
         return dict(self._numbers)
 
     @query
     def most_common(self, count: int) -> list[tuple[T, int]]:
-        """Return the keys with the largest numbers, largest first."""
+        """Return the keys with the highest counts, in descending order."""
         return sorted(self._numbers.items(), key=lambda item: -item[1])[: max(0, count)]
 
     def snapshot(self) -> Stored[tuple[T, int]]:

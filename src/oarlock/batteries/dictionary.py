@@ -17,9 +17,10 @@ V = TypeVar("V")
 
 
 class _FrozenItems(Generic[K, V]):
-    """The items of a dictionary as of one moment, for a worker thread.
+    """A point-in-time view of a dictionary's items, which a worker thread can read.
 
-    Only the keys are copied: copying the values as well touches all their pages, and takes five times longer.
+    Only the keys are copied: copying the values as well would touch all their memory pages, and take five
+    times longer.
     """
 
     def __init__(self, items: dict[K, V], replaced: dict[K, V]) -> None:
@@ -42,9 +43,9 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
         super().__init__()
         self._items: dict[K, V] = {}
         self._replaced_values: list[tuple[list[bool], dict[K, V]]] = []
-        """For each snapshot in progress, its element of `_readers` and the values replaced since."""
+        """For each snapshot in progress: its entry in `_readers`, and the old values of modified keys."""
         self._copied: dict[K, None] = {}
-        """The keys whose values no snapshot shares."""
+        """The keys whose values are not shared with any snapshot, and so can be modified in place."""
 
     @command
     @extension("ttl")
@@ -64,7 +65,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
     @command
     @extension("ttl")
     def setdefault(self, key: K, value: V, ttl: float | None = None) -> V:
-        """Return the value of a key, after setting it, with this TTL, if there is none. Raises `Full`."""
+        """Return the value of a key. If the key is missing, first set it with this TTL. Raises `Full`."""
         if key not in self._items:
             expire = None if ttl is None else prepare_expiry(self, ttl)
             self.set(key, value)
@@ -74,7 +75,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
 
     @command
     def replace(self, key: K, expected: V | None, value: V | None) -> bool:
-        """Compare and set: store `value` if the key's value is `expected`, and return whether it was.
+        """Compare and set: store `value` if the key's value is `expected`. Return True on success.
 
         None means that there is no such key: ``replace("a", None, 5)`` adds it, and ``replace("a", 5, None)``
         deletes it. Raises `Full`.
@@ -103,7 +104,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
 
     @command
     def pop(self, key: K, default: V | None = None) -> V | None:
-        """Delete a key, and return its value, or `default` if there is none."""
+        """Delete a key, and return its value, or `default` if the key does not exist."""
         if key not in self._items:
             return default
         value = self._own(key)
@@ -161,7 +162,7 @@ class Dict(Battery, CopyOnWriteMachine, Generic[K, V]):
             replaced.setdefault(key, self._items[key])
 
     def _own(self, key: K) -> V:
-        """Return a value that a command may change."""
+        """Return a key's value for modification, copying it first if a snapshot shares it."""
         value = self._items[key]
         if self._is_shared(value) and key not in self._copied:
             self._preserve(key)

@@ -62,7 +62,7 @@ class List(Battery, CopyOnWriteMachine, Generic[T]):
 
     @command
     def remove(self, item: T) -> None:
-        """Remove the first item that equals `item`. Raises `ValueError` if there is none."""
+        """Remove the first item that equals `item`. Raises `ValueError` if no item matches."""
         if item not in self._items:
             raise ValueError("list.remove(x): x not in list")
         index = self._items.index(item)
@@ -98,7 +98,7 @@ class List(Battery, CopyOnWriteMachine, Generic[T]):
         return FrozenState((self._maxsize,), len(self), self._items.copy())
 
     def _own(self, index: Any) -> Any:
-        """Return an item, or a slice of items, that a command may change."""
+        """Return an item or a slice for modification, first copying items that a snapshot shares."""
         if any(self._readers) and isinstance(index, slice):
             return [self._own(each) for each in range(len(self))[index]]
         item = self._items[index]

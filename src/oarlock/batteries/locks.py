@@ -31,7 +31,7 @@ class Waiter(msgspec.Struct, array_like=True, frozen=True):
     seconds: float
     """How long the owner wants to hold the lock."""
     until: float
-    """The cluster time at which the owner loses its place."""
+    """The cluster time at which the owner loses its place in the wait queue."""
 
 
 class Lock(msgspec.Struct, array_like=True):
@@ -58,11 +58,12 @@ class Stored(msgspec.Struct, array_like=True, frozen=True):
 class Locks(Battery):
     """Replicated locks, each with a name and at most one owner.
 
-    An owner is a unique string, for example a random one. A lock expires unless its owner renews it. A paused
-    owner may miss the expiry, and resume its work while another process holds the lock.
+    An owner is a unique string, for example a random one. A lock expires unless its owner renews it. An owner
+    whose process is paused may not notice that its lock has expired, and resume its work while another
+    process holds the lock.
 
-    Fencing tokens prevent damage in this case. Each new owner gets a higher token, and sends it with its
-    requests to the protected resource, which rejects tokens below the highest it has seen.
+    Fencing tokens keep such a former owner from corrupting data. Each new owner gets a higher token, and
+    sends it with its requests to the protected resource, which rejects tokens below the highest it has seen.
     """
 
     def __init__(self) -> None:
@@ -77,7 +78,8 @@ class Locks(Battery):
         Args:
             seconds: The time after which the lock expires, at most a day.
             wait: How long the owner keeps its place in the wait queue. The first waiter gets the lock when it
-                is released. Calling `acquire` again returns the token then, and otherwise renews the place.
+                is released. If a waiter calls `acquire` again, the call returns the fencing token if the lock
+                has been granted, and otherwise renews the waiter's place in the queue.
 
         Raises:
             Full: There are too many locks, or too many owners wait for this one.
@@ -104,7 +106,7 @@ class Locks(Battery):
 
     @command
     def renew(self, name: str, owner: str, seconds: float = 30.0) -> bool:
-        """Extend the lock to `seconds` from now. Return False if the owner has lost it."""
+        """Extend the lock to `seconds` from now. Return False if the owner has lost the lock."""
         until = deadline(seconds)
         lock = self._current(name)
         if lock is None or lock.holder.owner != owner:
@@ -114,7 +116,7 @@ class Locks(Battery):
 
     @command
     def release(self, name: str, owner: str) -> bool:
-        """Release a lock, or stop waiting for it. Return whether the owner held it."""
+        """Release a lock, or stop waiting for it. Return whether the owner held the lock."""
         lock = self._current(name)
         if lock is None:
             return False
@@ -128,7 +130,8 @@ class Locks(Battery):
     def holder(self, name: str) -> Holder | None:
         """Return the holder of a lock, or None if it is free or has expired.
 
-        Called from a command, it also returns an expired holder, as in 0.1: compare `until` with `now()`.
+        When a command calls this method, the result can be an expired holder, as in Oarlock 0.1. The command
+        has to compare the holder's `until` with `now()`.
         """
         lock = self._locks.get(name)
         return None if lock is None or has_passed(lock.holder.until) else lock.holder
@@ -146,7 +149,7 @@ class Locks(Battery):
         return None if first == owner and has_passed(lock.holder.until) else WAITING
 
     def next_in_line(self, name: str) -> list[str]:
-        """Return the owners whose `turn` another owner's command can have changed."""
+        """Return the owners for which `turn` may have a new result after a command by another owner."""
         lock = self._locks.get(name)
         return [] if lock is None else [lock.holder.owner, *islice(lock.waiters, 1)]
 
@@ -160,14 +163,14 @@ class Locks(Battery):
         return len(self._locks)
 
     def _current(self, name: str) -> Lock | None:
-        """Hand a lock over if it has expired, and return it if it is still held."""
+        """Pass an expired lock to the next waiter, and return the lock if it has a holder."""
         lock = self._locks.get(name)
         if lock is not None and lock.holder.until <= now():
             self._hand_over(name)
         return self._locks.get(name)
 
     def _hand_over(self, name: str) -> None:
-        """Grant a lock to its first live waiter, or remove it if there is none."""
+        """Grant a lock to its first unexpired waiter, or delete the lock if there is no such waiter."""
         waiters = self._locks.pop(name).waiters
         while waiters:
             waiter = waiters.pop(owner := next(iter(waiters)))

@@ -20,7 +20,7 @@ from oarlock.machine.incremental import CopyOnWriteMachine, FrozenState
 T = TypeVar("T")
 
 _OBSOLETE_MAX = 100
-"""Number of obsolete entries in `Queue._deadlines` that never trigger a rebuild."""
+"""The heap `Queue._deadlines` tolerates at least this many obsolete entries before it is rebuilt."""
 _DEAD = -1
 """The `Entry.token` of a dead letter."""
 
@@ -29,10 +29,10 @@ class Task(msgspec.Struct, Generic[T], frozen=True):
     """An item that a replicated queue has handed to a worker."""
 
     token: int
-    """Identifies the task. It increases with each task, so it is also a fencing token."""
+    """Identifies the task. The token increases with each task, so it is also a fencing token."""
     item: T
     attempt: int
-    """How often the item was handed out, from 1. A high number may mean that the item makes workers fail."""
+    """The item's delivery count, starting at 1. A high count may mean that the item makes workers fail."""
 
 
 class Entry(msgspec.Struct, Generic[T], array_like=True):
@@ -47,9 +47,9 @@ class Entry(msgspec.Struct, Generic[T], array_like=True):
     item: T
     attempts: int = 0
     token: int = 0
-    """The token of its task, 0 while the item is waiting or delayed, or `_DEAD`."""
+    """The token of the item's task; 0 while the item is waiting or delayed; `_DEAD` for a dead letter."""
     until: float = 0.0
-    """The cluster time at which the task or the delay ends; otherwise 0."""
+    """The cluster time at which the item's task expires or its delay ends; 0 if it has neither."""
 
 
 class Stored(msgspec.Struct, Generic[T], array_like=True, frozen=True):
@@ -67,8 +67,8 @@ class Stored(msgspec.Struct, Generic[T], array_like=True, frozen=True):
 class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     """A replicated queue, whose oldest item is handed out first: ``Queue[str]()``.
 
-    A worker calls `get` to receive an item, and `done` when it has processed the item. If it does not call
-    `done` in time, another worker gets the item. No item is lost, but one may be processed twice.
+    A worker calls `get` to receive an item, and `done` when it has processed the item. If a worker does not
+    call `done` in time, another worker gets the item. No item is lost, but one may be processed twice.
 
     If a `put` is retried after an error, the queue may contain its item twice. A `Session` prevents this.
     """
@@ -83,9 +83,9 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         self._tasks: dict[int, Entry[T]] = {}
         """The items in progress, by token."""
         self._deadlines: list[tuple[float, int]] = []
-        """A heap with a lower bound on the deadline, and the token, of each task."""
+        """A heap with a pair for each task: a lower bound on its deadline, and its token."""
         self._copied: set[int] = set()
-        """The IDs of the entries that no snapshot shares."""
+        """The IDs of the entries that are not shared with any snapshot, and can be modified in place."""
         # Mangled names, because existing subclasses may use any other.
         self.__delayed: list[tuple[float, int]] = []
         """A heap with the due time and ID of each delayed item."""
@@ -104,11 +104,12 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     @command
     @extension("attempts")
     def get(self, seconds: float = 60.0, attempts: int | None = None) -> Task[T] | None:
-        """Hand out the first available item, or return None. `Replica.take` waits for an item instead.
+        """Hand out the first available item, or return None. To wait for an item, use `Replica.take`.
 
         Args:
             seconds: The time in which the worker has to call `done` or `extend`, at most a day.
-            attempts: An item that was already handed out this often becomes a dead letter instead.
+            attempts: The maximum number of deliveries. An item that has reached this number becomes a dead
+                letter instead of being handed out again.
         """
         until = deadline(seconds)
         if attempts is not None:
@@ -136,7 +137,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
 
     @command
     def done(self, token: int) -> bool:
-        """Remove the item of a task. Return False if it was handed to another worker, or is already done."""
+        """Remove the item of a task. Return False if the task was reassigned or is already done."""
         entry = self._tasks.pop(token, None)
         if entry is None:
             return False
@@ -161,8 +162,8 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         """Return a task's item to the queue. Return False if the worker has lost the task.
 
         Args:
-            delay: Seconds after which the item is available again, behind the items that are queued now.
-                None: it immediately regains its old position.
+            delay: Seconds after which the item is available again, behind the items that are queued now. With
+                None, the item immediately regains its old position.
             refund: Whether this attempt does not count.
         """
         due = 0.0 if delay is None else _due(delay)
@@ -181,7 +182,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     @command
     @extension()
     def bury(self, token: int) -> bool:
-        """Make a task's item a dead letter. Return False if the worker has lost the task."""
+        """Dead-letter the item of a task. Return False if the worker has lost the task."""
         require_extensions()
         if token not in self._tasks:
             return False
@@ -227,7 +228,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
     @query
     @extension()
     def dead_letters(self, count: int = 100) -> list[T]:
-        """Return the oldest dead letters. They count towards the queue's capacity."""
+        """Return the oldest dead letters. Dead letters count towards the queue's capacity."""
         return [self._own(self._entries[id_]).item for id_ in heapq.nsmallest(count, self.__dead)]
 
     def snapshot(self) -> Stored[T]:
@@ -244,7 +245,7 @@ class Queue(Battery, CopyOnWriteMachine, Generic[T]):
         )
 
     def _own(self, entry: Entry[T]) -> Entry[T]:
-        """Return an entry that a command may change."""
+        """Return a queue entry for modification, copying it first if a snapshot shares it."""
         if self._is_shared(entry) and entry.id not in self._copied:
             self._entries[entry.id] = entry = deepcopy(entry)
             self._copied.add(entry.id)

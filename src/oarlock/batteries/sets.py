@@ -15,8 +15,8 @@ T = TypeVar("T")
 class Set(Battery, CopyOnWriteMachine, Generic[T]):
     """A replicated set: ``Set[str]()``.
 
-    Items keep their insertion order. Unlike the order of a Python `set`, it is the same on every member, so
-    commands may iterate over the set.
+    Items keep their insertion order. Unlike in a Python `set`, the iteration order is the same on every
+    member, so commands may iterate over the set.
     """
 
     def __init__(self) -> None:
@@ -25,7 +25,7 @@ class Set(Battery, CopyOnWriteMachine, Generic[T]):
 
     @command
     def add(self, item: T) -> bool:
-        """Add an item. Return whether it is new. Raises `Full`."""
+        """Add an item. Return True if the item was not in the set before. Raises `Full`."""
         [item] = self._exact(Set.add, item)
         if item in self._items:
             return False
@@ -43,7 +43,7 @@ class Set(Battery, CopyOnWriteMachine, Generic[T]):
 
     @command
     def discard(self, item: T) -> bool:
-        """Remove an item. Return whether it was present."""
+        """Remove an item. Return whether the item was in the set."""
         if item not in self._items:
             return False
         del self._items[item]

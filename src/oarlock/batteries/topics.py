@@ -1,7 +1,7 @@
-"""Topics: which queries of a battery a command can affect, so that only their watchers are re-evaluated.
+"""Determines which queries of a battery a command can affect, so that only those are re-evaluated.
 
-A topic is a key, or a tuple that identifies a lock and an owner. None stands for the whole battery.
-Subclasses have no topics, because their methods may do anything.
+A topic is a key, or a tuple that identifies a lock and an owner. The topic None stands for the whole battery.
+Subclasses of batteries have no topics, because their methods may read or write any key.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def topic_of(battery: object, query: str, arguments: Sequence[Any]) -> Hashable 
 
 
 def affected_by(battery: Any, command: str, arguments: Sequence[Any]) -> list[Hashable] | None:
-    """Return the topics that a command has affected, after it ran, or None if it may have affected any."""
+    """Return the topics that an applied command has affected, or None if it may have affected all."""
     if type(battery) in (Locks, LockTable) and command in _LOCK_COMMANDS:
         name, owner = arguments[:2]
         return [(name,), *((name, each) for each in (owner, *battery.next_in_line(name)))]

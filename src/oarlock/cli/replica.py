@@ -19,9 +19,9 @@ _timeout = click.option(
 
 @group("replica")
 def replica_command() -> None:
-    """Call, back up, restore and upgrade a program's own Replica.
+    """Call, back up, restore and upgrade a Replica embedded in an application.
 
-    Except for call, run these commands on the member's machine, as a user who may write to its data
+    All subcommands except "call" must run on the member's machine, as a user who may write to its data
     directory.
     """
 
@@ -157,14 +157,14 @@ def _restore(file: Path, data_dir: Path, name: str, initial_cluster: str, token:
 @replica_command.command("upgrade")
 @_data_dir
 def _upgrade(data_dir: Path) -> None:
-    """Switch the cluster to the version of the class that runs in DATA_DIR. This cannot be undone."""
+    """Switch the cluster to the state machine version of the member in DATA_DIR. This cannot be undone."""
     from oarlock.library.admin_requests import send_request
 
     click.echo(f"The cluster is at version {send_request(data_dir, 'upgrade', 60.0)}.")
 
 
 def show_backup(file: Path) -> bool:
-    """Describe a backup of a `Replica` for `oarlock inspect`. Return False if the file is something else."""
+    """Describe a backup of a `Replica` for `oarlock inspect`. Return False for any other kind of file."""
     from oarlock.library.backups import read_backup
 
     try:
@@ -179,7 +179,7 @@ def show_backup(file: Path) -> bool:
 
 
 def show_commands(data_dir: Path, first: int | None, limit: int) -> None:
-    """List the commands of a `Replica` for `oarlock inspect`: those from `first` on, or the last ones."""
+    """List a `Replica`'s logged commands for `oarlock inspect`: from index `first`, or else the latest."""
     from oarlock.library.replay import is_call, listing, read_log
 
     log = read_log(data_dir)

@@ -1,6 +1,6 @@
 """`Access`: the interface between a `Replica` and its member, in this process or in another.
 
-`LocalAccess` runs the member in this process. `oarlock.library.shared` has the other implementation.
+`LocalAccess` runs the member in this process. `oarlock.library.shared` runs it in a separate process.
 """
 
 from __future__ import annotations
@@ -63,9 +63,9 @@ class QueryCall(msgspec.Struct, frozen=True):
     """A call of a query: its method, such as `Counter.read`, and its arguments."""
 
     machine: object
-    """The state machine, or the part of it that has the method."""
+    """The object that has the method: the state machine, or one of its parts."""
     prefix: str
-    """The part's name and a dot, or "" for the whole machine."""
+    """The name of the part followed by a dot, or "" for a method of the top-level state machine."""
     method: Callable[..., Any]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
@@ -94,7 +94,7 @@ class Access(ABC):
 
     @abstractmethod
     async def close(self) -> None:
-        """Release the member, after `refuse`. Idempotent."""
+        """Release the member's resources. Call `refuse` first. Idempotent."""
 
     @abstractmethod
     def submit(self, command: bytes, timeout: float) -> Awaitable[Any]:
@@ -150,11 +150,11 @@ class Access(ABC):
 
     @abstractmethod
     async def snapshot(self, backup: Path | None, timeout: float) -> int:
-        """Write a snapshot for the member, or into a backup file, and return its index."""
+        """Write a snapshot to the data directory or to a backup file, and return its index."""
 
     @abstractmethod
     def check(self) -> None:
-        """Raise the exception that a request would raise if the member is unusable."""
+        """If the member is unusable, raise the same exception that a request would raise."""
 
     def new_owner(self) -> str:
         """Return a unique name for the holder of a lock."""
@@ -184,7 +184,7 @@ class MemberAccess(Access):
 
     @abstractmethod
     def running(self) -> Runtime:
-        """Return the member's runtime, which must be in this process, for callers on its event loop."""
+        """Return the runtime of an in-process member. The caller must be on the member's event loop."""
 
 
 class LocalAccess(MemberAccess):
@@ -424,5 +424,5 @@ class LocalAccess(MemberAccess):
 
 
 def _follow(source: asyncio.Future[T], follower: asyncio.Future[T] | None) -> asyncio.Future[T]:
-    """Return a future that mirrors `source` and can be cancelled safely, for example by `wait_for`."""
+    """Return a future that mirrors `source` and can be cancelled without cancelling `source`."""
     return asyncio.shield(source) if follower is None or follower.cancelled() else follower

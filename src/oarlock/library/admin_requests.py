@@ -23,13 +23,13 @@ from oarlock.storage.datadir import unusable
 _SCAN_SECONDS = 0.5
 _POLL_SECONDS = 0.05
 _VALID_SECONDS = 10.0
-"""Older requests are ignored, because their sender has timed out."""
+"""Requests older than this are ignored, because their sender has already timed out."""
 _NAME = re.compile(r"([a-z]+)\.[0-9a-f]{16}\.(order|done)")
 _RESPONSE_BYTES_MAX = 1 << 16
 
 
 def is_running(data_dir: Path) -> bool:
-    """Return whether a process has locked a data directory. Raises `DataDirError` for other directories."""
+    """Return whether a data directory is locked. Raises `DataDirError` if it is not a data directory."""
     if DataDir.identity(data_dir) is None:
         raise DataDirError(f"{data_dir}: this is not a member's data directory")
     try:

@@ -49,7 +49,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
     """The listen address for the monitoring pages."""
     certificates: Certificates
     config: Config
-    """The core's settings. The `id` is ignored, because the member's ID is determined later."""
+    """The core's settings. Their `id` field is ignored, because the member's ID is determined later."""
     own: MemberAttributes
     policy: SnapshotPolicy | None
     limits: RuntimeLimits
@@ -129,7 +129,7 @@ class Assembly(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Embedded(Application):
-    """An application's state machine: a single instance, which cannot be reopened after its first entry."""
+    """Wraps an application's state machine, which cannot be reopened once it has applied an entry."""
 
     def __init__(self, assembly: Assembly, machine: Machine) -> None:
         self._assembly = assembly

@@ -76,7 +76,8 @@ def read_backup(path: Path) -> tuple[Snapshot, Iterator[bytes]]:
     """Return the metadata and the data of a backup or snapshot file. Blocks are verified as they are read.
 
     Raises:
-        StorageError: The file cannot be read, or is not a backup. The iterator raises it, too.
+        StorageError: The file cannot be read, or is not a backup. The returned iterator can also raise this
+            error.
     """
     try:
         file = ReadOnlyFiles().open(path)

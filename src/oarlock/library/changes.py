@@ -29,7 +29,7 @@ class StateChange(msgspec.Struct, frozen=True):
     """The names of the commands that ran, such as `add`, or `stock.set` for a part. The expiry of
     keys counts as the command `expire`."""
     replaced: bool
-    """Whether a snapshot replaced the whole state. `commands` omits the commands in the snapshot."""
+    """Whether a snapshot replaced the whole state. If so, `commands` omits what the snapshot covers."""
 
 
 class StateChanges:

@@ -1,9 +1,10 @@
-"""`CheckedMachine`: checks that a replay reproduces what the member has acknowledged.
+"""`CheckedMachine`: checks that replaying the log reproduces the results that were acknowledged.
 
 On startup, a member replays the log since its last snapshot with the current code. If the code has changed,
 old commands may have a different effect, and acknowledged writes would vanish on all members alike. The
 member therefore records a checksum of each result, and periodically of the state, and compares the replay
-with these checksums. On a mismatch it halts, so that no snapshot makes the loss permanent.
+with these checksums. On a mismatch, the member halts, so that it cannot overwrite the acknowledged state with
+an incorrect snapshot.
 """
 
 from __future__ import annotations
@@ -27,22 +28,22 @@ from oarlock.raft.types import Configuration, Snapshot
 from oarlock.storage.datadir import DataDir, unusable
 
 _STATES_MAX = 16
-"""Number of recorded states that a replay checks. Each one narrows down the offending commands."""
+"""Maximum number of state checksums verified during replay. More of them locate a mismatch more precisely."""
 _STATE_SECONDS = 1.0
-"""Time budget for checking states. The last state is always checked."""
+"""Time budget for verifying state checksums during replay. The last checksum is always verified."""
 _INITIAL = "INITIAL"
 """The file with the initial state of a `Machine`."""
 _BEGINNING = Snapshot(1, 1, Configuration(voters=(1,)), 1)
 """Placeholder metadata for the file `INITIAL`. It is never read."""
 NAMES_MAX = 5
-"""Number of commands that are named if a state differs."""
+"""Maximum number of commands that the report of a state mismatch lists."""
 
 
 class ReplayDiffers(IncompatibleCode):
-    """A replayed command had a different effect when it was first applied.
+    """Replaying a command had a different effect than its original execution.
 
     Attributes:
-        difference: The command and its index, without advice.
+        difference: A description of the command and its index, without the advice in the error message.
         index: The index of that command; 0 if only the state differs.
     """
 
@@ -58,12 +59,12 @@ class CheckedMachine:
         data_dir: The data directory, which is read when the first entry is applied. None: nothing is stored.
 
     Attributes:
-        files: The stored checksums, from the first entry on.
+        files: The checksum files, which are opened when the first entry is applied.
         halted: Returns why the state must not go into a snapshot, or None.
         on_extended: Called once when the extensions are enabled, before any later result is acknowledged.
-        closing: Whether the member is shutting down. The snapshot is optional then, so it is verified
+        closing: Whether the member is shutting down. A snapshot at shutdown is optional, so it is verified
             strictly.
-        snapshot_problem: Why the latest capture failed, or "".
+        snapshot_problem: Why the latest attempt to capture a snapshot failed, or "".
     """
 
     def __init__(self, adapter: MachineAdapter, data_dir: Path | None) -> None:
@@ -94,11 +95,11 @@ class CheckedMachine:
         return self.adapter.can_snapshot
 
     def at(self, index: int, call: Callable[[], None]) -> None:
-        """Schedule a callback for when exactly this index is applied, unless a snapshot skips the index."""
+        """Schedule a callback for when `index` is applied. It does not run if a snapshot skips `index`."""
         self._stops.setdefault(index, []).append(call)
 
     def expect(self, recorded: RecordedChecksums) -> None:
-        """Compare the entries from `applied_index` on with these checksums."""
+        """Verify the entries that are applied from now on against the recorded checksums."""
         self._recorded, self._equal_at = recorded, self.applied_index
         indexes = sorted(index for index in recorded.states if index > self.applied_index)
         for index in indexes[:: -(len(indexes) // _STATES_MAX + 1)]:
@@ -254,7 +255,7 @@ class CheckedMachine:
 
 
 def state_sums(machine: MachineAdapter) -> StateSums:
-    """Return the checksums of the current state, which blocks. Raises `CaptureFailed`."""
+    """Compute the checksums of the current state. This call blocks. Raises `CaptureFailed`."""
     sums: StateSums = {}
     if (capture := machine.capture_state()) is not None:
         try:

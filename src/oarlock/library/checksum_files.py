@@ -2,8 +2,8 @@
 
 The directory contains files of about a megabyte, each named after the first index that it may contain. A
 record is written before its commands are acknowledged, but fsync runs only every few seconds. Records
-therefore survive a process crash, while a power failure loses the latest ones. Commands without a record are
-not checked.
+therefore survive a process crash, while a power failure loses the latest ones. A command without a stored
+checksum is not verified on replay.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ DIRECTORY = "checksums"
 _FILE_BYTES = 1 << 20
 _NAME = re.compile(r"[0-9a-f]{16}\.sums")
 _HEADER = struct.Struct("<BQI")
-"""The kind of a record, an index, and the size of the data. The data and a CRC-32 of both follow."""
+"""A record's header: kind, index and data size. The data follows, then a CRC-32 of header and data."""
 _CRC_BYTES = 4
 _OWNER, _RESULTS, _STATE = 1, 2, 3
 """Kinds of records. A file starts with an owner record, which has the member ID in the index field."""
@@ -74,7 +74,7 @@ def read_checksums(directory: Path, owner: int) -> RecordedChecksums:
 
 
 class ChecksumFiles:
-    """Appends the checksums of one member. If the disk fails, the member continues without them.
+    """Appends the checksums of one member. If the disk fails, the member continues without storing checksums.
 
     Args:
         owner: The member's ID. Checksums of an earlier member in this directory are ignored.
@@ -104,7 +104,7 @@ class ChecksumFiles:
         self._append(_record(_STATE, index, msgspec.msgpack.encode(sums)))
 
     def tidy(self, covered: int) -> None:
-        """Sync, and delete the files that a snapshot covers. Blocks: call it in a worker thread."""
+        """Fsync, and delete the checksum files that a snapshot covers. Call this in a worker thread."""
         with suppress(OSError):
             while self._unsynced:
                 descriptor = os.open(self._unsynced.pop(), os.O_RDONLY)
@@ -133,7 +133,9 @@ class ChecksumFiles:
         except OSError as error:
             self.close()  # nothing after a torn record would be read
             if not self._failing:
-                _log.warning("%s: cannot store checksums, so a replay is not checked: %s", self._path, error)
+                _log.warning(
+                    "%s: cannot store checksums, so log replay cannot be verified: %s", self._path, error
+                )
             self._failing = True
             return
         self._size, self._failing = self._size + len(record), False

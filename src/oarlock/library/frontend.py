@@ -1,8 +1,8 @@
 """`Frontend`: executes commands, queries and waits on a running member, for local and remote callers.
 
 Queries see the cluster time of the last applied command, never a local clock, so an expiry is as linearizable
-as a write. If a deadline that matters has passed since that command, the member first logs a *tick*: an entry
-that changes nothing but the time.
+as a write. If a deadline that affects a query has passed since the last applied command, the member first
+proposes a *tick*: a log entry that only advances the cluster time.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ T = TypeVar("T")
 
 _UNVERIFIED = "this member's results differ from the majority's, and its state is being verified"
 _SWITCH_SECONDS = 2.0
-"""How long a command that needs a new version waits for announcements and for the switch."""
+"""How long a command that needs a newer state machine version waits for the cluster to upgrade."""
 _POLL_SECONDS = 0.02
 _TICK = encode_close(0)
 
 
 class Frontend:
-    """The requests of one running member. `waits.run` has to run in the background.
+    """Executes the requests to one running member. `waits.run` has to run in the background.
 
     Args:
         trusted: Cleared while the state must not be read, because it is being verified.
@@ -78,7 +78,7 @@ class Frontend:
             timeout = max(deadline - self._loop.time(), 0.001)
 
     async def enable_extensions(self, timeout: float, *, by_operator: bool = False) -> str:
-        """Enable `oarlock.machine.extensions` if all members support them. Return the obstacle, or ""."""
+        """Enable `oarlock.machine.extensions` if all members support them. Return why not, or ""."""
         if self.machine.extensions.enabled or isinstance(self.machine, BytesAdapter):  # which has none
             return ""
         # compat: 0.1. Every member that announces a version has the extensions.
@@ -100,7 +100,7 @@ class Frontend:
         return obstacle
 
     async def _await_version(self, rejection: WrongVersion, timeout: float) -> None:
-        """Wait for a switch that this member has yet to apply, or that is imminent. Raises `WrongVersion`."""
+        """Wait for a version upgrade that is committed or imminent. Raises `WrongVersion`."""
         rollout, needed = self._rollout, rejection.needed
         await self.runtime.barrier(timeout)
 
@@ -143,12 +143,12 @@ class Frontend:
             raise Busy(_UNVERIFIED)
 
     def read(self, query: Callable[[], T], clock: QueryClock) -> T:
-        """Run a query on the local state, unless that must not be read."""
+        """Run a query on the local state, after checking that the state is readable."""
         self.check_readable()
         return self.machine.read(query, clock)
 
     async def read_current(self, query: Callable[[], T], timeout: float, max_staleness: float = 0.0) -> T:
-        """Run a query after `barrier`, with a tick first if its result may include something expired."""
+        """Run a query after `barrier`. If a deadline may have passed, first advance the cluster time."""
         machine, called = self.machine, None
         while True:
             result = self.read(query, clock := QueryClock(machine.time))

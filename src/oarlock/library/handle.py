@@ -18,9 +18,9 @@ from oarlock.raft.types import Change
 M = TypeVar("M", bound=StateMachine | Machine)
 
 _CHANGE_SECONDS = 300.0
-"""Long enough to start new members and let them catch up."""
+"""The timeout of a membership change: long enough to start new members and let them catch up."""
 _in_use: WeakValueDictionary[int, StateMachine | Machine] = WeakValueDictionary()
-"""State machines that have a replica, by `id`. A second replica would apply every command again."""
+"""The state machines in use, by `id`. Sharing one between replicas would apply every command twice."""
 
 
 def check_unused(machine: StateMachine | Machine) -> None:
@@ -37,7 +37,7 @@ def mark_used(machine: StateMachine | Machine) -> None:
 
 
 class ClusterHandle(Requests[M]):
-    """Requests, sessions, change events and administration. "This member" is the one that the handle uses.
+    """The API for requests, sessions, change events and administration, served by one member at a time.
 
     A remote client needs an admin token for the administrative calls; otherwise, they raise `UsageError`.
     """
@@ -50,10 +50,11 @@ class ClusterHandle(Requests[M]):
     async def wait_for_leader(self, timeout: float | None = None) -> None:
         """Wait until there is a leader and this member has caught up with it.
 
-        Use this as a readiness check. Requests do not need it, because they wait for a leader themselves.
+        Use this as a readiness check. There is no need to call this method before a request, because requests
+        wait for a leader themselves.
 
         Args:
-            timeout: Seconds; None: the `request_timeout`.
+            timeout: The timeout in seconds, which defaults to `request_timeout`.
 
         Raises:
             RequestTimeout: No majority could be reached in time. The message names the disconnected members
@@ -86,7 +87,7 @@ class ClusterHandle(Requests[M]):
         Args:
             id_: The session's `id`.
             next_serial: The session's `next_serial`. If the last command got no response, pass that command's
-                number and submit it again: it is executed only if it was not executed before.
+                serial number and submit the command again. The command is still executed at most once.
             timeout: The timeout with which the session was opened.
         """
         check_session_numbers(id_, next_serial)
@@ -102,12 +103,13 @@ class ClusterHandle(Requests[M]):
         that the member replays on startup are reported, too.
 
         Args:
-            after: The `index` of an earlier event, possibly from another run or member, to resume from. 0:
-                the first event arrives immediately, unless no command has run. None: only changes after this
-                call; in another process than the member, also those up to a second before it.
+            after: The `index` of an earlier event, possibly from another run or member, to resume from. With
+                0, the first event arrives immediately, unless no command has run. With None, only changes
+                after this call are reported. If the member runs in another process, changes from up to a
+                second before the call may be reported as well.
 
         Raises:
-            Stopped: This member has stopped. The iteration raises it, too.
+            Stopped: This member has stopped. The iterator can also raise this error.
 
         Example::
 
@@ -133,7 +135,8 @@ class ClusterHandle(Requests[M]):
     async def upgrade(self) -> int:
         """Switch the cluster to the `version` of this member's class, and return the cluster's version.
 
-        This is only needed with ``auto_upgrade=False``. Afterwards, older code refuses to start.
+        Calling this method is only necessary with ``auto_upgrade=False``. After the upgrade, members with an
+        older version of the class refuse to start.
 
         Raises:
             WrongVersion: A member does not have that version, or is down. The message names it.
@@ -142,10 +145,10 @@ class ClusterHandle(Requests[M]):
         return await self._access.upgrade(self._timeout)
 
     async def add_member(self, name: str, peer_url: str, *, learner: bool = False) -> int:
-        """Add a member to the cluster. Then start it, with `join` and this `peer_url`.
+        """Add a member to the cluster. Afterwards, start the new member with `join` and the same `peer_url`.
 
         The new member starts as a learner, and becomes a voter automatically once it has caught up, so that
-        it never delays the others (dissertation 4.2.1).
+        it never delays commits (dissertation 4.2.1).
 
         Args:
             name: The name of the new member, which must be unique.
@@ -166,7 +169,7 @@ class ClusterHandle(Requests[M]):
         return member.id
 
     async def promote(self, who: str | int) -> None:
-        """Make a learner, given by name or ID, a voter. For the exceptions, see `add_member`."""
+        """Promote a learner, given by name or ID, to a voter. For the exceptions, see `add_member`."""
         await self._access.change_membership(Change(promote=(await self._id_of(who),)), self._timeout)
 
     async def remove(self, who: str | int) -> None:
@@ -188,14 +191,14 @@ class ClusterHandle(Requests[M]):
     ) -> None:
         """Change several members in one step, for example replace all three (joint consensus, section 4.3).
 
-        New members are first added as learners: start them then. When they have caught up, all changes take
-        effect together. The cluster accepts commands throughout.
+        New members are first added as learners, and should be started at that point. When the new members
+        have caught up, all changes take effect together. The cluster accepts commands throughout.
 
         Args:
             add: The names and peer URLs of new voters.
             remove, promote, demote: One or several names or IDs. Demoted voters become learners.
-            timeout: The timeout in seconds for the whole change. If it is exceeded, the new members remain as
-                learners.
+            timeout: The timeout in seconds for the whole change. If the timeout expires, the new members
+                remain as learners.
             progress: Called with a line of text for each step.
 
         Raises:

@@ -1,7 +1,7 @@
 """Waits for a data directory that the previous process of a program has not released yet.
 
-On reload, a web server starts the new worker while the old worker is still finishing its requests. gunicorn
-shuts down if the new worker fails.
+On reload, a web server starts the new worker while the old worker is still finishing its requests. If the new
+worker failed instead of waiting, gunicorn would shut down.
 """
 
 from __future__ import annotations

@@ -65,7 +65,7 @@ class BootstrapArguments(msgspec.Struct, frozen=True):
 
     @property
     def bootstrap(self) -> Bootstrap | None:
-        """The cluster that this member bootstraps if it has no data; None if it joins one."""
+        """The cluster that this member bootstraps on its first start; None for a joining member."""
         if not self.members:
             return None
         return Bootstrap(
@@ -86,7 +86,7 @@ def cluster_id(token: str, names: Iterable[str]) -> int:
 
 
 def _derived_id(kind: bytes, *parts: str) -> int:
-    """Hash the parts to 64 bits, never 0."""
+    """Hash the arguments to a nonzero 64-bit ID."""
     digest = hashlib.blake2b(digest_size=8, person=kind)
     for part in parts:
         data = part.encode()

@@ -13,7 +13,8 @@ Ts = TypeVarTuple("Ts")
 async def in_thread(function: Callable[[*Ts], T], *arguments: *Ts) -> T:
     """Call a function in a worker thread, or inline if Python has shut down its executors.
 
-    Python shuts them down when the main thread exits, although a replica may still run in another thread.
+    Python shuts down its executors when the main thread exits, although a replica may still run in another
+    thread.
     """
     try:
         call = asyncio.get_running_loop().run_in_executor(None, function, *arguments)

@@ -32,7 +32,7 @@ T = TypeVar("T")
 _log = logging.getLogger("oarlock.library")
 
 _DOUBLINGS_MAX = 10
-"""The retry delay doubles with each failed attempt, at most this often."""
+"""The retry delay doubles with each failed attempt, up to this many times."""
 
 
 class Job(Lease, Generic[T]):
@@ -40,7 +40,7 @@ class Job(Lease, Generic[T]):
 
     Attributes:
         item: The item.
-        attempt: How often the item has been handed out, including this time.
+        attempt: How many times the item has been delivered, including this delivery.
     """
 
     item: T
@@ -68,9 +68,9 @@ class Job(Lease, Generic[T]):
         self._retry_delay = float(retry_delay)
 
     async def run(self, handle: Callable[[Job[T]], Awaitable[object]]) -> None:
-        """Process one item after another. Exceptions of `handle` are logged, and count as failed attempts.
+        """Process items sequentially. An exception in `handle` is logged as a failed attempt.
 
-        Returns when no item has arrived within the `timeout`; without one, it runs until cancelled.
+        Returns when no item has arrived within the `timeout`; without a timeout, runs until cancelled.
         """
         while True:
             job = self._another()
@@ -85,7 +85,7 @@ class Job(Lease, Generic[T]):
         return Job(self._queue, self._ttl, self._timeout, self._attempts, self._retry_delay)
 
     def _survives(self, error: Exception) -> bool:
-        """Return whether `run` continues after an exception, or re-raise it if no item was taken."""
+        """Return whether `run` continues after an exception. Re-raise it if no item was being processed."""
         if self.token:
             _log.error("attempt %d of job %d has failed", self.attempt, self.token, exc_info=error)
         elif not self._drained:
@@ -147,7 +147,7 @@ class Job(Lease, Generic[T]):
             raise
 
     async def _refresh(self) -> bool:
-        """Renew a task whose `get` was slow, so that the item's attempt is not wasted."""
+        """Renew the item's lease after a slow `Queue.get`, so that this delivery attempt is not wasted."""
         with suppress(TimeoutError):
             if await self._retry(self._renew, self._loop.time() + self._ttl):
                 self._renewed_at = self._sent_at

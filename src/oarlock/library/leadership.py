@@ -7,9 +7,9 @@
     async with replica.leadership() as leading:    # leads once
         await work(leading)
 
-If the leader's process is suspended, another member may be elected. When the process resumes, it briefly acts
-as if it were still the leader. Pass the fencing token to whatever the work modifies, such as a database: each
-new leader has a higher token, so the database can reject tokens below the highest it has seen.
+If the leader's process is suspended, another member may be elected. When a suspended leader resumes, it
+briefly acts as if it were still the leader. Pass the fencing token to whatever the work modifies, such as a
+database: each new leader has a higher token, so the database can reject tokens below the highest it has seen.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class ReplicaLeadership:
 
     _runtime: Runtime
     _block: asyncio.Timeout
-    """Cancels the block. It expires only when the leadership is lost."""
+    """Cancels the block. This timeout fires only when the leadership is lost."""
     _loss: asyncio.Task[LeadershipLost]
 
     def __init__(self, access: MemberAccess) -> None:
@@ -52,15 +52,15 @@ class ReplicaLeadership:
     async def run(self, job: Callable[[ReplicaLeadership], Awaitable[R]]) -> R:
         """Run a job whenever this member leads, and return its result.
 
-        When this member steps down, the job is cancelled. It is restarted when this member is elected again,
-        however long an outage lasts. The job must therefore tolerate cancellation at any `await`, and a
-        restart on any member.
+        When this member steps down, the job is cancelled. The job is restarted when this member is elected
+        again, however long an outage lasts. The job must therefore tolerate cancellation at any `await`, and
+        a restart on any member.
 
         The job is also restarted if it raises `RequestTimeout`, `OutcomeUnknown` or `Busy`, which indicate an
         outage. Any other exception propagates, and this member remains the leader.
 
         Args:
-            job: A coroutine function. Its argument is the leadership, with the fencing token.
+            job: A coroutine function. The job receives a `ReplicaLeadership`, which has the fencing token.
 
         Raises:
             Stopped: This member has stopped.

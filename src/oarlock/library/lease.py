@@ -1,7 +1,8 @@
-"""`Lease`: the base of locks and tasks, which are held for an `async with` block and renew themselves.
+"""`Lease`: the base class of locks and queue jobs, which renew themselves during an `async with` block.
 
-A lease lasts `ttl` seconds of cluster time from when a renewal is logged. The holder counts from when it
-*sent* the renewal, with a margin for clock drift, so it considers the lease lost before the cluster does.
+A lease lasts `ttl` seconds of cluster time from when a renewal is logged. The holder measures the TTL from
+the time at which it *sent* the renewal, with a margin for clock drift, so it considers the lease lost before
+the cluster does.
 """
 
 from __future__ import annotations
@@ -26,15 +27,15 @@ _REQUEST_SECONDS_MIN = 1.0
 _STALE_GRANTS_MAX = 4
 """How many grants in a row may arrive too late to be used."""
 _TRUSTED = 0.9
-"""The fraction of the TTL for which the holder relies on a renewal."""
+"""The fraction of the TTL for which the holder considers a renewed lease valid."""
 
 
 class Lease(ABC):
-    """Something that is held for one `async with` block. If it is lost, the block is cancelled.
+    """A resource that is leased for one `async with` block. Losing the lease cancels the block.
 
     Attributes:
-        token: The fencing token, which increases with each grant. Pass it to the protected resource, so that
-            the resource can reject late requests from earlier holders.
+        token: The fencing token, which increases with each grant. Pass the token to the protected resource,
+            so that the resource can reject late requests from earlier holders.
     """
 
     def __init__(self, what: str, ttl: float, timeout: float | None) -> None:
@@ -62,7 +63,7 @@ class Lease(ABC):
 
     @abstractmethod
     async def _release(self, kind: type[BaseException] | None) -> None:
-        """End the lease, after the block has raised an exception of this class, or none."""
+        """Release the lease. The argument is the class of the exception that ended the block, if any."""
 
     @abstractmethod
     async def _release_lost(self, completed: bool) -> bool:
@@ -92,7 +93,7 @@ class Lease(ABC):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        """Release the lease. Raise `LockLost` if it was lost and the block raised nothing else."""
+        """Release the lease. Raise `LockLost` if the lease was lost and the block did not raise."""
         self._renewing.cancel()
         completed = kind is None
         try:
@@ -115,7 +116,7 @@ class Lease(ABC):
 
     @property
     def _is_fresh(self) -> bool:
-        """Whether enough of the lease is left to enter the block."""
+        """Whether the lease has enough time left to enter the `async with` block."""
         return self._loop.time() < self._renewed_at + 2 * RENEW_AFTER * self._ttl
 
     def _request_seconds(self, usual: float, deadline: float) -> float:

@@ -59,7 +59,7 @@ class Lock(Lease):
         cancelled, and restarted when this process has the lock again. Any other exception propagates.
 
         Raises:
-            RequestTimeout: The lock's `timeout` has expired during one wait.
+            RequestTimeout: An attempt to acquire the lock took longer than the lock's `timeout`.
         """
         while True:
             lock = self._another()
@@ -109,7 +109,7 @@ class Lock(Lease):
                 raise RequestTimeout(self._timeout or 0.0, False, why)
 
     async def _await_turn(self, deadline: float) -> int | None:
-        """Return the token once the lock is granted, or no token if `acquire` has to be called again."""
+        """Wait for the lock. Return its fencing token, or a false value if `acquire` has to be retried."""
         table, turn = self._table, WAITING
         call = encode_query(table.machine, self._kind.turn, (self.name, self.owner), {}, prefix=table._prefix)
         while turn == WAITING and (seconds := deadline - self._loop.time()) > 0:

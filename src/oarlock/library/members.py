@@ -89,7 +89,7 @@ async def change_with_new_voters(
     timeout: float,
     progress: Callable[[str], None],
 ) -> None:
-    """Add members as learners, wait until they have caught up, and promote them as a part of `change`.
+    """Add members as learners, wait until they have caught up, and then promote them as part of `change`.
 
     Args:
         commit: Commits one change, with a timeout in seconds.

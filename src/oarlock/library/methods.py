@@ -1,4 +1,4 @@
-"""`Methods`: the commands and queries of a state machine, by the names in encoded calls."""
+"""`Methods`: looks up the commands and queries of a state machine by the method name in an encoded call."""
 
 from __future__ import annotations
 
@@ -45,7 +45,8 @@ class Methods:
     Results are encoded and decoded according to their annotations, so they keep their exact types.
 
     Attributes:
-        machines: The state machine and its parts, by the prefix of their methods.
+        machines: The state machine and its parts, keyed by the prefix of their method names, such as
+            "stock.".
     """
 
     def __init__(self, adapter: MachineAdapter) -> None:
@@ -89,7 +90,7 @@ class Methods:
     def call_from_json(
         self, name: str, args: Sequence[bytes], kwargs: Mapping[str, bytes]
     ) -> tuple[bool, bytes]:
-        """Encode a call with JSON arguments. Return whether it is a command, and the call.
+        """Encode a call with JSON arguments. Return the pair (is a command, encoded call).
 
         Raises:
             UsageError: There is no such method, or the arguments do not match its annotations.

@@ -1,8 +1,8 @@
 """Gives a `Replica` the monitoring of a server: health checks, metrics and status pages over HTTP.
 
 The pages come from `oarlock.monitoring`; `oarlock doctor` and `oarlock lab` read them. Each member publishes
-their address as its client URL in the cluster configuration, so one address is enough to discover all
-members.
+the address of its monitoring pages as its client URL in the cluster configuration, so one address is enough
+to discover all members.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def _is_any(host: str) -> bool:
 def serve_pages(
     node: Node, address: Address | None, certificates: Certificates, parts: AsyncExitStack
 ) -> Callable[[], Awaitable[None]]:
-    """Serve a member's pages as soon as it has to wait, if there is an address for them.
+    """Arrange to serve the monitoring pages, if configured, as soon as the member's startup has to wait.
 
     Listening earlier would fail while the previous process still holds the data directory and the address.
 
@@ -113,7 +113,7 @@ def serve_pages(
 
 
 def check_health(get_status: Callable[[], Status]) -> Health:
-    """Return whether a member can serve requests, based on its status or the error in getting it."""
+    """Return whether a member can serve requests, given its status or the error from reading the status."""
     try:
         return health_because(problem_of(get_status()))
     except OarlockError as error:

@@ -1,8 +1,9 @@
 """`Repair`: replaces a diverged replica's state with the majority's, and quarantines the diverged state.
 
 Only the state is wrong, not the log, so the member keeps its identity and continues to vote and to store
-entries. It halts until another member's snapshot has replaced its state. That snapshot is newer than the
-member's applied index, so the offending command does not run again.
+entries. The member stops applying entries until a snapshot from another member has replaced its state. The
+fetched snapshot is newer than the member's applied index, so the command that caused the divergence does not
+run again.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _log = logging.getLogger("oarlock.library")
 
 DIRECTORY = "contradicted"
 KEPT_MAX = 10
-"""Number of quarantined states at which a member stops repairing itself, since the cause persists."""
+"""After quarantining this many diverged states, a member stops repairing itself, as the cause persists."""
 _RETRY_SECONDS = 2.0
 _POLL_SECONDS = 0.05
 
@@ -50,7 +51,7 @@ class Repair:
     """Repairs one member's state, and writes snapshots for other members that repair theirs.
 
     Args:
-        data_dir: Contains the quarantine. None: diverged states are discarded.
+        data_dir: The directory in which diverged states are quarantined. None: diverged states are discarded.
     """
 
     def __init__(self, runtime: Runtime, machine: MachineAdapter, data_dir: Path | None) -> None:

@@ -104,7 +104,7 @@ def describe(command: Command) -> str:
 
 
 def listing(log: StoredLog, commands: Iterable[Command]) -> Iterator[str]:
-    """Yield a line for each command: its mark for `skip`, its term and its call."""
+    """Yield a line for each command, with the identifier that `skip` accepts, the term and the call."""
     for command in commands:
         state = "" if command.index <= log.commit_index else "  (not known to be committed)"
         yield f"{mark_of(command.index, command.data)}  term {command.term}  {describe(command)}{state}"
@@ -114,15 +114,16 @@ def replay(machine: StateMachine | Machine, path: Path | str) -> Replayed:
     """Test new code against a backup or a copy of a data directory, without modifying it. Blocks.
 
     The function loads the snapshot, applies the log after it, and compares each result with the recorded
-    result. If the log was never compacted, it applies the whole log instead. It then runs the pending
-    upgrades, and checks that a snapshot can be written. A backup has no log.
+    result. If the log was never compacted, the function applies the whole log instead of loading a snapshot.
+    Finally, the function runs any pending version upgrades, and checks that a snapshot can be written. A
+    backup has no log.
 
     Args:
-        machine: The state machine, in its initial state. It is left in the final state.
+        machine: The state machine, in its initial state. On return, it holds the state after the replay.
 
     Raises:
-        IncompatibleCode: A command behaves differently or is missing, or the snapshot does not fit. The
-            message names the first such command.
+        IncompatibleCode: A command behaves differently or is missing, or the snapshot is incompatible with
+            the class. The message names the first such command.
         StorageError: The files cannot be read.
     """
     path, adapter = Path(path), adapter_for(machine)

@@ -61,56 +61,60 @@ class Replica(ClusterHandle[M]):
     `Replica` with a new state machine.
 
     Args:
-        machine: The state machine, in its initial state. The snapshot and the log restore its state. After
-            that, only commands may change it. An `oarlock.machine.Machine` may keep its state on disk.
+        machine: The state machine, in its initial state. On startup, its state is restored from the snapshot
+            and the log. From then on, only commands may change the state machine. An
+            `oarlock.machine.Machine` may keep its state on disk.
         name: The name of this member, which cannot be changed.
         data_dir: The directory for this member's data, created if it does not exist. None keeps everything in
             memory, which is only for tests: such a member must not be restarted, because it forgets its
             votes.
         initial_cluster: The names and peer URLs of the initial members, including this one, as a mapping or
             as ``a=http://host:port,b=…``.
-        join: The peer URLs of one or several members of an existing cluster, to join it. Use either this or
-            `initial_cluster`.
+        join: The peer URLs of one or several members of an existing cluster, to join it. Pass either `join`
+            or `initial_cluster`.
         peer_url: Only with `join`: the URL with which this member was added.
         listen: The URL to listen on for peer traffic. None: this member's peer URL.
         tls: The certificates for https URLs. With a `trusted_ca_file`, the members verify each other. Without
             TLS, anyone who can connect to the port can pose as a member.
         token: A name that distinguishes clusters whose members have the same names.
-        election_timeout: Seconds without a leader before a member starts an election. It should be at least
-            ten times the network round trip plus the fsync latency.
+        election_timeout: Seconds without a leader before a member starts an election. The election timeout
+            should be at least ten times the network round trip plus the fsync latency.
         heartbeat_interval: Seconds between a leader's heartbeats, at most a fifth of the election timeout.
-        request_timeout: The timeout in seconds for each request. `within` overrides it.
+        request_timeout: The timeout in seconds for each request. Use `within` to override the timeout for
+            individual requests.
         priority: The preference for this member as leader. A leader transfers leadership to an up-to-date
             member with a higher priority. None keeps the stored priority, which is 0 for a new member.
         lease_reads: Let the leader answer queries without contacting a majority each time (section 6.4.1 of
-            the Raft dissertation). Their correctness then depends on the clocks: none may run more than 10 %
-            faster or slower than another. All members need the same setting and the same election timeout.
-        snapshots: When to write a snapshot, and how much of the log to keep. This only applies to state
-            machines with the methods `snapshot` and `restore`.
+            the Raft dissertation). The correctness of lease reads depends on bounded clock drift: no member's
+            clock may run more than 10 % faster or slower than another. All members need the same
+            `lease_reads` and the same election timeout.
+        snapshots: When to write a snapshot, and how much of the log to keep. The snapshot policy only applies
+            to state machines with the methods `snapshot` and `restore`.
         limits: How many requests may wait at this member. At the limit, new requests fail with `Busy` and can
             be retried later.
         monitor: Where to serve the pages for `oarlock doctor`, `oarlock lab`, Prometheus and probes: a port
-            on 127.0.0.1, or a URL such as ``http://0.0.0.0:7101``. Anyone who can connect can read them.
-            None: they are not served.
+            on 127.0.0.1, or a URL such as ``http://0.0.0.0:7101``. Anyone who can connect can read the
+            monitoring pages. With None, the pages are not served.
         unsafe_skip_founding_check: Participate immediately with an empty `data_dir`. Normally, an initial
             member first waits until enough of the others have confirmed that it never had data: in a cluster
             of three, both other members; in a cluster of five, three of the other four. If this check is
             skipped for a member that did have data, acknowledged commands may be lost.
         auto_upgrade: Whether the cluster switches to a new `version` of the state machine as soon as all
-            members have it. If any member passes False, only `upgrade` switches, so a rollback stays
-            possible.
+            members have it. If any member passes False, the version only changes when you call `upgrade`, so
+            a rollback stays possible until then.
         auto_replace: Whether a member whose data is lost, damaged or stale quarantines that data and requests
             a new ID. If False, `start` waits for `oarlock member replace`.
         shared: Whether all processes of this machine that use this `data_dir`, such as the workers of a web
             server, share one member. The member then runs in a separate process, which is started and
             restarted automatically: see `oarlock.library.shared`.
         serve: The URL on which to accept remote clients (`oarlock.connect`), such as
-            ``https://0.0.0.0:7101``. Off loopback, it must be https, and needs a `token_file`, or a
-            `serve_tls` that requires client certificates.
+            ``https://0.0.0.0:7101``. On any address other than loopback, the URL must be https, and needs a
+            `token_file`, or a `serve_tls` that requires client certificates.
         token_file: A file with the tokens that remote clients may present, one per line.
-        admin_token_file: The same, for clients that may also change the membership, upgrade and snapshot.
-        serve_tls: The certificates for `serve`; with a `trusted_ca_file`, clients need a certificate. None:
-            `tls`, except that a `token_file` replaces the client's certificate.
+        admin_token_file: Like `token_file`, for clients that may also change the membership, upgrade the
+            cluster and trigger snapshots.
+        serve_tls: The certificates for `serve`; with a `trusted_ca_file`, clients need a certificate. The
+            default is `tls`; in that case, clients need no certificate if there is a `token_file`.
 
     Raises:
         UsageError: An argument is invalid.
@@ -194,17 +198,17 @@ class Replica(ClusterHandle[M]):
     async def start(self) -> None:
         """Recover the stored state and participate in the cluster. ``async with`` calls this and `close`.
 
-        A joining member first requests its identity, for up to 30 seconds. A member that has lost its data
-        waits until a majority of the others is running. `close` aborts the wait.
+        A joining member first requests its ID from the cluster, and retries for up to 30 seconds. A member
+        that has lost its data waits until a majority of the others is running. `close` aborts the wait.
 
         Raises:
             UsageError: The member cannot listen on its address, a certificate cannot be used, the cluster to
                 join does not know this member, or this object was started before.
             DataDirError: The data directory is in use, not writable, or belongs to another member or cluster.
             IncompatibleCode: The state machine cannot read the snapshot, lacks a logged command, or does not
-                reproduce its result. The message says how to continue.
+                reproduce its result. The error message explains how to recover.
             StorageError: The stored data is damaged.
-            Stopped: `close` was called meanwhile.
+            Stopped: `close` was called during startup.
         """
         await self._access.start()
 
@@ -237,7 +241,8 @@ class Replica(ClusterHandle[M]):
     def removed(self) -> asyncio.Future[str]:
         """A future that resolves to the reason when this member is removed from the cluster.
 
-        All requests then raise `Stopped`. To rejoin, add it as a new member with a new data directory.
+        All requests then raise `Stopped`. To rejoin the cluster, add this machine as a new member with a new
+        data directory.
         """
         return self._access.removed
 
@@ -284,16 +289,17 @@ class Replica(ClusterHandle[M]):
     def health(self) -> Health:
         """Return whether this member can serve requests, and why not, for the health check of a web server.
 
-        The result is a response body and an HTTP status. A Flask view can return it as is; in FastAPI, use
-        ``JSONResponse(*replica.health())``. It is truthy if the member knows a leader and has caught up since
-        startup.
+        The result is a response body and an HTTP status. A Flask view can return the result as is; in
+        FastAPI, use ``JSONResponse(*replica.health())``. The result is truthy if the member knows a leader
+        and has caught up since startup.
         """
         return check_health(self.status)
 
     def collector(self) -> Collector:
         """Return the metrics of this member for Prometheus: ``REGISTRY.register(replica.collector())``.
 
-        They have the names and labels of a server's metrics. This needs the package `prometheus_client`.
+        The metrics have the same names and labels as those of an Oarlock server. This method requires the
+        package `prometheus_client`.
         """
         return make_collector(self.status)
 

@@ -4,13 +4,14 @@ Twice a second, each member sends the others the checksums of its latest results
 after a mismatch, the leader picks an index, and all members exchange checksums of their state at that index:
 a command can diverge in its effect and still return the same result.
 
-Each member evaluates the vote for itself (`oarlock.runtime.divergence`). If a majority contradicts its state,
-it fetches the majority's state (`oarlock.library.repair`). If a majority contradicts one of its results, its
-queries wait until its state is verified. If no side has a majority, all members report the mismatch and
-continue.
+Each member determines independently which checksum has a majority (`oarlock.runtime.divergence`). If a
+member's state checksum differs from the majority's, the member fetches the majority's state
+(`oarlock.library.repair`). If one of a member's results differs from the majority's, queries on that member
+wait until its state is verified. If no checksum has a majority, all members report the mismatch and continue.
 
-Members may run different code, but only checksums of the same annotated type are compared. A part with a new
-field is therefore compared again once a majority has that field.
+Members may run different code, but only checksums of the same annotated type are compared. If a new version
+adds a field to a part of the state machine, comparison of that part resumes once a majority runs that
+version.
 """
 
 from __future__ import annotations
@@ -50,11 +51,11 @@ _STATE_SHARE = 100
 """Checksums of the state take at most 1/_STATE_SHARE of a member's time, unless results differ."""
 _URGENT_SHARE = 5
 _DISPUTE_INTERVALS = 4
-"""Intervals for which a member waits for the checksums of a result that would decide a dispute."""
+"""When results differ, how many intervals a member waits for missing checksums that could form a majority."""
 _KEPT = 8
 """Number of result messages that are kept per member, and of indexes for which state checksums are kept."""
 _REPORTS_MAX = 20
-"""Number of commands whose differences are logged."""
+"""Maximum number of commands for which a mismatch is logged."""
 
 
 class ResultChecksums(msgspec.Struct, frozen=True, tag="results"):
@@ -103,7 +104,7 @@ class ReplicaCheck:
         self.trusted = asyncio.Event()
         self.trusted.set()
         self._sent = self._compared = 0
-        """The indexes up to which results were sent, and up to which their differences were judged."""
+        """The last log index whose result checksum was sent, and the last one that was compared."""
         self._results: dict[NodeId, deque[ResultChecksums]] = {}
         self._waited = 0
         self._states: dict[int, dict[NodeId, StateSums]] = {}
@@ -114,15 +115,15 @@ class ReplicaCheck:
         self._captured: asyncio.Queue[tuple[int, int, StateCapture]] = asyncio.Queue()
         self._summing = False
         self._sums: tuple[int, StateSums] | None = None
-        """The latest checksums of the state, with its `changed_at`."""
+        """The latest state checksums, with the state machine's `changed_at` when they were taken."""
         self._cost = 0.0
         """CPU seconds that the latest state checksums took."""
         self._requested_at = self._clock()
         self._urgent = False
         self._unverified: tuple[int, float, list[NodeId]] | None = None
-        """A contradicted result: its index, the deadline for verifying the state, and the majority."""
+        """After a result mismatch: its index, the deadline for verifying the state, and the majority."""
         self._wrong: list[NodeId] = []
-        """The majority that has contradicted this member's state."""
+        """The members of the majority whose state checksum differs from this member's."""
         self._awake = asyncio.Event()
         self._latest = ""
         self._known: set[str] = set()
@@ -130,7 +131,7 @@ class ReplicaCheck:
         subscribe(runtime, Message, self._receive)
 
     async def run(self) -> None:
-        """Compare, and repair this member if necessary. Runs until cancelled."""
+        """Compare checksums with peers, and repair this member if it diverges. Runs until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._sum_states())
             while True:
@@ -179,7 +180,7 @@ class ReplicaCheck:
         self._sent = own.last
 
     def _compare_results(self, *, waiting: bool = True) -> None:
-        """Evaluate the vote on the first result that another member contradicts.
+        """Find the first result that differs on another member, and determine the majority's result.
 
         Args:
             waiting: Whether an interval has passed since the last call.
@@ -290,7 +291,7 @@ class ReplicaCheck:
         self._add_state(self._runtime.node_id, state)
 
     def _add_state(self, member: NodeId, state: StateChecksums) -> None:
-        """Record a member's state checksums, and evaluate the vote at their index."""
+        """Record a member's state checksums, and check which checksums have a majority at that index."""
         runtime, index = self._runtime, state.index
         again = member in self._states.get(index, ())
         stated = self._states[index] = {**self._states.get(index, {}), member: state.sums}
@@ -341,7 +342,7 @@ class ReplicaCheck:
     # ---- Verdicts
 
     def _awaits_others(self, values: Mapping[NodeId, object]) -> bool:
-        """Whether a connected voter has not reported its value yet."""
+        """Whether a connected voter has not reported its checksum yet."""
         voters = self._runtime.configuration.voters
         return any(each not in values and self._runtime.is_connected(each) for each in voters)
 
@@ -358,7 +359,7 @@ class ReplicaCheck:
             self._runtime.difference = msgspec.structs.replace(self._runtime.difference, **fields)
 
     def _report(self, command: str, index: int, values: Mapping[NodeId, int], *, state: bool = False) -> None:
-        """Log a difference, and publish it in the status, unless it follows from an earlier one."""
+        """Log a mismatch and publish it in the status, unless an earlier mismatch caused it."""
         groups: dict[int, list[str]] = {}
         for member, value in values.items():
             groups.setdefault(value, []).append(member_name(self._runtime.raft, member))
@@ -376,7 +377,7 @@ class ReplicaCheck:
             return
         self._known.add(command)
         _log.error(
-            "the replicas of %s differ: %s. A command must do the same on each of them: it must not depend "
+            "the replicas of %s differ: %s. Commands must be deterministic: a command must not depend "
             "on the time, on random numbers, on the order of sets or on its machine, and its code may only "
             "change with oarlock.machine_version()",
             *(self._machine.commands.label, found.text),

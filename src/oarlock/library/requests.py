@@ -1,4 +1,4 @@
-"""`Requests`: submits commands and queries to a replicated state machine, and offers the recipes."""
+"""`Requests`: submits commands and queries to a state machine, and provides locks, queues and watches."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ P = ParamSpec("P")
 
 
 class TakesBytes(Protocol):
-    """The type of `self` for submitting bytes. Type checkers ignore that overload for a `StateMachine`."""
+    """The `self` type of the overload of `submit` that takes bytes. A `StateMachine` does not match it."""
 
     @property
     def machine(self) -> Machine: ...
@@ -42,7 +42,7 @@ class Requests(Generic[M]):
     """Submits commands and queries to a replica, all with the same settings.
 
     `within` changes the timeout, `stale` allows stale reads, and `part` addresses a part of the state
-    machine. Each of them returns a new object.
+    machine. Each of these methods returns a new `Requests` object.
     """
 
     def __init__(
@@ -54,7 +54,7 @@ class Requests(Generic[M]):
         self._timeout = timeout
         self._max_staleness = max_staleness
         self._checked: tuple[object, MethodSignature] | None = None
-        """The command that was last submitted: programs often repeat one."""
+        """The most recently submitted command, cached because programs often submit the same one."""
 
     def within(self, seconds: float) -> Requests[M]:
         """Override the timeout: ``await replica.within(0.5).submit(Counter.add, 5)``."""
@@ -66,9 +66,9 @@ class Requests(Generic[M]):
         """Allow reads with bounded staleness: ``await replica.stale(0.5).query(Counter.read)``.
 
         The result includes every command that was acknowledged more than `max_staleness` seconds ago, and
-        every command that this member has acknowledged. If a read index was confirmed within that time, the
-        query needs no messages. Otherwise, it costs as much as a linearizable query, and later queries reuse
-        its read index.
+        every command that this member has acknowledged. If a read index was confirmed within the last
+        `max_staleness` seconds, the query needs no network round trip. Otherwise, the query costs as much as
+        a linearizable query, and later queries reuse its read index.
         """
         if not max_staleness > 0:
             raise UsageError(f"max_staleness must be a positive number of seconds, not {max_staleness}")
@@ -78,7 +78,7 @@ class Requests(Generic[M]):
         """Address a part of the state machine: ``replica.part(shop.stock).submit(Dict.set, "oar", 5)``.
 
         Args:
-            part: An attribute of the object that the replica runs: a battery, or any part of `Parts`.
+            part: An attribute of the replica's state machine: a battery, or any part of `Parts`.
 
         Raises:
             UsageError: The state machine has no such part.
@@ -99,7 +99,8 @@ class Requests(Generic[M]):
         command and this member has applied it. If the caller is cancelled, the command may still be applied.
 
         Args:
-            command: The method, taken from the class; for a `Machine`, bytes.
+            command: The unbound method, such as `Counter.add`. For a low-level `Machine`, the command as
+                bytes.
             args, kwargs: The arguments of the method.
 
         Raises:
@@ -107,7 +108,8 @@ class Requests(Generic[M]):
             RequestTimeout: There was no response in time. `outcome_unknown` says whether the command may
                 still be applied.
             Busy: Too many requests are waiting. The command will not be applied.
-            WrongVersion: The command needs a version that the cluster does not have yet, or is retired.
+            WrongVersion: The command needs a version that the cluster does not have yet, or the command has
+                been retired.
             Stopped: This member has stopped; `outcome_unknown` as above.
             UsageError: This is not a command of the state machine, or an argument or the result does not
                 match its annotation.
@@ -148,9 +150,9 @@ class Requests(Generic[M]):
     def peek(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Read this member's local state immediately. It may be stale.
 
-        Later calls on the same member never return an older state while it runs. The state is usually about
-        as old as the last heartbeat, but there is no limit: a disconnected member, or one that is still
-        replaying its log, does not know how old its state is. If that matters, use `query`.
+        Later calls on the same member never return an older state, unless the member restarts. The state is
+        usually about as old as the last heartbeat, but there is no limit: a disconnected member, or one that
+        is still replaying its log, does not know how old its state is. If staleness matters, use `query`.
 
         Raises:
             Stopped: This member has stopped.
@@ -164,7 +166,7 @@ class Requests(Generic[M]):
     # ---- Recipes
 
     def watch(self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs) -> Watch[R]:
-        """Iterate over the results of a query: the current one, and then each different one.
+        """Iterate over the results of a query: first the current result, then each changed result.
 
         Waiting needs no polling and no log entries. A slow reader skips to the latest result.
 
@@ -179,11 +181,12 @@ class Requests(Generic[M]):
         return Watch(self._access, encode_query(self.machine, query, args, kwargs, prefix=self._prefix))
 
     def lock(self, name: str, *, ttl: float = 30.0, timeout: float | None = None) -> Lock:
-        """Return a lock, to hold in an `async with` block or to `run` a job with.
+        """Return a distributed lock. Use it in an `async with` block, or pass a job to its `run` method.
 
-        Waiters get the lock in order, and it renews itself. If it is lost, the block is cancelled and raises
-        `LockLost`. It is not reentrant. Every cluster has built-in locks; on a `Locks` battery, the lock is
-        one of that battery's instead.
+        Waiters get the lock in FIFO order, and a held lock is renewed automatically. If the lock is lost, the
+        block is cancelled and raises `LockLost`. It is not reentrant. By default, this method uses the locks
+        that are built into every cluster. When it is called on a `Locks` battery, it uses the locks of that
+        battery.
 
         Args:
             ttl: Seconds after which the lock is released if this process dies or is cut off.
@@ -212,10 +215,11 @@ class Requests(Generic[M]):
         attempts: int | None = 5,
         retry_delay: float = 1.0,
     ) -> Job[T]:
-        """Wait for an item of a `Queue`, to process in an `async with` block, or `run` a handler for each.
+        """Take items from a `Queue`: one item with `async with`, or all items in a loop with `run`.
 
-        The item is removed when the block succeeds. If the block raises, the item is retried later. The job
-        renews itself; if it is lost, the block is cancelled and raises `LockLost`.
+        The item is removed when the block succeeds. If the block raises, the item is retried later. The lease
+        on the item is renewed automatically. If the lease is lost, the block is cancelled and raises
+        `LockLost`.
 
         Args:
             ttl: Seconds after which another worker gets the item if this process dies or is cut off.
@@ -236,5 +240,5 @@ class Requests(Generic[M]):
         return self._with(self._access.commands.extensions.locks, LOCKS)
 
     def _with(self, machine: Any, prefix: str) -> Requests[Any]:
-        """Return linearizable requests for another part, with the same timeout."""
+        """Return a `Requests` for another part, with linearizable reads and the same timeout."""
         return Requests(self._access, machine, self._timeout, 0.0, prefix)

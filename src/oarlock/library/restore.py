@@ -25,8 +25,8 @@ def restore(
 ) -> int:
     """Create the data directory of one member of a new cluster from a backup.
 
-    Do this for each member with the same file, `initial_cluster` and `token`. Then start each `Replica` with
-    these arguments. Members of the old cluster cannot join it. This function blocks.
+    Call this function for each member with the same file, `initial_cluster` and `token`. Then start each
+    `Replica` with these arguments. Members of the old cluster cannot join the new one. This function blocks.
 
     Args:
         backup: A file from `Replica.backup`.

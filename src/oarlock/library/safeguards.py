@@ -46,7 +46,7 @@ class Safeguards:
     async def start(
         self, parts: AsyncExitStack, admin_handlers: Mapping[str, Callable[[], Awaitable[int]]]
     ) -> None:
-        """Replay the log as far as it is known to be committed, and start the checks.
+        """Replay the log up to the known commit index, and start the consistency checks.
 
         Args:
             parts: Collects the cleanup callbacks, which run before the runtime closes.
@@ -71,7 +71,7 @@ class Safeguards:
         parts.callback(setattr, self._machine, "closing", True)
 
     def spawn(self, parts: AsyncExitStack, task: Callable[[], Awaitable[None]]) -> None:
-        """Run a background task until `parts` is closed. If it fails, the member stops."""
+        """Run a background task until `parts` is closed. If the task fails, the member stops."""
         parts.push_async_callback(_cancel, asyncio.create_task(self._run(task)))
 
     async def _run(self, task: Callable[[], Awaitable[None]]) -> None:

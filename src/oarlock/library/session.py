@@ -5,8 +5,8 @@ cluster caches each result until the client has received it, and responds to a r
 (section 6.3 of the Raft dissertation). A session therefore retries automatically when a leader fails or a
 message is lost. Another member can resume a session, given its ID and next serial number.
 
-A session that is idle for longer than its timeout expires. A retry then fails, because the cluster no longer
-knows whether the command was executed.
+A session that is idle for longer than its timeout expires. A retry in an expired session fails, because the
+cluster no longer knows whether the command was executed.
 """
 
 from __future__ import annotations
@@ -57,8 +57,9 @@ _ATTEMPT_SECONDS = 2.0
 class Session(Generic[M]):
     """A client session: each command is executed exactly once, even if it has to be sent repeatedly.
 
-    `Replica.session` opens one, and `Replica.resume_session` resumes it. Use it with ``async with``, or call
-    `close`. A background task keeps it alive while its replica runs. Commands may be submitted concurrently.
+    `Replica.session` opens one, and `Replica.resume_session` resumes it. Use the session with ``async with``,
+    or call `close`. A background task keeps the session alive while its replica runs. Commands may be
+    submitted concurrently.
 
     Attributes:
         id: The session's ID, for `Replica.resume_session`.
@@ -81,7 +82,7 @@ class Session(Generic[M]):
         Args:
             send: Submits an encoded command with a timeout in seconds, and returns the result.
             patience: The timeout in seconds for a command, including all retries.
-            alive: The replica's open sessions, from which this one removes itself.
+            alive: The replica's open sessions, from which this session removes itself when it ends.
         """
         self._own_loop = LoopAffinity("this session", "session.submit(…)", _RESUME)
         self.id = id_
@@ -155,7 +156,7 @@ class Session(Generic[M]):
             deadline: When the timeout expires, on the event loop's clock.
 
         Raises:
-            Refused: The command was not executed. It can be retried with a new serial number.
+            Refused: The command was not executed. The command can be retried with a new serial number.
         """
         try:
             async with asyncio.timeout_at(deadline):
@@ -176,7 +177,7 @@ class Session(Generic[M]):
             self._capacity.release()
 
     async def close(self) -> None:
-        """Close the session. Idempotent. Without a leader, the session expires later."""
+        """Close the session. Idempotent. If there is no leader, the session is left to expire."""
         await self.leave()
         if self._ended is None:
             self._ended = SessionExpired(f"session {self.id} was closed")

@@ -1,8 +1,9 @@
 """`Waits`: parks callers until the result of a query changes. Watches, locks and queues all wait this way.
 
-A caller passes a query and a digest of the result that it knows. The member re-evaluates the query after each
-batch of commands that can affect it (`oarlock.batteries.topics`), and when a deadline that the query has
-checked passes. Callers with the same query share one evaluation. Waiting writes nothing to the log.
+A caller passes a query and a digest of the last result that it has seen. The member re-evaluates the query
+after each batch of commands that can affect it (`oarlock.batteries.topics`), and when a deadline on which the
+result depends has passed. Callers with the same query share one evaluation. Waiting writes nothing to the
+log.
 """
 
 from __future__ import annotations
@@ -33,23 +34,23 @@ _STOPPED = "this member has stopped"
 _CHECK_SECONDS = 0.25
 """How often to check whether the member has stopped or halted."""
 _TICK_SECONDS = 0.01
-"""Minimum interval between ticks, so that expiries share log entries."""
+"""Minimum interval between log entries that only advance the cluster time, so that expiries are batched."""
 _FOLLOWER_SECONDS = 0.5
-"""How long a follower leaves the expiry of keys to the leader."""
+"""How long a follower waits for the leader to expire keys before it triggers the expiry itself."""
 _RATION_SECONDS = 0.1
-"""How long a woken caller has to claim its item before the next caller is woken."""
+"""How long a woken caller may take to claim a queue item before the next caller is woken."""
 _SLOW_SECONDS, _SLOW_FACTOR = 0.002, 4
-"""A slow round of evaluations is followed by a proportional pause, so that it cannot starve commands."""
+"""After a slow round of query evaluations, the member pauses proportionally, so as not to starve commands."""
 _EXPEDITED_ENTRIES, _EXPEDITE_SECONDS = 1000, 1.0
 """How many entries one `Waiting` message covers, and how often it is repeated in case it was lost."""
 
 
 class Waiting(msgspec.Struct, frozen=True, tag="waiting"):
-    """A follower's out-of-band request not to delay its commits (`send_policy`), because it has waiters."""
+    """Asks the leader to send commit index updates without delay, because callers wait on this follower."""
 
 
 def digest(encoded: bytes) -> bytes:
-    """Return the digest by which a caller names the encoded result that it knows."""
+    """Return the digest of an encoded result, with which a caller identifies the last result it saw."""
     return blake2b(encoded, digest_size=16).digest()
 
 
@@ -60,7 +61,7 @@ def time_out(future: asyncio.Future[Any]) -> None:
 
 
 class _Group:
-    """The callers that wait on the same query, each with the digest that it knows, oldest first."""
+    """The callers that wait on the same query, oldest first, each with the digest of its last result."""
 
     __slots__ = ("prefix", "query", "rationed", "retry", "valid_until", "waiters")
 
@@ -74,7 +75,7 @@ class _Group:
 
 
 class Waits:
-    """The callers that wait on one member. Also logs the ticks that expire keys and leases on time."""
+    """The callers that wait on one member. Also proposes the log entries that expire keys and leases."""
 
     def __init__(self, frontend: Frontend) -> None:
         self._frontend = frontend
@@ -82,10 +83,10 @@ class Waits:
         self._loop = asyncio.get_running_loop()
         machines = frontend.methods.machines.items()
         self._batteries = {name: each for name, each in machines if _is_ours(each)}
-        """The parts that touch no other part. All other methods count as methods of the whole machine."""
+        """The built-in batteries, which are self-contained. Other methods may touch the whole state."""
         self._groups: dict[tuple[bytes, bool], _Group] = {}
         self._index: dict[str, dict[Hashable | None, dict[_Group, None]]] = {}
-        """The groups by prefix and topic."""
+        """The groups of waiting callers, indexed by the prefix of the queried part and by topic."""
         self._count = 0
         self._dirty: dict[_Group, None] = {}
         self._dirty_prefixes: dict[str, None] = {}
@@ -97,7 +98,7 @@ class Waits:
         self._alarm_at = 0.0
         self._stopped = False
         self._expedited = (0, 0, 0.0)
-        """The leader that was last sent `Waiting`, and the index and the time at which to repeat that."""
+        """The recipient of the last `Waiting` message, and the index and time at which to resend it."""
         self._machine.extensions.on_deadline = self._set_alarm
         runtime = frontend.runtime
         subscribe(runtime, Waiting, lambda sender, _: runtime.raft.expedite(sender, _EXPEDITED_ENTRIES))
@@ -119,7 +120,8 @@ class Waits:
         Args:
             known: The `digest` of the known result. b"": return the current result, linearizably.
             rationed: The query returns a number of available items, and only that many callers are woken.
-            after: A log index that the caller has seen, perhaps on another member. No older state is read.
+            after: A log index that the caller has seen, perhaps on another member. The query never reads a
+                state older than this index.
             drain: Waits until the caller can receive a result.
         """
         frontend = self._frontend
@@ -154,7 +156,7 @@ class Waits:
                 self._remove(call, group)
 
     async def run(self) -> None:
-        """Log ticks when deadlines pass, and fail the callers if the member stops. Runs until cancelled."""
+        """Advance the cluster time at deadlines; fail waiters if the member stops. Runs until cancelled."""
         frontend, runtime = self._frontend, self._frontend.runtime
         try:
             while not (runtime.failed.done() or runtime.removed.done()):
@@ -211,7 +213,7 @@ class Waits:
     # ---- Changes
 
     def _on_change(self, name: str, arguments: Sequence[Any]) -> None:
-        """Mark the groups that a command can have affected. Called in the middle of a batch."""
+        """Mark the queries that a command may have affected. Called while a batch is being applied."""
         part, dot, command = name.rpartition(".")
         prefix = part + dot
         if not name or prefix not in self._batteries:
@@ -307,7 +309,7 @@ class Waits:
 
 
 def _available(result: bytes) -> int | None:
-    """Return the number of items in the result of a rationed query, or None if it is not a number."""
+    """Decode a query result as a count of available items. Return None if it is not a number."""
     try:
         return min(max(msgspec.msgpack.decode(result, type=int), 0), WAITERS_MAX)
     except DECODE_ERRORS:

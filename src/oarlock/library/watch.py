@@ -20,9 +20,9 @@ from oarlock.library.waits import digest
 R = TypeVar("R")
 
 OUTAGE = (RequestTimeout, OutcomeUnknown, Busy)
-"""The exceptions after which a recipe retries."""
+"""The transient errors after which watches, locks and queue jobs retry."""
 PAUSE_SECONDS = 0.05
-"""Delay before such a retry."""
+"""Delay before retrying after a transient error."""
 WAIT_SECONDS = 60.0
 """How long one request waits on a member before it is renewed."""
 _ZERO = digest(msgspec.msgpack.encode(0))

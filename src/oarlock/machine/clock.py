@@ -44,7 +44,7 @@ class QueryClock:
     """The cluster time that one run of a query sees, and how long its result remains valid.
 
     Attributes:
-        valid_until: The earliest deadline that the query has checked with `has_passed`, and found pending.
+        valid_until: The earliest future deadline that the query has checked with `has_passed`.
     """
 
     __slots__ = ("now", "valid_until")
@@ -57,7 +57,7 @@ class QueryClock:
 _current: ContextVar[CommandClock | None] = ContextVar("oarlock_command_clock", default=None)
 query_clock: ContextVar[QueryClock | None] = ContextVar("oarlock_query_clock", default=None)
 on_test_time: list[Callable[[float], None]] = []
-"""Called with each time that a unit test sets."""
+"""Callbacks that receive the new time whenever a unit test sets the clock."""
 
 
 def now() -> float:
@@ -90,7 +90,8 @@ def deadline(seconds: float) -> float:
 def has_passed(until: float) -> bool:
     """Return whether a deadline has passed for the running query.
 
-    If a replicated command calls the query, the result is False, so that logged commands keep their meaning.
+    If a replicated command calls the query, the result is False, so that replaying existing log entries gives
+    the same results as before.
     """
     clock = query_clock.get()
     if clock is None:

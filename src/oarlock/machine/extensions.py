@@ -30,13 +30,13 @@ from oarlock.machine.parts import parts_of
 from oarlock.machine.pydantic_models import fields_of, from_fields
 
 BUILT_IN = "oarlock/"
-"""The prefix of the built-in commands. No method or part can have such a name."""
+"""The prefix of the built-in commands. It cannot collide with the name of a method or a part."""
 LOCKS = f"{BUILT_IN}locks."
 ENABLE_NAME = f"{BUILT_IN}enable"
 ENABLE = msgspec.msgpack.encode((ENABLE_NAME, ()))
 """The encoded command that enables the extensions."""
 _OBSOLETE_MAX = 100
-"""Number of obsolete heap entries that never trigger a rebuild."""
+"""The expiry heap tolerates at least this many obsolete entries before it is rebuilt."""
 _encode = msgspec.msgpack.Encoder(enc_hook=fields_of).encode
 
 
@@ -50,7 +50,7 @@ class StoredExtensions(msgspec.Struct, array_like=True, frozen=True):
     last_token: int
     semaphores: dict[str, Semaphore]
     deadlines: dict[str, tuple[msgspec.Raw, list[float]]]
-    """By the prefix of each battery: its expiring keys, and their deadlines."""
+    """The expiring keys of each battery and their deadlines, keyed by the battery's prefix."""
 
 
 class Deadlines:
@@ -64,7 +64,7 @@ class Deadlines:
         self.battery = battery
         self.by_key: dict[Any, float] = {}
         self._heap: list[tuple[float, int, Any]] = []
-        """Has a serial number, because keys need not be comparable. May contain obsolete entries."""
+        """A heap of (deadline, serial, key), possibly with obsolete entries. The serial breaks ties."""
         self._serial = 0
 
     @property
@@ -119,7 +119,7 @@ class Extensions(StateMachine):
         return min(each.earliest for each in self.deadlines.values()) if self.deadlines else math.inf
 
     def add_deadlines(self, battery: StateMachine) -> Deadlines:
-        """Start tracking TTLs for a battery. Raises `UsageError` unless a snapshot could find it again."""
+        """Start tracking TTLs for a battery. Raises `UsageError` if a restore could not locate it."""
         for prefix, each in _with_parts(self._machine, ""):
             if each is battery:
                 self.deadlines[prefix] = Deadlines(partial(self._find, prefix))
@@ -154,7 +154,7 @@ class Extensions(StateMachine):
                     deadlines.add(key, until)
 
     def _find(self, prefix: str) -> Any:
-        """Return the battery with a prefix. It is not cached, because `restore` may replace the object."""
+        """Look up a battery by prefix. The result is not cached, as `restore` may replace the battery."""
         found: Any = self._machine
         for name in prefix.split(".")[:-1]:
             found = getattr(found, "__dict__", {}).get(name)
@@ -201,7 +201,8 @@ def prepare_expiry(battery: StateMachine, ttl: float) -> Callable[[Any], None]:
     """Return a function that makes a key expire after `ttl` seconds.
 
     Raises:
-        UsageError: The TTL is invalid, or is not available here. So call this before changing anything.
+        UsageError: The TTL is invalid, or is not available here. Call this function before changing any
+            state, so that the error leaves the state intact.
     """
     if not 0 < ttl < math.inf:
         raise UsageError(f"a TTL must be a positive number of seconds, not {ttl}")

@@ -116,7 +116,7 @@ class LockTable(StateMachine):
         return {owner: grant for owner, grant in holders.items() if not has_passed(grant.until)}
 
     def next_in_line(self, name: str) -> list[str]:
-        """Return the owners whose `turn` another owner's command can have changed."""
+        """Return the owners for which `turn` may have a new result after a command by another owner."""
         semaphore = self.semaphores.get(name)
         return [] if semaphore is None else [*semaphore.holders, *islice(semaphore.waiters, 1)]
 

@@ -56,7 +56,7 @@ _HOMES = {
     "Session": "handle",
     "connect": "remote",
 }
-"""The modules of the names that do not have a module of the same name."""
+"""The module that defines each exported name, for names that differ from the name of their module."""
 
 
 def __getattr__(name: str) -> object:

@@ -44,8 +44,9 @@ _log = logging.getLogger("oarlock.sync")
 class _Loop(asyncio.SelectorEventLoop):
     """An event loop that can still resolve host names after the main thread has exited.
 
-    A standard event loop cannot, because name resolution needs an executor, and Python shuts down all
-    standard executors when the main thread exits. Clients in other threads may still have to connect.
+    A standard event loop cannot resolve names at that point, because name resolution needs an executor, and
+    Python shuts down all standard executors when the main thread exits. Clients in other threads may still
+    have to connect.
     """
 
     def time(self) -> float:
@@ -79,7 +80,7 @@ class _Background:
         self._lock = unpatched("_thread", "allocate_lock")()
         self._loop: asyncio.AbstractEventLoop | None = None
         self.held: dict[asyncio.Task[None], bool] = {}
-        """Tasks that have to clean up at exit, and whether each has to wait for the others."""
+        """Tasks that have to clean up at exit, each with a flag that says whether it is cancelled last."""
 
     def loop(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
@@ -90,7 +91,7 @@ class _Background:
             return self._loop
 
     def silence(self) -> None:
-        """Suppress warnings about unfinished tasks, in a forked child that has a copy of them."""
+        """Suppress warnings about unfinished tasks, which a forked child inherits from its parent."""
         if self._loop is not None:
             self._loop.set_exception_handler(lambda loop, context: None)
 
@@ -105,7 +106,7 @@ def _check_host() -> None:
 
 
 def _start() -> asyncio.AbstractEventLoop:
-    """Start an event loop. Its own thread creates it, because gevent ties a socket to its first thread."""
+    """Start an event loop. The loop is created in its own thread, as gevent ties sockets to a thread."""
     made: list[_Loop | Exception] = []
     starting = unpatched("_thread", "allocate_lock")()
     starting.acquire()
@@ -130,9 +131,9 @@ def _start() -> asyncio.AbstractEventLoop:
 
 
 _backgrounds: dict[int, _Background] = {}
-"""The background thread by process ID. A forked child has its parent's until it detects the fork."""
+"""The background thread by process ID. A forked child keeps its parent's entry until it detects the fork."""
 _inherited: list[_Background] = []
-"""The parent's event loops. They are kept, because deleting their connections could disturb the parent."""
+"""Event loops inherited across a fork. They are kept, as closing their sockets could affect the parent."""
 
 
 def _here() -> _Background:
@@ -154,21 +155,22 @@ def soon(function: Callable[[], object]) -> None:
 
 
 def post(ask: Callable[[], Awaitable[R]]) -> CrossThreadCall[R]:
-    """Call a function in the background, and await what it returns."""
+    """Start an asynchronous function in the background thread, and return a handle to the call."""
     return CrossThreadCall(_here().loop(), ask).start()
 
 
 def prepare(ask: Callable[[], Awaitable[R]], instead: str) -> CrossThreadCall[R]:
-    """Return a call for which this thread may wait. The arguments are those of `wait`."""
+    """Create a background call that the current thread may block on. The arguments are those of `wait`."""
     if asyncio._get_running_loop() is not None:
         raise UsageError(f"this call would block the event loop that is running here: use {instead}")
     return CrossThreadCall(_here().loop(), ask)
 
 
 def finish(call: CrossThreadCall[Any], timeout: float | None) -> bool:
-    """Wait until a call is done. Return False if it has timed out and the background thread is blocked.
+    """Wait until a call is done. Return False if the call has timed out and the background thread is blocked.
 
-    Otherwise, the call enforces its own timeout, because only the call knows whether it had an effect.
+    As long as the background thread is responsive, the call enforces its own timeout, because only the call
+    knows whether it had an effect.
     """
     if call.wait(timeout):
         return True
@@ -181,10 +183,10 @@ def finish(call: CrossThreadCall[Any], timeout: float | None) -> bool:
 
 
 def wait(ask: Callable[[], Awaitable[R]], instead: str, timeout: float | None = None) -> R:
-    """Call a function in the background, and return the result of what it returns.
+    """Run an asynchronous function in the background thread, and block until its result is available.
 
     Args:
-        instead: The asynchronous class, for the error message.
+        instead: The name of the asynchronous class that the error message recommends instead.
         timeout: The function's own timeout, in seconds.
 
     Raises:
@@ -216,7 +218,7 @@ class Synchronous(Protocol[A_co]):
 def waits(
     method: Callable[Concatenate[A, P], Awaitable[R]],
 ) -> Callable[Concatenate[Synchronous[A], P], R]:
-    """Derive a method that waits for a coroutine method, with the same arguments and result."""
+    """Create a blocking wrapper for a coroutine method, with the same arguments and result."""
     parameters = inspect.signature(method).parameters
     default = parameters["timeout"].default if "timeout" in parameters else None
     names = list(parameters)[1:]
@@ -233,7 +235,7 @@ def waits(
 def makes(
     make: Callable[[B], C], method: Callable[Concatenate[A, P], B]
 ) -> Callable[Concatenate[Synchronous[A], P], C]:
-    """Derive a method that passes the result of a plain method to `make`, with the same arguments."""
+    """Create a wrapper for a non-async method, which converts the method's result with `make`."""
 
     @wraps(method)
     def call(self: Synchronous[A], /, *args: P.args, **kwargs: P.kwargs) -> C:
@@ -249,7 +251,8 @@ def hold(coroutine: Coroutine[Any, Any, None], *, last: bool = False) -> asyncio
     """Start a background task that is cancelled at exit, and given time to clean up.
 
     Args:
-        last: Cancel it after the others: locks have to be released before their client is closed.
+        last: Cancel this task after all others, because locks have to be released before their client is
+            closed.
     """
     task = asyncio.create_task(coroutine)
     held = _here().held

@@ -72,7 +72,7 @@ class Client:
         self.close()
 
     def _asynchronous(self) -> AsyncClient:
-        """Return this process's asynchronous client. No lock is needed: only the background thread calls."""
+        """Return this process's asynchronous client. Only the background thread calls this method."""
         if self._process != os.getpid() and not self._client._closed:
             self._client, self._process = self._make(), os.getpid()
         return self._client
@@ -114,7 +114,7 @@ class Client:
         Args:
             ttl: Seconds after which the lock is released if this process dies.
             timeout: Seconds to wait for the lock before `RequestTimeout` is raised; None: no limit.
-            on_lost: A function to call if the lock is lost. It runs in a separate thread.
+            on_lost: A function to call if the lock is lost. The callback runs in a separate thread.
 
         Example::
 
@@ -203,9 +203,9 @@ class Election:
         """Run a job on one client at a time, and return its result.
 
         This is `oarlock.client.Election.run`, except that a function cannot be cancelled. The job has to call
-        `check` on its argument before each step: it raises `LeaseLost` if another client may lead. If the
-        leadership is lost before the job returns, the client campaigns again, and the job's result is
-        discarded.
+        `check` on its argument before each step. `check` raises `LeaseLost` if another client may have become
+        the leader. If the leadership is lost before the job returns, the client campaigns again, and the
+        job's result is discarded.
 
         Example::
 
@@ -233,7 +233,7 @@ class Election:
         return wait(lambda: client._asynchronous().election(self._name).leader(), INSTEAD, client._timeout)
 
     def observe(self) -> Iterator[KeyValue]:
-        """Yield the current leader and each new one, and again when its value changes."""
+        """Yield the current leader, and then yield again whenever the leader or its value changes."""
         leaders = wait(self._observe, INSTEAD)
         while True:
             yield wait(lambda: anext(leaders), INSTEAD)

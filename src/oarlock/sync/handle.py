@@ -34,7 +34,7 @@ class Requests(Generic[M]):
 
     @property
     def machine(self) -> M:
-        """The state machine, whose parts `part` accepts."""
+        """The state machine. Pass one of its attributes to `part` to address that attribute."""
         return self._requests.machine
 
     def within(self, seconds: float) -> Requests[M]:
@@ -68,16 +68,16 @@ class Requests(Generic[M]):
     def watch(
         self, query: Callable[Concatenate[M, P], R], /, *args: P.args, **kwargs: P.kwargs
     ) -> QueryWatch[R]:
-        """Iterate over the results of a query: the current one, and then each different one."""
+        """Iterate over the results of a query: first the current result, then each changed result."""
         return QueryWatch(self._requests.watch(query, *args, **kwargs))
 
     def lock(
         self, name: str, *, ttl: float = 30.0, timeout: float | None = None, on_lost: OnLost | None = None
     ) -> ReplicaLock:
-        """Return a lock, to hold in a `with` block or to `run` a job with: see `oarlock.Replica.lock`.
+        """Return a lock for use in a `with` block or through its `run` method: see `oarlock.Replica.lock`.
 
         Args:
-            on_lost: A function to call if the lock is lost. It runs in a separate thread.
+            on_lost: A function to call if the lock is lost. The callback runs in a separate thread.
 
         Example::
 
@@ -107,7 +107,7 @@ class Requests(Generic[M]):
         retry_delay: float = 1.0,
         on_lost: OnLost | None = None,
     ) -> Job[T]:
-        """Wait for an item of a `Queue`, in a `with` block or with `run`: see `oarlock.Replica.take`."""
+        """Take one item from a `Queue` in a `with` block, or many with `run`: see `oarlock.Replica.take`."""
         requests = cast("Requests[Queue[T]]", self)._requests
         return Job(
             requests.take(ttl=ttl, timeout=timeout, attempts=attempts, retry_delay=retry_delay), on_lost
@@ -205,7 +205,7 @@ class Session(SessionPart[M]):
         return SessionPart(self._session.part(part), self._timeout)
 
     def close(self) -> None:
-        """Close the session. Idempotent. Without a leader, the session expires later."""
+        """Close the session. Idempotent. If there is no leader, the session is left to expire."""
         wait(self._session.close, INSTEAD)
 
     def leave(self) -> None:

@@ -4,7 +4,7 @@ The block keeps running if the resource is lost, so call `check` regularly: it r
 immediately, pass an `on_lost` callback, which runs in a separate thread.
 
 A signal handler can raise an exception between any two instructions, as Celery's soft time limit does, even
-before `__exit__` starts. The resource is released regardless: see `_Exit`.
+before `__exit__` starts. The resource is released even if a signal handler interrupts the block: see `_Exit`.
 """
 
 from __future__ import annotations
@@ -33,9 +33,10 @@ _POLL_SECONDS = 0.25
 class _Exit:
     """Wraps `Held.__exit__`, to detect the end of a block even if that method was interrupted.
 
-    A `with` statement looks up the bound method before it calls `__enter__`, and drops it when the block is
-    left in any way. The background thread therefore polls a weak reference to the method. A weakref callback
-    would run in the block's thread, and swallow the exception of a signal that arrived meanwhile.
+    A `with` statement looks up the bound method before it calls `__enter__`, and drops its reference to the
+    method when the block exits, for whatever reason. The background thread therefore polls a weak reference
+    to the method. A weakref callback would run in the block's thread, and swallow the exception of a signal
+    that arrived meanwhile.
     """
 
     def __init__(self, function: Callable[..., None]) -> None:
@@ -53,7 +54,7 @@ class Held(ABC):
     """A resource that a background task holds during a `with` block, and that can be lost."""
 
     _instead: ClassVar[str]
-    """The asynchronous class, for error messages."""
+    """The name of the asynchronous class that error messages recommend instead."""
     _Loss: ClassVar[type[OarlockError]]
 
     def __init__(self, *, timeout: float | None, on_lost: OnLost | None) -> None:
@@ -67,9 +68,9 @@ class Held(ABC):
         self._process = 0
         self._lost: Exception | None = None
         self._raised: type[BaseException] | None = BaseException
-        """The class of the exception that ended the block. It keeps this value if `__exit__` never runs."""
+        """The class of the exception that ended the block; `BaseException` if `__exit__` never runs."""
         self._exits: dict[int, weakref.ref[MethodType]] = {}
-        """The `__exit__` of the `with` statement that each thread is entering."""
+        """For each thread that is entering a `with` block, a weak reference to the bound `__exit__`."""
 
     @abstractmethod
     def _holding(self) -> AbstractAsyncContextManager[object]:
@@ -106,7 +107,7 @@ class Held(ABC):
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """Release the resource. Raise `_Loss` if it was lost and the block raised nothing else."""
+        """Release the resource. Raise `_Loss` if the resource was lost and the block did not raise."""
         if os.getpid() != self._process:
             return  # a forked child leaves the block, but the parent is still in it
         self._raised = kind

@@ -18,8 +18,8 @@ class Items(Generic[T]):
     """The items of an endless iterator. Each item is delivered to one thread.
 
     Args:
-        turns: Held while the iterator is used.
-        instead: The asynchronous class, for error messages.
+        turns: A lock that serializes access to the iterator.
+        instead: The name of the asynchronous class that error messages recommend instead.
     """
 
     def __init__(self, items: AsyncIterator[T], turns: asyncio.Lock, instead: str) -> None:

@@ -48,8 +48,8 @@ class ReplicaLeadership(Held):
         """Run a job whenever this member leads, and return its result.
 
         This is `oarlock.ReplicaLeadership.run`, except that a function cannot be cancelled. The job has to
-        call `check` on its argument before each step. If the leadership is lost before the job returns, its
-        result is discarded, and the job is restarted when this member is elected again.
+        call `check` on its argument before each step. If the leadership is lost before the job returns, the
+        job's result is discarded, and the job is restarted when this member is elected again.
         """
         while True:
             try:
@@ -63,7 +63,7 @@ class ReplicaLeadership(Held):
     def check(self) -> None:
         """Raise `LeadershipLost` if this member has lost the leadership, or may have. This sends no message.
 
-        The leadership can still be lost a moment later. The fencing token protects against that.
+        The leadership can still be lost a moment later. Use the fencing token to guard against that race.
         """
         super().check()
 

@@ -46,7 +46,7 @@ class Lease(Held):
         """Called by `Client`.
 
         Args:
-            client: Returns the asynchronous client. It is called in the background thread.
+            client: Returns the asynchronous client. This function is called in the background thread.
             lease_id: An existing lease to renew; 0: a new one.
             timeout: Seconds to wait on entering the block; None: indefinitely.
         """
@@ -56,7 +56,7 @@ class Lease(Held):
 
     @property
     def id(self) -> int:
-        """The ID to pass to `put`."""
+        """The lease ID, which attaches a key to this lease when it is passed to `put`."""
         return self._lease.id
 
     @property
@@ -94,8 +94,8 @@ class Lock(Lease):
     Attributes:
         key: The key that the client has put for this lock. The client holds the lock as long as the key
             exists.
-        token: The fencing token, which increases with each new holder. Pass it to the resource that the lock
-            protects, so that the resource can reject late requests from earlier holders.
+        token: The fencing token, which increases with each new holder. Pass the token to the resource that
+            the lock protects, so that the resource can reject late requests from earlier holders.
     """
 
     key: bytes

@@ -47,7 +47,7 @@ class _HeldLease(Held, Generic[L]):
     def check(self) -> None:
         """Raise `LockLost` if the lease is lost or may have expired. This sends no request.
 
-        The lease can still be lost a moment later. The fencing token protects against that.
+        The lease can still be lost a moment later. Use the fencing token to guard against that race.
         """
         super().check()
         self._lease.check()
@@ -79,8 +79,8 @@ class ReplicaLock(_HeldLease[AsyncLock]):
         """Run a job while holding the lock, and return its result.
 
         This is `oarlock.Lock.run`, except that a function cannot be cancelled: the job has to call `check` on
-        its argument before each step. If the lock is lost before the job returns, its result is discarded,
-        and the job is restarted when this process has the lock again.
+        its argument before each step. If the lock is lost before the job returns, the job's result is
+        discarded, and the job is restarted when this process has the lock again.
         """
         while True:
             lock = ReplicaLock(self._lease._another(), self._on_lost)
@@ -102,11 +102,11 @@ class Job(_HeldLease[AsyncJob[T]], Generic[T]):
 
     @property
     def attempt(self) -> int:
-        """How often the item has been handed out, including this time."""
+        """How many times the item has been delivered, including this delivery."""
         return self._lease.attempt
 
     def run(self, handle: Callable[[Job[T]], object]) -> None:
-        """Process one item after another: see `oarlock.Job.run`."""
+        """Process items from the queue sequentially: see `oarlock.Job.run`."""
         while True:
             job = Job(self._lease._another(), self._on_lost)
             try:

@@ -23,7 +23,7 @@ M = TypeVar("M", bound=StateMachine)
 class RemoteClient(ClusterHandle[M]):
     """A client of a cluster, with the methods of `oarlock.RemoteClient`. See `connect`.
 
-    Any number of threads can use it at the same time. A forked child gets its own connection.
+    Any number of threads can use the client at the same time. A forked child gets its own connection.
     """
 
     def __init__(self, client: remote.RemoteClient[M]) -> None:
@@ -38,7 +38,7 @@ class RemoteClient(ClusterHandle[M]):
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The URLs that the client uses: those that it was given, and those that it has learned."""
+        """The member URLs that the client uses: both the configured and the discovered ones."""
         return self._client.endpoints
 
     @property

@@ -41,8 +41,8 @@ R = TypeVar("R")
 class Replica(ClusterHandle[M]):
     """One member of a cluster that replicates a state machine, with the arguments of `oarlock.Replica`.
 
-    Any number of threads can use it at the same time. It belongs to the process that starts it: a forked
-    child gets a `UsageError`, unless the replica is `shared`.
+    Any number of threads can use the replica at the same time. The replica belongs to the process that starts
+    it: a forked child gets a `UsageError`, unless the replica is `shared`.
 
     Example::
 
@@ -156,7 +156,7 @@ class Replica(ClusterHandle[M]):
             await self._replica.close()
 
     def _connected(self) -> AsyncReplica[M]:
-        """Return the asynchronous replica. A shared replica has to connect first to know the cluster."""
+        """Return the asynchronous replica. A shared replica first connects to its member."""
         if self._shared:
             with suppress(RequestError):
                 wait(self._replica._access.configuration, INSTEAD, self._timeout)
@@ -215,11 +215,11 @@ class Replica(ClusterHandle[M]):
     # ---- Events
 
     def leadership(self, *, timeout: float | None = None, on_lost: OnLost | None = None) -> ReplicaLeadership:
-        """Wait until this member leads, for a `with` block whose steps call `check`.
+        """Return a context manager that waits until this member leads. Call `check` before each step.
 
         Args:
             timeout: Seconds to wait before `RequestTimeout` is raised; None: no limit.
-            on_lost: A function to call if the leadership is lost. It runs in a separate thread.
+            on_lost: A function to call if the leadership is lost. The callback runs in a separate thread.
 
         Example::
 

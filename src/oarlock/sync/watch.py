@@ -40,7 +40,7 @@ class Watch:
         return self._watch.next_revision
 
     def __enter__(self) -> Watch:
-        """Start the watch. It reports every change after this returns.
+        """Start the watch. The watch reports every change made after this method returns.
 
         Raises:
             RequestTimeout: No endpoint responded within the client's timeout.
@@ -70,11 +70,11 @@ class Watch:
         return self._events.poll(timeout)
 
     def batches(self) -> Iterator[Batch]:
-        """Yield events as they arrive, in complete revisions, and progress notifications."""
+        """Yield progress notifications and batches of events. A batch never splits a revision."""
         batches = Items(self._watch.batches(), self._turns, INSTEAD)
         while True:
             yield batches.next()
 
     def request_progress(self) -> None:
-        """Request a progress notification: a batch without events. It can be lost with the connection."""
+        """Request a progress notification: a batch without events. It may be lost on a disconnect."""
         wait(self._watch.request_progress, INSTEAD, self._timeout)

@@ -29,7 +29,7 @@ _CLOSE_SECONDS = 1.0
 
 
 class RemoteAccess(LinkAccess[FailoverLink]):
-    """Whichever member of a cluster is reachable over TCP."""
+    """Provides access to a cluster through any member that is reachable over TCP."""
 
     def __init__(self, machine: MachineAdapter, endpoints: Endpoints, timeout: float) -> None:
         super().__init__(machine, timeout)
@@ -63,7 +63,7 @@ class RemoteAccess(LinkAccess[FailoverLink]):
         return decode_configuration(await self._here().ask(GetConfiguration, self._timeout, repeat=True))
 
     async def call_with_json(self, name: str, args: list[bytes], kwargs: dict[str, bytes]) -> str:
-        """Call a method whose class this client does not have, and return its result as JSON."""
+        """Call a method by name, without the state machine's class, and return the result as JSON."""
         encoded = await self._here().ask(partial(EncodeCall, name, args, kwargs), self._timeout, repeat=True)
         is_command, call = msgspec.msgpack.decode(encoded, type=tuple[bool, bytes])
         if is_command:
@@ -74,7 +74,7 @@ class RemoteAccess(LinkAccess[FailoverLink]):
 
 
 class RemoteClient(ClusterHandle[M]):
-    """A client of a cluster whose members have `serve=…`, with the calls of a `Replica`. See `connect`."""
+    """A network client with the request API of a `Replica`, for members with `serve=…`. See `connect`."""
 
     _access: RemoteAccess
 
@@ -83,7 +83,7 @@ class RemoteClient(ClusterHandle[M]):
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The URLs that the client uses: those that it was given, and those that it has learned."""
+        """The member URLs that the client uses: both the configured and the discovered ones."""
         return tuple(map(str, self._access.endpoints.all))
 
     @property
@@ -96,8 +96,10 @@ class RemoteClient(ClusterHandle[M]):
         """Connect now, instead of with the first request. ``async with`` calls this and `close`.
 
         Raises:
-            UsageError: The members reject the client's token or certificate, or it does not trust theirs.
-            RequestTimeout: No member with a quorum was reachable. The message has the reason for each.
+            UsageError: The members reject the client's token or certificate, or the client does not trust
+                their certificates.
+            RequestTimeout: No member with a quorum was reachable. The error message gives the reason for each
+                endpoint.
         """
         await self._access.start()
 
@@ -132,13 +134,13 @@ def connect(
             await client.submit(Inventory.add, "oar", 5)
 
     The client connects with its first request, fails over between members, and runs each command exactly
-    once. It may be created at import time: a forked child gets its own connection.
+    once. The client may be created at import time: a forked child gets its own connection.
 
     Args:
-        machine: The class of the state machine, or a new instance. It only provides the methods' signatures,
-            and may be an older version than the members' class.
+        machine: The class of the state machine, or a new instance. The class only provides the method
+            signatures, and may be an older version than the members' class.
         endpoints: The `serve` URLs of one or more members, as a list or separated by commas. The client
-            learns the other members from them.
+            discovers the remaining members automatically.
         tls: For https URLs: the `trusted_ca_file` that verifies members and, for mutual TLS, the client's
             certificate. None: the system's certificate authorities.
         token_file: A file whose first line is a token that the members accept.
@@ -168,7 +170,7 @@ def _instantiate(kind: Any) -> Any:
 
 
 def _with_text_keys(value: Any) -> Any:
-    """Replace the keys that JSON cannot have, such as tuples, by their JSON text."""
+    """Convert dictionary keys that JSON does not allow, such as tuples, to JSON strings."""
     if isinstance(value, dict):
         return {
             key if isinstance(key, str) else msgspec.json.encode(key).decode(): _with_text_keys(each)

@@ -1,7 +1,8 @@
 """`FailoverLink`: keeps a remote client connected to a member that can reach a quorum.
 
-The client leaves a member that closes the connection, stops sending heartbeats, does not respond, or reports
-that it cannot confirm a read. It learns the other members' endpoints from the heartbeats.
+The client fails over to another member if the current one closes the connection, stops sending heartbeats,
+does not respond, or reports that it cannot confirm a read. The client learns the other members' endpoints
+from the heartbeats.
 """
 
 from __future__ import annotations
@@ -43,15 +44,15 @@ _HEAD_START_SECONDS = 0.25
 """How long a connection attempt may take before the next endpoint is tried concurrently."""
 _CONNECT_SECONDS = 5.0
 _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 0.02, 0.5
-"""Delay between two rounds over all endpoints. It doubles with each round."""
+"""Delay between two rounds over all endpoints. The delay doubles with each round."""
 _REJECTED_SECONDS = 1.0
 
 Dial = Callable[[Address, Channel], Awaitable[object]]
-"""Connects a channel to an address. The simulator has its own."""
+"""Connects a channel to an address. The simulator substitutes its own implementation."""
 
 
 class Endpoints:
-    """What a client knows about its cluster. It outlives links, which belong to one process and event loop.
+    """A client's endpoints and credentials. They outlive a `Link`, which is tied to one event loop.
 
     Raises:
         UsageError: An endpoint, a certificate or the token file is unusable.
@@ -97,7 +98,7 @@ class Endpoints:
         )
 
     def learn(self, source: Address, urls: Sequence[str]) -> None:
-        """Replace the learned endpoints. A member cannot redirect to less security, or to our loopback."""
+        """Replace the learned endpoints. Ignore TLS downgrades, and loopback URLs from a remote host."""
         self.learned = []
         for url in urls[:MEMBERS_MAX]:
             with suppress(UsageError):
@@ -121,7 +122,7 @@ class FailoverLink(Link):
     """A remote client's connection to one member at a time.
 
     Attributes:
-        address: The member in use, or the last one that was.
+        address: The address of the current member, or of the most recently used one.
     """
 
     request_bytes_max = REQUEST_BYTES_MAX
@@ -202,7 +203,7 @@ class FailoverLink(Link):
         else:
             self._rejections.discard(address)
         if in_use:
-            _log.info("leaving the member at %s: %s", address, self._problems[address])
+            _log.info("failing over from the member at %s: %s", address, self._problems[address])
 
     def _on_notice(self, address: Address, channel: Channel, notice: Response) -> None:
         endpoints = self._endpoints

@@ -1,8 +1,8 @@
 """`Failure`: transmits an exception from a member to a client.
 
 The member sends the name of the exception's class, the arguments and the attributes. The client rebuilds the
-exception if it accepts the class, and otherwise raises `CommandFailed`. It never imports anything, and never
-calls an `__init__` that is written in Python.
+exception if it accepts the class, and otherwise raises `CommandFailed`. The client never imports a module to
+rebuild an exception, and never calls an `__init__` that is written in Python.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from oarlock.library.shared.type_reference import module_of
 from oarlock.machine import Refused
 
 _TEXT_MAX = 10_000
-"""Longer texts are truncated, in characters."""
+"""The maximum length of a transmitted text, in characters. Longer texts are truncated."""
 _INTEGER_MAX = 1 << 63
 
 FindClass = Callable[[str, str], Any]
-"""Returns the exception class with a module name and a qualified name, or None."""
+"""Looks up an exception class by module name and qualified name, and returns it or None."""
 
 
 def any_imported(module: str, name: str) -> Any:
-    """Find a class in any imported module. Only for a member that runs as the same user."""
+    """Find a class in any imported module. Only safe if the member runs as the same user as the client."""
     found: Any = sys.modules.get(module)
     for part in name.split("."):
         found = getattr(found, part, None)
@@ -39,7 +39,7 @@ def any_imported(module: str, name: str) -> Any:
 
 
 def known_to(machines: Collection[object]) -> FindClass:
-    """Accept Python's and Oarlock's exceptions, and those that the modules of a state machine have."""
+    """Accept Python's and Oarlock's exceptions, and those found in the state machine's modules."""
     modules = {kind.__module__ for machine in machines for kind in type(machine).__mro__}
     scopes: list[Mapping[str, Any]] = [vars(kind) for machine in machines for kind in type(machine).__mro__]
     scopes += [vars(sys.modules[name]) for name in sorted(modules) if name in sys.modules]
@@ -105,7 +105,7 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
 
 
 def _plain(value: object) -> Any:
-    """Return a value unchanged if it can be sent, and otherwise its text."""
+    """Return a value unchanged if it can be serialized, and otherwise convert it to a string."""
     if (type(value) is int and abs(value) < _INTEGER_MAX) or type(value) in (float, bool, type(None)):
         return value
     if isinstance(value, ChangeReason):

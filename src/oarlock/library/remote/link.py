@@ -19,18 +19,18 @@ from oarlock.library.waits import time_out
 from oarlock.wire.framing import FRAME_BYTES_MAX, FrameReader
 
 _GRACE_SECONDS = 0.5
-"""How much longer than the member a client waits: only the member knows whether a command may still apply."""
+"""Extra time that a client waits for the member's own timeout error, which says if the outcome is unknown."""
 
 
 class Channel(asyncio.Protocol):
     """One connection to a member, which matches responses to requests.
 
     Args:
-        greeting: The first frame to send.
-        on_notice: Called with each message that responds to no request.
+        greeting: The handshake frame, which is sent first.
+        on_notice: Called with each unsolicited message, such as a heartbeat.
 
     Attributes:
-        closed: Resolves when the connection has ended, to the error if there was one.
+        closed: A future that resolves when the connection ends. Its result is the error, if any.
         received_at: When data last arrived, on the event loop's clock.
     """
 
@@ -108,7 +108,8 @@ class Link(ABC):
         session: The client session in which this process's commands run, if it is open.
         former_session: The session of the process's previous event loop, to be resumed. Some programs have an
             event loop for each request, and the cluster limits the number of sessions.
-        changes: The requests for the next change, by the index after which they wait.
+        changes: The pending requests for a state change, keyed by the log index after which the change must
+            occur.
     """
 
     request_bytes_max = FRAME_BYTES_MAX
@@ -125,7 +126,7 @@ class Link(ABC):
         self.changes: dict[int, asyncio.Task[StateChange]] = {}
         self._find_class = find_class
         self._ready: asyncio.Future[Channel] = loop.create_future()
-        """Done while a channel is usable, or after the attempts to connect have failed for good."""
+        """This future is done while a connection is usable, or once connecting has failed permanently."""
         self._staying = loop.create_task(self._stay_connected())
 
     @abstractmethod
@@ -159,7 +160,7 @@ class Link(ABC):
 
         Raises:
             RequestTimeout: No member became usable in time.
-            OarlockError: The member rejects this client, or cannot start.
+            OarlockError: The member rejected this client, or the member failed to start.
         """
         while True:
             ready = self._ready
@@ -205,7 +206,7 @@ class Link(ABC):
                 raise OutcomeUnknown("the connection to the member ended before it responded")
 
     def _accept(self, channel: Channel) -> None:
-        """Let requests use a channel."""
+        """Make a newly connected channel available for requests."""
         if self._ready.done():
             self._ready = self.loop.create_future()
         self.was_connected = True
@@ -217,7 +218,7 @@ class Link(ABC):
             self._ready = self.loop.create_future()
 
     def _reject(self, error: Exception) -> None:
-        """Fail the requests that wait for a connection, and new ones until `_resume`."""
+        """Fail all requests that are waiting for a connection, and all new requests until `_resume`."""
         self._resume()
         self._ready.set_exception(error)
         self._ready.exception()  # so that asyncio does not complain if nobody waits

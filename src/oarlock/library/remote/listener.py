@@ -38,9 +38,9 @@ _log = logging.getLogger("oarlock.library")
 
 CONNECTIONS_MAX, CONNECTIONS_PER_HOST_MAX = 10_000, 2_000
 SESSIONS_PER_HOST_MAX, SESSIONS_PER_CONNECTION_MAX = 2_000, 64
-"""Limits on the open sessions that were opened through this member. The cluster has 10,000 in total."""
+"""Limits on the open sessions that were opened through this member. The cluster-wide limit is 10,000."""
 GREETINGS_MAX = 1_000
-"""Limit on unauthenticated connections. Beyond it, the oldest one is closed."""
+"""Limit on unauthenticated connections. When the limit is exceeded, the oldest of them is closed."""
 GREETING_SECONDS = 10.0
 _PROBE_SECONDS, _RETRY_SECONDS = 0.25, 0.02
 """The intervals of the quorum check, after a success and after a failure."""
@@ -73,7 +73,7 @@ class RemoteService(Service):
     """Serves the remote clients of one member. `run` has to run in the background.
 
     Args:
-        admin: The member, for clients that may administer it.
+        admin: The interface to the member that executes the requests of admin clients.
     """
 
     greeting_bytes_max = 8192
@@ -216,7 +216,7 @@ class RemoteService(Service):
     # ---- Heartbeats
 
     async def _check_quorum(self) -> None:
-        """Confirm a read periodically, which fails if this member is cut off, lags or is halted."""
+        """Periodically run a read barrier, which fails if this member is partitioned, lagging or halted."""
         frontend = self.frontend
         # Clients stay through an ordinary election, instead of all reconnecting at once.
         timeout = max(HEARTBEAT_SECONDS, 3 * frontend.runtime.raft.config.election_timeout)

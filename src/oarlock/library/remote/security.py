@@ -1,7 +1,7 @@
 """The credentials of remote clients, and the rules that both ends enforce.
 
-Off loopback, traffic is always encrypted, and a client needs a certificate or a token. Token files are read
-for each connection, so tokens can be rotated without a restart.
+On any address other than loopback, traffic is always encrypted, and a client needs a certificate or a token.
+Token files are read for each connection, so tokens can be rotated without a restart.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from oarlock.tls import Certificates
 from oarlock.transport import Address, parse_peer_url
 
 TOKEN_LENGTHS = range(16, 1025)
-"""The minimum makes guessing infeasible, and the maximum bounds the greeting."""
+"""Limits on token length: the minimum makes guessing infeasible, and the maximum bounds the handshake."""
 
 
 def read_tokens(path: str) -> list[str]:
@@ -34,7 +34,7 @@ def read_tokens(path: str) -> list[str]:
 
 
 def absolute(path: Path | str | None) -> str:
-    """Return a path that survives `os.chdir`, or "" for None."""
+    """Return the absolute form of a path, which stays valid after `os.chdir`, or "" for None."""
     return "" if path is None else os.path.abspath(path)
 
 
@@ -90,7 +90,7 @@ class ServeSettings(msgspec.Struct, frozen=True, kw_only=True):
         return settings
 
     def is_admin(self, token: str) -> bool:
-        """Authenticate a client, and return whether it may administer. Raises `PermissionError`.
+        """Authenticate a client, and return whether it has admin rights. Raises `PermissionError`.
 
         Raises:
             UsageError: A token file has become unusable.

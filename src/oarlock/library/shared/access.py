@@ -32,13 +32,13 @@ from oarlock.runtime.status import ended
 _log = logging.getLogger("oarlock.library")
 
 _SILENCE_SECONDS = 5.0
-"""How old the status may be. If the member's process dies, another one usually takes over sooner."""
+"""Maximum age of the cached status. A member process that dies is usually replaced within this time."""
 _PAUSE_SECONDS, _PAUSE_SECONDS_MAX = 1.0, 10.0
-"""Delay between two starts of a process that exits immediately. It doubles with each failure."""
+"""Delay before restarting a member process that exited immediately. The delay doubles with each failure."""
 _ATTEMPTS_MAX = 6
-"""How often the connection may end before the first response, as it does while the process is exiting."""
+"""Limit on connection attempts that end without a response, as happens while the member process exits."""
 _EXITING_SECONDS = 0.1
-"""Time for an exiting process to stop listening. It grows with each attempt."""
+"""How long to wait for an exiting member process to stop listening. The wait grows with each attempt."""
 _OLD_MEMBER = "Oarlock 0.1 runs the shared member: stop all its workers, and start them again"
 
 
@@ -85,7 +85,7 @@ class SharedLink(Link):
             self._resume()
 
     async def _use_process(self) -> bool:
-        """Connect, starting the process if necessary. Return, at the end, whether the member was usable."""
+        """Connect to the member, starting it if necessary. On disconnect, return whether it was usable."""
         connection = await connect(self._directory, self._start)
         channel = Channel(self._greeting, self._on_notice)
         try:
@@ -110,7 +110,7 @@ class SharedLink(Link):
 
 
 class SharedAccess(LinkAccess[SharedLink], MemberAccess):
-    """The member that several processes of this machine share. It shuts down when no process uses it.
+    """The member that several processes of this machine share. The member shuts down when no process uses it.
 
     Raises:
         UsageError: There is no data directory, or the member's process could not build the state machine.
@@ -134,7 +134,7 @@ class SharedAccess(LinkAccess[SharedLink], MemberAccess):
         return SharedLink(self._directory, self._start, former_session)
 
     async def start(self) -> None:
-        """Wait until the member has started. In its own process, which imports the program, do nothing."""
+        """Wait until the member has started. Do nothing when called inside the member's own process."""
         if not type_reference.in_member:
             await self._connect(None)
 

@@ -1,4 +1,4 @@
-"""The greeting of a worker, and what it passes to a new member process."""
+"""The handshake message of a worker, and the startup message that it passes to a new member process."""
 
 from __future__ import annotations
 
@@ -17,27 +17,27 @@ _ARGUMENTS = {
     "serving": "serve",
     "policy": "snapshots",
 }
-"""The arguments of `Replica` that correspond to fields with other names."""
+"""Maps the names of settings to the corresponding arguments of `Replica`, where the names differ."""
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """The member that a worker expects: its state machine and its settings."""
+    """A worker's handshake message: the state machine and the settings that it expects the member to have."""
 
     machine: TypeReference
     settings: Assembly
-    """Without the directory, which is where the worker has found the member."""
+    """The member's settings, except for the data directory, through which the worker found the member."""
     code: int = 0
     """See `oarlock.library.source_code`."""
 
     @classmethod
     def of(cls, machine: TypeReference, assembly: Assembly, code: int = 0) -> Hello:
-        """Describe the member of a `Replica`. Each worker can have its own request timeout."""
+        """Build the handshake for a `Replica`, omitting the request timeout, which may vary by worker."""
         seconds = RuntimeLimits().request_timeout
         limits = msgspec.structs.replace(assembly.limits, request_timeout=seconds)
         return cls(machine, msgspec.structs.replace(assembly, data_dir=None, limits=limits), code)
 
     def check(self, worker: Hello) -> None:
-        """Raise `UsageError` if a later worker expects a different member than the first worker."""
+        """Raise `UsageError` if a worker's state machine or settings differ from the running member's."""
         what = ""
         if worker.machine != self.machine:
             what = f"with the state machine {self.machine}, not {worker.machine}"
@@ -63,7 +63,7 @@ decode_greeting = msgpack_decoder(Hello).decode
 
 
 def _different_field(one: msgspec.Struct, other: msgspec.Struct) -> str:
-    """Return the name of a field that differs, in the innermost struct, or ""."""
+    """Compare two structs recursively, and return the name of a field that differs, or ""."""
     for name in one.__struct_fields__:
         ours, theirs = getattr(one, name), getattr(other, name)
         if ours == theirs:

@@ -62,9 +62,9 @@ def main() -> None:
 
 
 class _Output(io.FileIO):
-    """Output that never fails, even if the first worker and the reader of its output have exited.
+    """An output stream that ignores write errors, which occur once the reader of the stream has exited.
 
-    Otherwise, a command that prints something would fail in this member, but not in the others.
+    Without this wrapper, a command that prints something would fail in this member, but not in the others.
     """
 
     def write(self, data: Any, /) -> int:
@@ -74,7 +74,7 @@ class _Output(io.FileIO):
 
 
 def _build(start: Start) -> MachineAdapter:
-    """Import the class of the state machine, and create one. Raises `UsageError`."""
+    """Import the class of the state machine, and instantiate it. Raises `UsageError`."""
     type_reference.in_member = True
     sys.argv[:] = start.program.arguments
     kind = start.greeting.machine

@@ -1,13 +1,13 @@
 """Finds the process of a shared member, or starts it.
 
-The data directory has two files for this::
+The data directory has two files for finding the process::
 
     SHARED    locked with flock by the member's process as long as it exists
     SOCKET    its listening socket, or a symlink to it if this path is too long for a socket
 
-A worker that can lock SHARED knows that no member's process exists. It creates the socket and starts the
-process, which inherits both the socket and the lock, so no other worker can take the lock in between. If the
-process is killed, SOCKET remains, and the next start replaces it.
+A worker that can lock SHARED knows that no member's process exists. That worker creates the socket and starts
+the member's process, which inherits both the socket and the lock, so no other worker can take the lock in
+between. If the process is killed, SOCKET remains, and the next start replaces it.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ _PROGRAM = (
     "os.closerange(3, int(sys.argv[2])); os.closerange(int(sys.argv[3]) + 1, os.sysconf('SC_OPEN_MAX')); "
     "sys.path[:] = sys.argv[4:]; from oarlock.library.shared.process import main; main()"
 )
-"""Starts the member's process, detached from the worker, which might wait for its children or exit.
-The process has its own session, so Ctrl-C reaches only the workers; the member exits after them."""
+"""Starts the member's process as a daemon, because the worker might exit or wait for its children.
+The process has its own POSIX session, so Ctrl-C reaches only the workers; the member exits after them."""
 
 
 async def connect(directory: Path, start: bytes) -> socket.socket:
-    """Connect to the process of the member in a data directory. If there is none, start it.
+    """Connect to the process of the member in a data directory. Start the process if necessary.
 
     Args:
         start: The encoded `Start` for the new process.
@@ -113,7 +113,7 @@ def _start_if_none_runs(directory: Path, start: bytes) -> bool:
 
 
 def _spawn(directory: Path, start: bytes, lock: int, listener: int) -> None:
-    """Start the member's process. gevent's version of `subprocess` could only do that in the main thread."""
+    """Start the member's process. Avoids gevent's `subprocess`, which only works in the main thread."""
     python = find_interpreter()
     reading, writing = os.pipe()
     with open(reading, "rb") as output, suppress(BrokenPipeError), open(writing, "wb") as pipe:

@@ -94,13 +94,13 @@ class SharedService(Service):
         return True
 
     def _stop_lingering(self) -> None:
-        """Exit as soon as no worker is connected, after a signal."""
+        """Handle a signal: exit as soon as no worker is connected, without the usual grace period."""
         self._linger = 0.0
         if not self._codes:
             self._exit.set()
 
     def _exit_if_outdated(self) -> None:
-        """Exit if workers run different code, and a new process would import that code."""
+        """Exit if workers run other code than this process, and a restart would load the workers' code."""
         own, codes = self._access.code, set(self._codes.values())
         # The first worker may have imported older files: for it, a new process would be no different.
         deserted = codes.isdisjoint({own, self._greeting.code})

@@ -41,7 +41,7 @@ class TypeReference(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, machine: StateMachine) -> TypeReference:
-        """Describe a state machine in its initial state.
+        """Return a reference to the class of a state machine, which must be in its initial state.
 
         Raises:
             UsageError: Another process could not import the class, or would build a different machine.
@@ -131,7 +131,7 @@ class Program(msgspec.Struct, frozen=True):
 
 
 def _main() -> types.ModuleType:
-    """Return the main module. While a spawned worker imports it, `__main__` is still another module."""
+    """Return the main module. While a spawned worker is importing it, it is not yet named `__main__`."""
     imported = sys.modules.get(_MAIN_ELSEWHERE)
     return imported if imported is not None and imported.__name__ == _MAIN_ELSEWHERE else sys.modules[_MAIN]
 

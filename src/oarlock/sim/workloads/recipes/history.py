@@ -1,7 +1,8 @@
 """Checks that the history of the recipes is linearizable.
 
-Every result names its position: a counter's value, or a fencing token. So no search is needed: the checks
-verify that this order is legal for the object, and that it agrees with real time.
+Every result is a counter value or a fencing token, and so determines the position of its operation in the
+linearization order. The checks therefore need no search: they verify that the resulting order is legal for
+the object, and that it agrees with real time.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ class Operation(msgspec.Struct, omit_defaults=True):
     """One call of a client. Times are on a clock that all clients share."""
 
     id: str
-    """Unique. It is also the item of a `put`."""
+    """The unique ID of the operation. A `put` also uses the ID as the item that it enqueues."""
     kind: Literal["add", "read", "lock", "battery", "semaphore", "put", "put_later", "take"]
     called: float
     returned: float | None = None
@@ -30,7 +31,7 @@ class Operation(msgspec.Struct, omit_defaults=True):
     result: int = 0
     """The counter's value, or the fencing token."""
     held_until: float = 0.0
-    """The last time before which `check` confirmed the lease."""
+    """The latest time at which the lease was certainly held, as confirmed by `check`."""
     item: str = ""
     attempt: int = 0
     finishing: bool = False

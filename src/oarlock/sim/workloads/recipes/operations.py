@@ -34,7 +34,7 @@ class _HandlerFailed(Exception):
 
 
 class Operations:
-    """Draws and performs one client's operations.
+    """Randomly chooses and performs the operations of one client.
 
     Args:
         record: Called with an operation before it starts, and again after each update.
@@ -133,7 +133,7 @@ class Operations:
         self._record(operation)
 
     async def _use(self, operation: Operation, lease: Lease) -> None:
-        """Hold a lease, sometimes across renewals, and record until when it was certainly held."""
+        """Hold a lease, sometimes across renewals, and record the last time at which it was known valid."""
         self._returned(operation, lease.token)
         long = self._random.random() < self._hold / self._ttl
         for _ in range(10 if long else 1):

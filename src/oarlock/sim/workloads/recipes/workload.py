@@ -34,15 +34,16 @@ from oarlock.tls import Certificates
 from oarlock.transport import Address
 
 _COMPARE_EVERY = 16
-"""Entries between comparisons of the members' states, which would otherwise take most of the time."""
+"""Number of entries between comparisons of the members' states. More frequent ones would dominate the run."""
 _STALLS = 0.03
 """The share of operations during which a client is cut off, often for longer than its leases last."""
 
 
 def plan_of(seed: int) -> Plan:
-    """Draw a short plan for this workload.
+    """Generate a short random simulation plan for this workload.
 
-    Clocks run at the right rate, because mutual exclusion depends on that. Only fencing tokens do not.
+    The plan has no clock drift, because mutual exclusion depends on accurate clock rates. Only the guarantees
+    of fencing tokens hold regardless of drift.
     """
     size, seconds = 5 if seed % 5 == 0 else 3, min(SAFETY_SECONDS)
     plans = (draw(each, workload="recipes") for each in count(1000 * seed))
@@ -68,7 +69,7 @@ class RecipesWorkload:
         self.history: dict[str, Operation] = {}
         self._services: dict[str, RemoteService] = {}
         self._streams: list[Stream] = []
-        """The members' ends of the connections."""
+        """The server-side ends of the client connections."""
         self._stalled_until: dict[int, float] = {}
 
     # ---- Members
