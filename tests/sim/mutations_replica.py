@@ -323,7 +323,7 @@ MACHINE = (
     Mutation(
         "sessions_expire_by_the_local_clock",
         "6.3: sessions expire by the clock in the log, equally on all members",
-        MachineAdapter._apply_one,
+        MachineAdapter._advance,
         "self._sessions.advance(command.time)",
         'self._sessions.advance(int(__import__("asyncio").get_running_loop().time() * 1000))',
     ),

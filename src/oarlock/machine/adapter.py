@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
@@ -84,6 +85,12 @@ class MachineAdapter:
         self.running: Command | None = None
         self._declared = declared = self.commands.declared
         self._excludes = bool(declared.retired or declared.skip)
+        self._shortcuts = {
+            name: (*target, target.spec.decoders)
+            for name, target in self.commands.by_name.items()
+            if not (self._excludes or target.spec.converts_result)
+        }
+        """The commands that `_apply_all` may call directly, with the decoders of their arguments."""
         self._version = ClusterVersion()
         self._methods = SnapshotMethods.of(machine)
         self._sessions = Sessions()
@@ -116,7 +123,7 @@ class MachineAdapter:
                 if self._wanted:
                     results = [self._apply_after_capture(command) for command in commands]
                 else:
-                    results = [self._apply_one(command) for command in commands]
+                    results = self._apply_all(commands)
         finally:
             self.inside = False
             self.running = None
@@ -265,14 +272,44 @@ class MachineAdapter:
 
     # ---- Commands
 
+    def _apply_all(self, commands: Sequence[Command]) -> list[Any]:
+        """Call `_apply_one` for each command. For speed, the usual case is inlined."""
+        results: list[Any] = []
+        shortcuts = self._shortcuts if self.on_change is None else {}
+        record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
+        for command in commands:
+            self.running = command
+            try:
+                call = decode_call(command.data)
+                name, method, spec, decoders = shortcuts[call.name]
+                raw = call.arguments
+                usual = len(raw) == len(decoders) and not call.session and call.defaults is None
+                arguments = [*map(operator.call, decoders, raw)] if usual else None
+            except Exception:
+                arguments = None  # nothing has changed yet, and `_apply_one` reports the error
+            if arguments is None:
+                results.append(self._apply_one(command))
+                continue
+            if command.time > sessions.now:
+                self._advance(command)
+            last_run[name] = self.changed_at = index = command.index
+            try:
+                result = method(*arguments)
+            except (Exception, SystemExit) as error:
+                results.append(self._failure(error, name, command))
+                continue
+            record(index, name, result, spec.result_shape)
+            try:
+                results.append(result if command.request is None else spec.copy_result(result))
+            except UsageError as error:
+                results.append(error)
+        return results
+
     def _apply_one(self, command: Command) -> Any:
         """Apply a command and return its result, which may be an exception."""
         self.running = command
         if command.time > self._sessions.now:
-            self._sessions.advance(command.time)
-            self._clock.milliseconds = command.time
-            if self.extensions.deadlines:
-                self._expire_keys(command)
+            self._advance(command)
         try:
             call = decode_call(command.data)
         except DECODE_ERRORS as error:
@@ -288,11 +325,13 @@ class MachineAdapter:
         except (RequestError, UsageError) as error:
             return error
 
-    def _expire_keys(self, command: Command) -> None:
-        """Delete the keys whose TTL has expired by this command's timestamp.
+    def _advance(self, command: Command) -> None:
+        """Set the clock to a command's timestamp, and delete the keys whose TTL has expired by then.
 
         `on_change` reports each deletion as a command named `expire`.
         """
+        self._sessions.advance(command.time)
+        self._clock.milliseconds = command.time
         for prefix, deadlines in self.extensions.deadlines.items():
             for key in deadlines.expire(command.time / 1000):
                 self.last_run[f"{prefix}expire"] = self.changed_at = command.index
@@ -316,22 +355,25 @@ class MachineAdapter:
         self.last_run[name] = self.changed_at = index
         try:
             result = method(*arguments)
-        except (MemoryError, RecursionError, SystemExit) as error:
-            # A local failure, not a deterministic result: the member must stop.
-            error.add_note(
-                f"The command {name} at index {index} has stopped this member. {skip_advice(command)}"
-            )
-            raise
-        except Exception as error:
-            # Deterministic: the exception depends only on the command and the state.
-            self.fingerprints.add(index, name, type(error).__qualname__)
-            raise failure_of(error) from error
+        except (Exception, SystemExit) as error:
+            raise self._failure(error, name, command) from error
         finally:
             if self.on_change is not None:
                 self.on_change(name, arguments)
         shown = spec.comparable(result) if spec.converts_result else result
         self.fingerprints.add(index, name, shown, spec.result_shape)
         return spec, result
+
+    def _failure(self, error: Exception | SystemExit, name: str, command: Command) -> CommandFailed:
+        """Return the result of a command that raised an exception. Re-raise a failure of this process."""
+        if isinstance(error, MemoryError | RecursionError | SystemExit):
+            error.add_note(
+                f"The command {name} at index {command.index} has stopped this member. {skip_advice(command)}"
+            )
+            raise error
+        # Deterministic: the exception depends only on the command and the state.
+        self.fingerprints.add(command.index, name, type(error).__qualname__)
+        return failure_of(error)
 
     def _exclude(self, call: Call, command: Command) -> None:
         """Raise `CommandFailed` if the class has retired the command, or lists the log entry in `skip`."""

@@ -71,6 +71,7 @@ class BytesAdapter(MachineAdapter):
         super().__init__(_BytesStateMachine())
         self.inner = inner
         self.commands.label = type(inner).__name__
+        self._shortcuts.clear()  # every command has to pass `_execute`
         self._closed = False
 
     @property

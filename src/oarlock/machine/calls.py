@@ -80,7 +80,9 @@ class MethodSignature:
         result = hints.get("return", Any)
         self._needs_no_copy = _atoms_in(result)
         try:
-            self._decode = [msgpack_decoder(hints.get(name, Any), from_fields).decode for name in self._names]
+            self.decoders = [
+                msgpack_decoder(hints.get(name, Any), from_fields).decode for name in self._names
+            ]
             self._result = msgpack_decoder(result, from_fields)
         except TypeError as error:
             raise UsageError(
@@ -169,7 +171,7 @@ class MethodSignature:
         for place, compare in self._comparisons:
             if place >= len(raw) or not (lost := compare(args[place], received[place])):
                 continue
-            encoded, decode = bytes(raw[place]), self._decode[place]
+            encoded, decode = bytes(raw[place]), self.decoders[place]
             if may_lose_zones(encoded) and (exact := with_zones(args[place], encoded, decode, compare)):
                 raw[place], received[place] = msgspec.Raw(exact), decode(exact)
                 lost = compare(args[place], received[place])
@@ -189,7 +191,7 @@ class MethodSignature:
             )
         arguments: list[Any] = []
         try:
-            arguments.extend(map(operator.call, self._decode, raw))
+            arguments.extend(map(operator.call, self.decoders, raw))
         except (msgspec.DecodeError, ValueError) as error:  # ValueError: invalid UTF-8
             name = self._names[len(arguments)]
             raise UsageError(f"{self._qualname}: argument {name} does not match: {_reason(error)}") from None

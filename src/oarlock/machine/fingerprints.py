@@ -68,10 +68,12 @@ class Fingerprints:
 
     def reach(self, index: int) -> None:
         """Advance to a log index, and record the checksum 0 (no command) for each new entry."""
+        if index <= self.last:
+            return
         for each in range(max(self.last, index - REMEMBERED) + 1, index + 1):
             self._sums[each % REMEMBERED] = 0
             self._names[each % REMEMBERED] = ""
-        self.last = max(self.last, index)
+        self.last = index
 
     def restart(self, index: int) -> None:
         """Discard the checksums up to an index, after a snapshot has replaced the state."""
