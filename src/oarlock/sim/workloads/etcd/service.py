@@ -64,7 +64,7 @@ _KINDS: dict[int, str] = {number: kind for kind, number in rpc_pb2.AlarmType.ite
 Request = Change | ExpireDueLeases | WatchAll | Read
 
 
-class SignedRequest(msgspec.Struct, frozen=True):
+class UserRequest(msgspec.Struct, frozen=True):
     """A simulated client's request to a member, with the name of its user."""
 
     user: str
@@ -138,7 +138,7 @@ class Service:
             self._unlogged = UnloggedRenewals(store, runtime, 3 * TIMEOUT_SECONDS)
             member.spawn(self._unlogged.run())
 
-    def serve(self, asked: SignedRequest, answer: Callable[[MemberResponse], None]) -> None:
+    def serve(self, asked: UserRequest, answer: Callable[[MemberResponse], None]) -> None:
         request, store = asked.request, self._store
         if isinstance(request, Read):
             serve_read = partial(self._serve_read, asked.user, request)

@@ -62,7 +62,7 @@ from oarlock.sim.workloads.etcd.service import (
     ServedRead,
     Service,
     ServiceRecord,
-    SignedRequest,
+    UserRequest,
     name_of,
     store_of,
 )
@@ -124,7 +124,7 @@ class EtcdWorkload:
         self,
         member: SimMember,
         runtime: Runtime,
-        request: SignedRequest,
+        request: UserRequest,
         answer: Callable[[MemberResponse], None],
     ) -> None:
         process = name_of(member)
@@ -252,7 +252,7 @@ class EtcdWorkload:
         text, reads = f"{user}: {request}", isinstance(request, Read | ExpireDueLeases | WatchAll)
         with client.calling(text, type(request).__name__, (request,), reads=reads) as call:
             try:
-                result = await client.ask(SignedRequest(user, request), target=target)
+                result = await client.ask(UserRequest(user, request), target=target)
             except RequestFailed as error:
                 self._needs_compaction |= error.kind == "NoSpace"
                 raise
