@@ -1,8 +1,8 @@
 """`Node`: drives one member through its life cycle.
 
-A member that must not use its data is closed, and requests a new ID from its cluster. Between attempts, the
-member re-examines its data, because the right volume may have been mounted. The old data is moved into
-quarantine only after the cluster has accepted the member's new ID.
+If a member's data is lost, stale or corrupt, the node closes it and requests a new ID from the cluster.
+Between attempts, the member re-examines its data, because the right volume may have been mounted. The old
+data is moved into quarantine only after the cluster has accepted the member's new ID.
 """
 
 from __future__ import annotations

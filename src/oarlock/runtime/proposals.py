@@ -206,7 +206,7 @@ class Proposals:
         return True
 
     def _seal(self) -> None:
-        """Stop adding to the newest bundle, and restart its timeout so that no proposal expires early."""
+        """Close the newest batch of proposals, and restart its timeout so that no proposal expires early."""
         bundle, self._open = self._open, None
         if bundle is not None and len(bundle.commands) > 1:
             bundle.deadline = asyncio.get_running_loop().time() + bundle.timeout

@@ -273,8 +273,8 @@ class StoreReader(MappedFile):
 
         Returns:
             The slice, its hash, and the next slice. If `part` has no revision, the current one is used. The
-            result is None if this member's applied index does not match the slice, or if the member still has
-            compacted history to remove.
+            result is None if this member is not at the applied index at which the slice is to be hashed, or
+            if the member still has compacted history to remove.
         """
         with self._txn_in_thread() as txn:
             applied, revision, compacted = state.load(txn, self._tables.meta)
