@@ -113,7 +113,9 @@ async def test_a_load_ends_after_its_duration(fake: Fake) -> None:
 
 async def test_a_cancelled_load_ends(fake: Fake, monkeypatch: pytest.MonkeyPatch) -> None:
     runs: list[BenchmarkState] = []
-    monkeypatch.setattr(load_module, "BenchmarkState", lambda *args: runs.append(BenchmarkState(*args)) or runs[-1])
+    monkeypatch.setattr(
+        load_module, "BenchmarkState", lambda *args: runs.append(BenchmarkState(*args)) or runs[-1]
+    )
     load = Load(operation=Operation.PUT, endpoints=(fake.endpoint,), clients=5, seconds=60)
     running = asyncio.create_task(run_load(load))
     while len(fake.requests) < 20:  # noqa: ASYNC110
