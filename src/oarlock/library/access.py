@@ -308,8 +308,10 @@ class LocalAccess(MemberAccess):
         return runtime
 
     def running(self) -> Runtime:
-        if self._runtime is not None and self._own_loop.is_here:  # false in a forked child
-            return self._unless_stopped(self._runtime)
+        runtime = self._runtime
+        if runtime is not None and self._own_loop.is_here:  # false in a forked child
+            stopped = self._closed or runtime.failed.done() or runtime.removed.done()
+            return self._unless_stopped(runtime) if stopped else runtime
         runtime = self.working()
         self._own_loop.check()
         return runtime

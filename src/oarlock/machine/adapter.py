@@ -118,7 +118,7 @@ class MachineAdapter:
         self.inside = True
         before = current_version.set(self._version)
         try:
-            with self._clock.running():
+            with self._clock:
                 self._clock.milliseconds = self._sessions.now
                 if self._wanted:
                     results = [self._apply_after_capture(command) for command in commands]
@@ -299,8 +299,11 @@ class MachineAdapter:
                 results.append(self._failure(error, name, command))
                 continue
             record(index, name, result, spec.result_shape)
+            if command.request is None or type(result) in spec.immutable_results:
+                results.append(result)
+                continue
             try:
-                results.append(result if command.request is None else spec.copy_result(result))
+                results.append(spec.copy_result(result))
             except UsageError as error:
                 results.append(error)
         return results

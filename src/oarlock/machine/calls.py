@@ -78,7 +78,7 @@ class MethodSignature:
                 )
         self._names = [parameter.name for parameter in parameters]
         result = hints.get("return", Any)
-        self._needs_no_copy = _atoms_in(result)
+        self.immutable_results = _atoms_in(result)
         try:
             self.decoders = [
                 msgpack_decoder(hints.get(name, Any), from_fields).decode for name in self._names
@@ -199,7 +199,7 @@ class MethodSignature:
 
     def copy_result(self, result: Any) -> Any:
         """Copy a result for the caller. Raises `UsageError` if the result does not match its annotation."""
-        if type(result) in self._needs_no_copy:
+        if type(result) in self.immutable_results:
             return result
         encoded = self.encode_result(result)
         return self.decode_result(self.exact_result(result, encoded) or encoded)

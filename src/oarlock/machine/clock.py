@@ -22,22 +22,20 @@ class CommandClock:
         extensions: The state machine's `Extensions`, or None in a unit test.
     """
 
-    __slots__ = ("extensions", "milliseconds")
+    __slots__ = ("_tokens", "extensions", "milliseconds")
 
     def __init__(self, milliseconds: int | None = None, extensions: Any = None) -> None:
         self.milliseconds = milliseconds
         self.extensions = extensions
 
-    @contextmanager
-    def running(self) -> Iterator[None]:
+    def __enter__(self) -> None:
         """Install this clock as the source of `oarlock.now`."""
-        before, query = _current.set(self), query_clock.set(None)
-        try:
-            yield
-        finally:
-            self.milliseconds = None
-            _current.reset(before)
-            query_clock.reset(query)
+        self._tokens = _current.set(self), query_clock.set(None)
+
+    def __exit__(self, *_: object) -> None:
+        self.milliseconds = None
+        _current.reset(self._tokens[0])
+        query_clock.reset(self._tokens[1])
 
 
 class QueryClock:
@@ -117,7 +115,7 @@ def at(seconds: float) -> Iterator[None]:
     clock = _current.get()
     if clock is not None and clock.milliseconds is not None:
         raise UsageError("a command cannot change its time, which must be the same on every member")
-    with CommandClock(round(seconds * 1000)).running():
+    with CommandClock(round(seconds * 1000)):
         for callback in on_test_time:
             callback(now())
         yield

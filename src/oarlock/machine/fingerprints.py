@@ -81,7 +81,7 @@ class Fingerprints:
 
     def between(self, first: int, last: int) -> bytes | None:
         """Return the checksums of an inclusive index range, or None if any is unknown."""
-        if not self.first <= first <= last <= self.last:
+        if not (self._first <= first <= last <= self.last and self.last - first < REMEMBERED):
             return None
         start, end = first % REMEMBERED, last % REMEMBERED + 1
         if start < end:
