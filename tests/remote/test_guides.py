@@ -49,6 +49,7 @@ async def shop(members: Members, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     """A member that runs the guides' class."""
     save(tmp_path, programs("remote", URL))
     monkeypatch.syspath_prepend(tmp_path)
+    sys.modules.pop("shop", None)  # another test's module of this name
     yield await members.start(kind=importlib.import_module("shop").Shop)
     del sys.modules["shop"]
 
