@@ -279,6 +279,8 @@ class MachineAdapter:
         record, last_run, sessions = self.fingerprints.add, self.last_run, self._sessions
         for command in commands:
             self.running = command
+            if command.time > sessions.now:
+                self._advance(command)  # before decoding, because a model's validator may read the clock
             try:
                 call = decode_call(command.data)
                 name, method, spec, decoders = shortcuts[call.name]
@@ -286,12 +288,10 @@ class MachineAdapter:
                 usual = len(raw) == len(decoders) and not call.session and call.defaults is None
                 arguments = [*map(operator.call, decoders, raw)] if usual else None
             except Exception:
-                arguments = None  # nothing has changed yet, and `_apply_one` reports the error
+                arguments = None  # `_apply_one` reports the error
             if arguments is None:
                 results.append(self._apply_one(command))
                 continue
-            if command.time > sessions.now:
-                self._advance(command)
             last_run[name] = self.changed_at = index = command.index
             try:
                 result = method(*arguments)
