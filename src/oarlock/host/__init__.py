@@ -36,7 +36,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
-    """Import `LoopAffinity` on first use: it needs asyncio, which would slow down `oarlock --help`."""
+    """Import `LoopAffinity` on first use, because importing asyncio would slow down `oarlock --help`."""
     if name != "LoopAffinity":
         raise AttributeError(f"module 'oarlock.host' has no attribute {name!r}")
     from oarlock.host.loop_affinity import LoopAffinity

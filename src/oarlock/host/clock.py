@@ -1,7 +1,8 @@
 """`monotonic`: reads the kernel's monotonic clock, even while a test has replaced `time.monotonic`.
 
-freezegun patches `time.monotonic` in every thread and module, so its readings jump back and forth by decades.
-A member that relied on the patched clock would expire every lock immediately, and none afterwards.
+freezegun patches `time.monotonic` in every thread and module, so the reported time jumps back and forth by
+decades. A member that relied on the patched clock would expire all locks when the clock jumps forward, and
+would stop expiring locks when it jumps back.
 """
 
 from __future__ import annotations

@@ -14,12 +14,12 @@ _log = logging.getLogger(__name__)
 Result = TypeVar("Result")
 
 EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE})
-"""Errno values for descriptor exhaustion. A call that fails with one of these has no effect."""
+"""Errno values for descriptor exhaustion. A call that fails with such an errno has no effect."""
 RESERVE = 256
 """Number of descriptors reserved for files and peer connections: at most a quarter of the limit."""
 RETRY_SECONDS = 0.05
 _SOFT_LIMITS = (1 << 20, 10_240)
-"""Soft limits to try: Linux's usual maximum, and that of macOS, whose hard limit is infinite."""
+"""Soft limits to try: the usual maximums of Linux and of macOS, which reports an infinite hard limit."""
 
 
 def raise_limit() -> None:

@@ -17,7 +17,7 @@ _HOST = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 
 
 def find_servers(service: str, domain: str) -> list[tuple[str, int]]:
-    """Return the host and port of each server of a service, the preferred ones first. Blocks.
+    """Return the host and port of each server of a service, in order of preference. Blocks.
 
     Args:
         service: A name such as "etcd-server", for the records of ``_etcd-server._tcp.DOMAIN``.

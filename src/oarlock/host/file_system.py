@@ -16,7 +16,7 @@ def kind_of(path: Path, mounts: Path = _MOUNTS) -> str:
     """Return the type of a path's file system as `mount` names it, such as "ext4"; "" if it is unknown.
 
     Args:
-        path: need not exist yet.
+        path: a path, which need not exist yet.
         mounts: the kernel's mount table.
     """
     try:
@@ -38,5 +38,5 @@ def kind_of(path: Path, mounts: Path = _MOUNTS) -> str:
 
 
 def is_remote(kind: str) -> bool:
-    """Return whether other machines may use the same files, given a type from `kind_of`."""
+    """Return whether a type of file system (from `kind_of`) may be shared with other machines."""
     return _REMOTE.fullmatch(kind) is not None

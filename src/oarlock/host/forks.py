@@ -2,8 +2,8 @@
 
 A forked child, such as a worker of `multiprocessing`, starts with a copy of every descriptor of its parent.
 If a member is killed but a child survives, the child still holds the port and the data directory's lock, so
-the member cannot restart. The peer connections also stay open, so the other members do not detect the
-failure.
+the member cannot restart. The surviving child also keeps the peer connections open, so the other members do
+not detect the failure.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ if TYPE_CHECKING:
 _CAN_FORK = hasattr(os, "register_at_fork")
 """Whether the system has fork. Windows has no fork, and its sockets are not file descriptors."""
 _private: dict[int, tuple[int, int]] = {}
-"""The device and inode behind each registered descriptor, to detect that its number has been reused."""
+"""The device and inode of each registered descriptor, to detect when a descriptor number is reused."""
 _process = os.getpid()
 """The process that opened the descriptors in `_private`."""
 
 
 def keep_from_children(descriptor: int) -> None:
-    """Make every child that is forked from now on close this descriptor before it does anything else."""
+    """Register a descriptor to be closed in every child process, immediately after the fork."""
     if _CAN_FORK:
         close_inherited()
         _private[descriptor] = _identity(descriptor)
 
 
 def keep_connection_from_children(transport: asyncio.BaseTransport) -> None:
-    """Make forked children close the socket of a connection, if the connection has a real one."""
+    """Make forked children close the socket of a connection, if the connection has a real socket."""
     socket = transport.get_extra_info("socket")
     if socket is not None:
         keep_from_children(socket.fileno())
@@ -48,7 +48,8 @@ def close_inherited() -> None:
     handlers.
 
     The child does not unlock files or shut down sockets, because that would also affect the parent. The
-    descriptors are redirected to /dev/null, because inherited objects may still write to them and close them.
+    descriptors are redirected to /dev/null, because inherited Python objects may still write to these
+    descriptors or close them.
     """
     global _process, _private
     if _process == os.getpid():

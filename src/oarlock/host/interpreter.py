@@ -1,4 +1,4 @@
-"""Finds the Python interpreter that matches this process, even if a server such as uWSGI has embedded it."""
+"""Finds the Python executable for this process, even if Python is embedded in a server such as uWSGI."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from oarlock.errors import UsageError
 
 
 def find_interpreter() -> str:
-    """Return the path of an interpreter with the version and the packages of this process.
+    """Return the path of an interpreter that has the same Python version and packages as this process.
 
     Raises:
         UsageError: No interpreter was found, for example in a frozen program.

@@ -18,7 +18,7 @@ class LogStream(io.TextIOBase):
 
     def __init__(self, target: TextIO) -> None:
         self.patience = FLUSH_SECONDS
-        """How long `write` waits for its text to be flushed, unless there is a backlog."""
+        """How long `write` waits for its text to be flushed; `write` does not wait during a backlog."""
         self._target = target
         self._changed = threading.Condition()
         self._waiting: list[str] = []

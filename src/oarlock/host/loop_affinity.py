@@ -1,7 +1,8 @@
 """Check that an object is only used on the event loop on which it was created.
 
 An asyncio object such as a `Replica` is not safe to use from another event loop or thread: a command would be
-sent, but its response would be lost. Such objects therefore check the caller's event loop first.
+sent, but its response would be lost. Loop-bound objects therefore check that each call comes from their own
+event loop.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ T = TypeVar("T")
 
 
 class LoopAffinity:
-    """The event loop that was running when an object was created: the only one that may use the object.
+    """Binds an object to the event loop that was running when the object was created.
 
     Args:
         what: the object, for error messages: "this Replica".
@@ -57,10 +58,10 @@ class LoopAffinity:
             raise UsageError(self._misuse_message())
 
     def call(self, function: Callable[[], T], timeout: float) -> T:
-        """Call a function that reads the object, from any thread, without racing against the loop.
+        """Call a function that reads the loop-bound object; this method is safe to use from any thread.
 
         Raises:
-            UsageError: in a forked child.
+            UsageError: the caller is a forked child process.
             RequestTimeout: the loop was busy for longer than `timeout` seconds.
         """
         if self.is_here:

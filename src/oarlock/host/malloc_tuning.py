@@ -13,8 +13,8 @@ _OPTIONS = {
 def keep_freed_memory() -> None:
     """Let this process keep up to 64 MiB of freed memory, if its C library is glibc.
 
-    By default, glibc trims an arena once 128 KiB at its top are free. Later large allocations then fault in
-    freshly zeroed pages, which dominates the cost of copying a snapshot in chunks.
+    By default, glibc trims an arena once 128 KiB at its top are free. Large allocations after a trim cause
+    page faults, which dominate the cost of copying a snapshot in chunks.
     """
     import ctypes  # imported late, to speed up `oarlock --help`
 

@@ -1,4 +1,4 @@
-"""Find the address at which other machines reach this one, without sending anything."""
+"""Find the address at which other machines can reach this machine, without sending any packets."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Replace missing standard streams, for a process that was started without some of them.
+"""Replace any standard streams that were closed when the process started.
 
 A shell (`oarlock serve <&-`), a supervisor or a cron job may start a process with closed standard streams.
 The next file or socket that is opened then gets the free descriptor 0, 1 or 2. Printed text would end up in
-whichever file or socket took descriptor 1. uvloop also aborts the process if it has to close descriptor 0, 1
-or 2.
+whichever file or socket took descriptor 1. In addition, uvloop aborts the process if it has to close
+descriptor 0, 1 or 2.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _STREAMS = (("stdin", "r"), ("stdout", "w"), ("stderr", "w"))
 def fill_standard_streams() -> None:
     """Open `/dev/null` in place of each missing standard stream.
 
-    Call this before opening any file or socket.
+    Call this function before opening any file or socket.
     """
     for number, (name, mode) in enumerate(_STREAMS):
         try:

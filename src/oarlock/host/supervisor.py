@@ -1,9 +1,9 @@
 """Notify systemd, or another supervisor that speaks the sd_notify(3) protocol, of the service's state.
 
-With `Type=notify`, systemd considers a service started once it reports readiness, and kills a service that
-has neither reported readiness nor requested an extension within 90 seconds. Each message is one datagram to
-the socket in `NOTIFY_SOCKET`. A failed notification raises no exception, and the service also works without a
-supervisor.
+With `Type=notify`, systemd considers a service started once the service reports readiness. A starting service
+must report readiness or request more time within 90 seconds, or systemd kills it. Each message is one
+datagram to the socket in `NOTIFY_SOCKET`. A failed notification raises no exception, and the service also
+works without a supervisor.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _log = logging.getLogger(__name__)
 EXTENSION_SECONDS = 60.0
 """Extra startup time to request from the supervisor while the service is still starting.
 
-The request is repeated three times within this period.
+The request for more time is sent three times per `EXTENSION_SECONDS`.
 """
 _SEND_SECONDS = 0.5
 
@@ -41,7 +41,7 @@ class Supervisor:
         whose = environment.pop("WATCHDOG_PID", "") or str(os.getpid())
         watched = bool(self._address) and whose == str(os.getpid()) and microseconds.isdecimal()
         self.alive_seconds = int(microseconds) / 2e6 if watched else 0.0
-        """How often to call `alive`; 0 if the supervisor does not require it."""
+        """How often to call `alive`; 0 if the supervisor has no watchdog."""
         self._started = threading.Event()
         self._stopping = self._warned = False
 
@@ -67,7 +67,7 @@ class Supervisor:
 
     @contextmanager
     def recovering(self) -> Iterator[None]:
-        """Ping the watchdog from a thread during a recovery, which may block the event loop for minutes."""
+        """Ping the watchdog from a thread, because a recovery may block the event loop for minutes."""
         done = threading.Event()
 
         def ping() -> None:

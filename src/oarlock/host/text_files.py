@@ -28,12 +28,12 @@ def odd_character(text: str) -> str:
 
 
 def marked_encoding(data: bytes) -> tuple[bytes, str]:
-    """Return the byte-order mark at the start of a text, which may be empty, and its encoding."""
+    """Return a text's byte-order mark (empty if the text has none) and the text's encoding."""
     return next((known for known in _BOMS if data.startswith(known[0])), (b"", "utf-8"))
 
 
 def read_text(path: str | os.PathLike[str]) -> str:
-    r"""Read a text file that a user wrote. Lines end with ``\n``, whatever line ends the file has.
+    r"""Read a text file that a user wrote. Lines end with ``\n``, regardless of the file's own line endings.
 
     Raises:
         UsageError: the file cannot be read, or is not text. The message names the file and the cause.

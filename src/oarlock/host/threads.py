@@ -1,8 +1,8 @@
 """Lets threads, and gevent's greenlets, call coroutines on an event loop in another thread.
 
 gevent's monkey patching turns threads into greenlets. An event loop in a greenlet would appear to be running
-in every other greenlet, and would stall whenever one of them blocks. The event loop therefore gets a native
-thread. Results return through the caller's gevent hub, so other greenlets keep running.
+in every other greenlet, and would stall whenever any greenlet blocks. Under gevent, the event loop therefore
+runs in a native thread. Results return through the caller's gevent hub, so other greenlets keep running.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def start_thread(target: Callable[[], object], name: str) -> None:
 
 
 def messenger() -> Messenger:
-    """Return a `Messenger` with which other threads can wake the current thread or greenlet."""
+    """Return a function with which other threads can wake the current thread or greenlet."""
     if not _has_greenlets():
         return _call
     gevent = sys.modules["gevent"]
@@ -60,7 +60,7 @@ def _call(function: Callable[[], object]) -> None:
 class _Inbox:
     """Runs callbacks from other threads in greenlets of one gevent hub.
 
-    The async watcher stays active, because a hub without watchers raises `LoopExit`.
+    The gevent async watcher stays active, because a gevent hub without watchers raises `LoopExit`.
     """
 
     def __init__(self, hub: Any, spawn: Messenger) -> None:
@@ -95,7 +95,8 @@ class CrossThreadCall(Generic[R]):
         self._task: asyncio.Task[R] | None = None
         """Only the loop's thread may hold a reference to the task.
 
-        In the caller's thread, the task's finalizer could swallow an exception from a signal handler.
+        If the task were finalized in the caller's thread, the finalizer could swallow an exception raised by
+        a signal handler.
         """
         self._result: R
         self._error: BaseException | None = None

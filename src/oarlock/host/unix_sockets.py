@@ -1,6 +1,6 @@
 """Parses etcd-style Unix socket URLs, and binds Unix sockets.
 
-Where an address consists of a host and a port, an absolute path in place of the host means a Unix socket.
+In a (host, port) address, a host that is an absolute path denotes a Unix socket.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from urllib.parse import unquote
 
 
 def socket_path(url: str) -> str:
-    """Return the absolute path of the socket that a URL names; "" if it names none.
+    """Return the absolute path of the socket that a URL names, or "" for any other kind of URL.
 
     All of etcd's forms work: ``unix:///run/a.sock``, ``unix:/run/a.sock``, and relative paths such as
-    ``unix://localhost:2379``. ``unixs`` instead of ``unix`` means TLS.
+    ``unix://localhost:2379``. The scheme ``unixs`` means TLS over a Unix socket.
     """
     scheme, _, rest = url.partition(":")
     path = unquote(rest.removeprefix("//"))
@@ -56,7 +56,7 @@ def bind_socket(path: str) -> socket.socket:
 
 
 def remove_socket(path: str, inode: int) -> None:
-    """Remove the file of a socket that was closed, unless another server has replaced it."""
+    """Remove the file of a socket that was closed, unless another server has replaced the file."""
     try:
         if os.stat(path).st_ino == inode:
             os.unlink(path)

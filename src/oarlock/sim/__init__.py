@@ -3,14 +3,14 @@
 Simulated members run Oarlock's production code; only the event loop, network and disk are replaced. Time is
 virtual, so nothing blocks, and every run is exactly reproducible.
 
-- `plan`: the parameters and faults derived from a seed
+- `plan`: the parameters and fault schedule of a run, derived from a seed
 - `engine`: the simulated world and its members
-- `checks`: the invariants of every run
+- `checks`: the invariants that every run must satisfy
 - `workloads`: client requests, and reference models to check the responses
 - `accidents`: correlated failures, such as volumes that are mounted late
-- `simulation`: runs one plan, using the engine, the checks and a workload
-- `campaigns`: runs many seeds, and saves and shrinks failing plans
-- `machine_tests`: `storm`, which tests a user's own state machine
+- `simulation`: runs one simulation, using the engine, the checks and a workload
+- `campaigns`: runs many seeds, and saves and minimizes the fault schedules that fail
+- `machine_tests`: the function `storm`, which tests a user's own state machine under faults
 - `figures`: reproduces the election figures of the Raft dissertation
 """
 
@@ -25,7 +25,7 @@ __all__ = ["Storm", "StormFailed", "storm"]
 
 
 def __getattr__(name: str) -> object:
-    """Import the public names lazily, because pytest always loads this package for its plugin."""
+    """Import the public names lazily, because every pytest run imports this package to load the plugin."""
     if name not in __all__:
         raise AttributeError(f"module 'oarlock.sim' has no attribute {name!r}")
     from oarlock.sim.machine_tests import storm

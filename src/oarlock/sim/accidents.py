@@ -1,7 +1,7 @@
-"""Accidents: correlated failures that hit many members at once, injected at the end of a run.
+"""Injects correlated failures ("accidents"), which hit many members at once, at the end of a run.
 
 Most of these failures lose acknowledged writes or split the cluster into two histories. Raft's safety
-properties then no longer apply, so the checks are separate, in `oarlock.sim.checks.accidents`. After the
+properties do not hold after such a failure, so `oarlock.sim.checks.accidents` has separate checks. After the
 failure, members with intact data must serve their keys again.
 """
 
@@ -39,7 +39,7 @@ Condition = Callable[[], bool]
 
 
 class Accidents:
-    """Injects one accident.
+    """Injects one correlated failure.
 
     This class has one method for each kind of failure in `oarlock.sim.plan.ACCIDENTS`.
 
@@ -80,7 +80,7 @@ class Accidents:
     # ---- Accidents
 
     def late_volumes(self) -> None:
-        """Members start without their data directory or `wal/`, which is mounted later."""
+        """Start members before the volume with their data directory or `wal/` is mounted."""
         rng, part = self._rng, self._rng.choice(("", "", "", "wal"))
         alone = not part and rng.random() < 0.3
         late = self._some(self._members, 1 if alone else rng.choice((len(self._members), None)))
@@ -104,7 +104,7 @@ class Accidents:
         self._serve(self._members, ORIGINAL)
 
     def rewind(self) -> None:
-        """All members are restored from disk snapshots taken at different times."""
+        """Restore all members from disk snapshots that were taken at different times."""
         checker, copies = self._checker, {}
         common = set(checker.keys[ORIGINAL])
         for member in self._some(self._members, len(self._members)):
@@ -125,7 +125,7 @@ class Accidents:
         self._wait(3 * self._timeout)
 
     def restore(self) -> None:
-        """A backup is restored on most machines, while the other members still run."""
+        """Restore a backup on some machines, while the members on the other machines keep running."""
         rng, source = self._rng, self._rng.choice(self._members)
         machine, keys = cast(Machine, source.machine), set(self._checker.keys[ORIGINAL])
         self._serve([source], ORIGINAL)
@@ -149,7 +149,7 @@ class Accidents:
         self._serve(new, "the restored cluster")
 
     def force_flag(self) -> None:
-        """The operator forgets to remove `--force-new-cluster`, on one member or on all of them."""
+        """Simulate an operator who forgets to remove `--force-new-cluster` from one member or from all."""
         rng = self._rng
         flagged = self._some(self._voters, 1) if rng.random() < 0.6 else self._members
         needed = len(flagged) == 1 and rng.random() < 0.5
@@ -171,7 +171,7 @@ class Accidents:
         self._serve(serving, history)
 
     def poison(self) -> None:
-        """Applying one log entry fails on every member, until fixed software is deployed."""
+        """Simulate a bug that makes every member fail to apply one log entry, until a fix is deployed."""
         ids = [member.id for member in self._members]
         self._stop(self._members, "get software with a bug")
         self._checker.buggy = True
@@ -189,7 +189,7 @@ class Accidents:
             self._fail("a member was replaced because of a bug, although its data was intact")
 
     def store_damage(self) -> None:
-        """Store pages are corrupted: detectably on any number of members, or silently on a minority."""
+        """Corrupt the store's pages, either detectably on any number of members or silently on a minority."""
         rng, how = self._rng, self._rng.choice(("header", "values", "values", "lost writes"))
         count = None if how == "header" else rng.randint(1, max(1, (len(self._voters) - 1) // 2))
         self._checker.damaged = damaged = self._some(self._members, count)
@@ -253,7 +253,7 @@ class Accidents:
         self._demand(lambda: len(keys) >= enough, lambda: "no key can be written;")
 
     def _serve(self, members: Sequence[SimMember], history: str, unless: Condition = lambda: False) -> None:
-        """Require that these members serve requests, and have all keys of the given history."""
+        """Require these members to serve requests and to have all keys of the cluster named by `history`."""
         checker, since = self._checker, self._world.now
 
         def silent() -> list[SimMember]:

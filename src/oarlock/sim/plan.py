@@ -1,8 +1,8 @@
-"""Simulation plans. A plan fully determines a run, and can be saved and replayed.
+"""A simulation plan (a seed, parameters and faults) fully determines a run, and can be saved and replayed.
 
 Each seed has its own random parameters, and enables only some kinds of faults ("swarm testing"). A run with
-only a few kinds of faults tests each kind more deeply. Because a run depends only on its plan, a failure is
-minimized by shrinking the plan (`oarlock.sim.campaigns.shrink`).
+only a few kinds of faults tests each kind more deeply. A failing run is minimized by shrinking its parameters
+and fault schedule (`oarlock.sim.campaigns.shrink`).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Meta
 
 FORMAT = 1
-"""Format of a stored plan."""
+"""Version of the file format in which a `Plan` is saved."""
 
 # Stored plans are untrusted input, so numbers have generous but safe bounds.
 Seconds = Annotated[float, Meta(ge=0.0, le=100_000.0)]
@@ -50,13 +50,16 @@ Accident = Literal["late_volumes", "rewind", "restore", "force_flag", "poison", 
 ACCIDENTS: tuple[Accident, ...] = get_args(Accident)
 """See `oarlock.sim.accidents`."""
 _ACCIDENT_WEIGHTS = {"kv": (5, 3, 3, 3, 4, 4), "etcd": (2, 3, 3, 3, 6, 6), "sessions": (2, 1, 1, 1, 0, 0)}
-"""Weights of `ACCIDENTS` by workload. Poison entries and store damage need a key-value store."""
+"""For each workload, the relative probabilities of the correlated failures in `ACCIDENTS`.
+
+The failures `poison` and `store_damage` require a workload with a key-value store.
+"""
 
 _DATA: tuple[FaultKind, ...] = ("lose_data", "old_copy", "small_disk")
 """Fault kinds that are drawn from a separate random stream."""
 SAFETY_SECONDS = (4.0, 8.0, 15.0)
 LEADER = "leader"
-"""The fault target that means whichever member is the leader when the fault starts."""
+"""A placeholder target of a fault: the member that is the leader when the fault starts."""
 _SHOWN_MAX = 40
 """Maximum number of faults listed in a description."""
 
@@ -72,7 +75,10 @@ class Fault(msgspec.Struct, frozen=True, omit_defaults=True):
     seconds: Seconds = 0.0
     """Duration of the fault."""
     amount: Amount = 0.0
-    """Severity of the fault, from 0 to 1. `oarlock.sim.engine.faults` explains the meaning for each kind."""
+    """Severity of the fault, from 0 to 1.
+
+    `oarlock.sim.engine.faults` explains what the severity means for each kind of fault.
+    """
 
 
 class LinkQuality(msgspec.Struct, frozen=True):
@@ -85,11 +91,11 @@ class LinkQuality(msgspec.Struct, frozen=True):
     loss: Amount = 0.0
     """Fraction of packets that are lost."""
     duplication: Amount = 0.0
-    """Fraction of packets that are duplicated, if the sender allows it."""
+    """Fraction of packets that are duplicated, among those for which the sender allows duplication."""
     in_order: bool = True
     """Whether packets of one link arrive in order, as on a TCP connection."""
     bytes_per_second: Amount = 0.0
-    """Bandwidth of each direction of a link; 0: unlimited."""
+    """Bandwidth of each direction of a link; 0 means unlimited."""
     queue_bytes: int = 1 << 20
     """Size of the send and receive buffers in each direction of a link. Excess packets are dropped."""
 
@@ -147,7 +153,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def draw(seed: int, *, workload: str | None = None) -> Plan:
-    """Generate the random plan that a seed determines."""
+    """Generate the random parameters and fault schedule for a seed."""
     rng, links = random.Random(f"{seed}/plan"), random.Random(f"{seed}/plan/links")
     election_timeout = rng.choice((0.15, 0.3, 0.5, 1.0))
     snapshots = rng.random() < 0.6
@@ -189,7 +195,7 @@ def draw(seed: int, *, workload: str | None = None) -> Plan:
 
 
 def _draw_faults(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...]:
-    """Draw a few kinds of faults, and the time and targets of each."""
+    """Pick a few kinds of faults at random, and generate the time and targets of each fault."""
     possible: list[FaultKind] = [kind for kind in KINDS if kind not in _DATA]
     if parameters.lease_reads:
         # A follower honors a leader's lease by its own clock. The lease tolerates bounded drift, and a pause
@@ -208,7 +214,7 @@ def _draw_faults(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...
 
 
 def _draw_losses(parameters: Parameters, rng: random.Random) -> tuple[Fault, ...]:
-    """Draw the data-loss and disk-space faults. There are few of them, because recovery is slow."""
+    """Draw the data-loss and disk-space faults, which are rare because recovery from them is slow."""
     kinds = [kind for kind in _DATA if rng.random() < 0.3]
     return tuple(
         _draw_fault(kind, rng.uniform(0.0, parameters.safety_seconds), parameters, rng)
@@ -245,7 +251,7 @@ def _draw_fault(kind: FaultKind, time: float, parameters: Parameters, rng: rando
 
 
 def describe(plan: Plan) -> Iterator[str]:
-    """Return a full description of a plan, as lines."""
+    """Return lines that describe the parameters and faults of a run."""
     yield f"seed {plan.seed}"
     yield from _fields(plan.parameters, "  ")
     yield f"  {'faults':<20} {len(plan.faults)}"
@@ -258,7 +264,7 @@ def describe(plan: Plan) -> Iterator[str]:
 
 
 def in_short(plan: Plan) -> str:
-    """Summarise the size of a plan in one line."""
+    """Summarise the size of a simulation run in one line."""
     parameters = plan.parameters
     return (
         f"{len(plan.faults)} faults, {parameters.members} members, {parameters.clients} clients, "

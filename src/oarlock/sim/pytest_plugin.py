@@ -1,7 +1,7 @@
-"""Pytest plugin with the fixture `storm`, to test your own state machines.
+"""A pytest plugin that provides the fixture `storm`, which tests your own state machines under faults.
 
-Pytest loads this plugin in every test run wherever Oarlock is installed, so the plugin does not import the
-simulator until a test uses the fixture.
+If Oarlock is installed, pytest loads this plugin in every test run. The plugin therefore imports the
+simulator only when a test uses the fixture.
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
 """Runs one simulation: first with faults, then without, and finally checks the clients' history.
 
-**Safety phase.** Clients send requests while the plan's faults are injected. No progress is required, but no
-safety property may be violated: the checkers observe every event.
+**Safety phase.** Clients send requests while the scheduled faults are injected. In the safety phase, the
+cluster need not make progress, but every event is checked against the safety properties.
 
 **Liveness phase.** All faults end, and all members that can start are started. Within a time limit, a leader
 must be elected, every member must apply all committed entries, and requests must succeed.
 
 **Verdict.** The combined history of all clients must be linearizable.
 
-**Accident.** Finally, a correlated failure from `oarlock.sim.accidents` may be injected.
+**Accident phase.** Finally, a correlated failure from `oarlock.sim.accidents` may be injected.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ WORKLOADS: dict[str, Callable[[], Workload]] = {
 }
 """The `kv` and `etcd` workloads need LMDB, so they are imported lazily: `storm` must work without LMDB.
 
-Random plans never select the `recipes` workload, which generates its plans with its own `plan_of`.
+Randomly generated runs never use the `recipes` workload, which has its own generator, `plan_of`.
 """
 
 
@@ -77,7 +77,7 @@ class Report(msgspec.Struct, frozen=True):
     failure: str | None
     """Description of a failure in one line, or None."""
     phase: str
-    """Phase in which the run ended: safety, liveness, verdict or accident."""
+    """The name of the phase in which the run ended: "safety", "liveness", "verdict" or "accident"."""
     seconds: float
     """Simulated seconds."""
     digest: str
@@ -89,7 +89,7 @@ class Report(msgspec.Struct, frozen=True):
     answered: int
     unknown: int
     undecided: bool = False
-    """Whether the linearizability check ran out of budget: neither a failure nor a pass."""
+    """Whether the linearizability check reached its step limit, which is neither a failure nor a pass."""
     page: str | None = None
     """HTML page that visualizes a linearizability violation."""
 
@@ -103,11 +103,13 @@ class _CheckFailed(Exception):
 
 
 class Simulation:
-    """Runs one simulation according to its plan. Create a new instance for each run.
+    """Runs one simulation with the seed, parameters and faults of a `Plan`.
+
+    Create a new instance for each run.
 
     Args:
         log: the event log to append to; by default a new one.
-        workload: the state machine and its clients; by default the workload that the plan names.
+        workload: the state machine and its clients; by default the workload named in `plan.parameters`.
         observe: a function that wraps the checkers in an observer. The observer receives all member events,
             and must forward them to the checkers.
     """
@@ -210,9 +212,9 @@ class Simulation:
     def _has_recovered(self) -> bool:
         """Whether the cluster has recovered.
 
-        There must be a leader and no configuration change in progress. All members, including learners and
-        those that lost their data, must be running and caught up. Removed members may still be running if no
-        peer could notify them.
+        A recovered cluster has a leader, and no configuration change is in progress. All members, including
+        learners and those that lost their data, must be running and caught up. A removed member may still be
+        running if no peer could notify it of its removal.
         """
         cluster = self.cluster
         leader = cluster.leader()

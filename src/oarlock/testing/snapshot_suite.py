@@ -67,7 +67,7 @@ def in_pieces(data: bytes, size: int) -> Iterator[bytes]:
 
 
 def transfer(snapshots: Snapshots, stored: StoredSnapshot, data: bytes, upto: int | None = None) -> Receiver:
-    """Send ``data`` to the storage, resuming at its current offset. Stop at offset ``upto``, if given."""
+    """Send ``data`` to the storage, resuming at the receiver's offset. Stop at offset ``upto``, if given."""
     receiver = snapshots.receive(stored.snapshot, stored.size, stored.checksum)
     for chunk in in_pieces(data[receiver.received : upto], 1000):
         receiver.add(chunk)
@@ -81,7 +81,10 @@ class SnapshotSuite:
     """Size of the snapshots that are written, in bytes."""
 
     def open(self) -> Snapshots:
-        """Open the storage with all data that the test has stored so far. Any earlier instance is closed."""
+        """Open the storage under test, with all data that the test has stored so far.
+
+        Any earlier instance of the storage is closed.
+        """
         raise NotImplementedError
 
     def _loaded(self) -> Snapshots:

@@ -36,7 +36,7 @@ class Storage(Protocol):
 
 
 def make_entries(first: int, last: int, term: int = 1, data: bytes = b"data") -> tuple[Entry, ...]:
-    """Return commands at the indexes from ``first`` to ``last``."""
+    """Return command entries with the indexes from ``first`` to ``last``."""
     return tuple(
         Entry(index, term, EntryKind.COMMAND, data + b" %d" % index) for index in range(first, last + 1)
     )
@@ -66,7 +66,10 @@ class StorageSuite:
     """Tests for a `LogStorage`: inherit and implement `open`."""
 
     def open(self) -> Storage:
-        """Open the storage with all data that the test has stored so far. Any earlier instance is closed."""
+        """Open the storage under test, with all data that the test has stored so far.
+
+        Any earlier instance of the storage is closed.
+        """
         raise NotImplementedError
 
     def _loaded(self) -> Storage:

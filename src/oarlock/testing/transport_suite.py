@@ -70,7 +70,7 @@ class FakeSnapshotStore:
         return sum(reader.read_bytes for reader in self.readers)
 
     async def all_closed(self) -> None:
-        """Wait until every reader is closed; fail if one was misused."""
+        """Wait until every reader is closed; fail if any reader was misused."""
         async with asyncio.timeout(_TIMEOUT_SECONDS):
             for reader in self.readers:
                 while not reader.closed:  # noqa: ASYNC110

@@ -1,9 +1,9 @@
 """Accepts TLS connections: performs the handshake, then passes decrypted data to an asyncio protocol.
 
-Outgoing connections use asyncio's own TLS. For accepted connections, asyncio is not sufficient: it drops the
-TLS alert for a rejected client, does not report which client was rejected, and does not limit concurrent
-handshakes. This module limits the number and duration of handshakes, and logs each failure with the client's
-address and the reason.
+Outgoing connections use asyncio's own TLS. The TLS support of asyncio is not sufficient for accepted
+connections: it drops the TLS alert for a rejected client, does not report which client was rejected, and does
+not limit concurrent handshakes. This module limits the number and duration of handshakes, and logs each
+failure with the client's address and the reason.
 
 ::
 
@@ -36,7 +36,7 @@ legitimate client needs only milliseconds.
 LINGER_SECONDS = 1.0
 """How long a rejected client has to read the reason before the connection is aborted."""
 REPEAT_SECONDS = 60.0
-"""Minimum interval between log messages for the same error. A misconfigured client retries forever."""
+"""Minimum interval between log messages for the same error, because misconfigured clients retry forever."""
 LOGGED_ERRORS_MAX = 100
 """Number of distinct errors tracked for log rate limiting."""
 _RECORD_BYTES = 1 << 14
@@ -52,8 +52,8 @@ class Acceptor:
         context: the TLS context, made by `oarlock.tls.server_context`.
         factory: creates the asyncio protocol that handles a connection after its handshake.
         seconds: the handshake timeout.
-        refusal: encodes a rejection in the port's application protocol. This encoded rejection replaces the
-            TLS alert for clients that do not speak TLS, and for clients whose certificate is valid but not
+        refusal: encodes a rejection in the port's application protocol. A client receives this rejection
+            instead of a TLS alert if the client does not speak TLS, or if its certificate is valid but not
             allowed.
     """
 
@@ -118,9 +118,8 @@ async def stop_listening(servers: Collection[asyncio.Server]) -> None:
     closed.
 
     The event loop accepts a socket in one iteration, creates its transport in the next, and calls the
-    protocol in a third. If the server were closed or the loop ended between those iterations, the accepted
-    socket would never be closed. This function therefore stops accepting connections before it closes the
-    server.
+    protocol in a third. Closing the server or stopping the loop before the protocol is called would leak the
+    accepted socket. This function therefore stops accepting connections before it closes the server.
     """
     loop = asyncio.get_running_loop()
     for server in servers:
@@ -223,7 +222,7 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
     def _reject(self, why: str) -> None:
         """Log why the client is rejected, and half-close the connection.
 
-        A full close could send a TCP reset before the client has read why it was rejected.
+        A full close could send a TCP reset before the client has read the reason for the rejection.
         """
         self._log_failure(why)
         self._closing = True

@@ -35,9 +35,9 @@ class Authority:
         client = authority.issue("alice", hosts=())
 
     Args:
-        directory: the directory for all files. The directory is created if it is missing. name: the common
-            name in the authority's own certificate. above: the authority that signs this one's certificate;
-            None for a root authority.
+        directory: the directory for all files. The directory is created if it is missing.
+        name: the common name in the authority's own certificate.
+        above: the parent authority, which signs this authority's certificate; None for a root authority.
     """
 
     def __init__(
@@ -62,7 +62,7 @@ class Authority:
         Args:
             name: the common name.
             hosts: host names and addresses for which the certificate is valid.
-            days: how long it is valid; a negative number creates an expired certificate.
+            days: how long the certificate is valid; a negative number creates an expired certificate.
             file: the files are ``FILE.pem`` and ``FILE.key``; by default, ``name`` is used.
         """
         key = ec.generate_private_key(ec.SECP256R1())
@@ -166,7 +166,7 @@ def _host(host: str) -> x509.GeneralName:
 def _write(
     certificate_file: Path, key_file: Path, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
 ) -> None:
-    """Write both files atomically, by renaming. Only the owner of the files can read the key."""
+    """Write a certificate and its key atomically. Only its owner can read the key file."""
     pem = serialization.Encoding.PEM
     secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     for file, data, mode in (

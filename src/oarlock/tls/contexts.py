@@ -1,9 +1,9 @@
 """Creates TLS contexts that use renewed certificate files without a restart.
 
 Certificates are rotated while a member runs, often every few weeks. A context therefore checks its files'
-timestamps for every new connection, and reloads them if they have changed. If the new files are unusable, for
-example because the key is still missing, the old certificates stay in use and the error is logged. Existing
-connections are not affected.
+timestamps for every new connection, and reloads the files if they have changed. If the new files are
+unusable, for example because the key is still missing, the old certificates stay in use and the error is
+logged. A reload does not affect existing connections.
 """
 
 from __future__ import annotations
@@ -30,7 +30,9 @@ VERSIONS = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 
 
 class Certificates(msgspec.Struct, frozen=True, kw_only=True):
-    """The certificates that one end of a TLS connection presents and trusts. The files may be rotated.
+    """The certificates that one end of a TLS connection presents and trusts.
+
+    The certificate files may be rotated.
 
     A member uses the same certificates for inbound and outbound connections.
     """
@@ -38,18 +40,20 @@ class Certificates(msgspec.Struct, frozen=True, kw_only=True):
     cert_file: str = ""
     """This side's certificate, followed by any intermediate certificates."""
     key_file: str = ""
-    """The private key of our certificate, not encrypted."""
+    """The unencrypted private key for `cert_file`."""
     trusted_ca_file: str = ""
-    """Trusted CA certificates; "" means the system's trust store. If set, a listener requires client
-    certificates, as etcd does."""
+    """Trusted CA certificates; "" means the system's trust store.
+
+    If this file is set, a listener requires client certificates, as etcd does.
+    """
     client_cert_auth: bool = False
     """Makes a listener require client certificates even without `trusted_ca_file`."""
     crl_file: str = ""
     """Certificate revocation lists, in PEM or DER. A listener rejects clients with a revoked certificate."""
     allowed_cn: str = ""
-    """The only common name that a peer's certificate may have, even if the CA also issues other names.
+    """The only common name that a peer's certificate may have, even if the CA signs other names.
 
-    Several names are separated by commas.
+    To allow several common names, separate them with commas.
     """
     allowed_hostname: str = ""
     """The host names or IP addresses for which client certificates are accepted, separated by commas."""
@@ -67,7 +71,7 @@ class Certificates(msgspec.Struct, frozen=True, kw_only=True):
     ciphers: tuple[str, ...] = ()
     """The ciphers to accept with TLS 1.2, by their standard names and in order of preference.
 
-    If empty, Python's default ciphers apply.
+    If the tuple is empty, Python's default ciphers apply.
     """
 
     @property

@@ -1,7 +1,7 @@
-"""Reads PEM files even if they are in UTF-16, are indented, or have foreign line endings.
+"""Reads PEM files even if they are in UTF-16, are indented, or have non-Unix line endings.
 
-OpenSSL silently skips what it does not recognise, so an indented certificate in a bundle would be missing.
-OpenSSL therefore gets a normalized, in-memory copy of any irregular file.
+OpenSSL silently skips what it does not recognise, so it would ignore an indented certificate in a CA bundle.
+This module therefore gives OpenSSL a normalized, in-memory copy of any irregularly formatted file.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class PemType(NamedTuple):
 
     what: str
     labels: tuple[str, ...]
-    """Suffixes of the PEM labels that count as this content."""
+    """Suffixes of the PEM labels that mark this kind of content."""
 
 
 CERTIFICATE = PemType("a certificate", ("CERTIFICATE",))
@@ -39,7 +39,7 @@ REVOKED = PemType("lists of revoked certificates", ("X509 CRL",))
 
 @contextmanager
 def clean(file: str, content: PemType) -> Iterator[str]:
-    """Yield the path of a PEM file with the content of `file`, normalized if OpenSSL needs that.
+    """Yield the path of a PEM file with the content of `file`, normalized for OpenSSL if necessary.
 
     Raises like `read`.
     """
@@ -59,7 +59,7 @@ def read(file: str, content: PemType) -> bytes:
     """Return the content of a PEM file, normalized so that any library can parse it.
 
     Raises:
-        UsageError: the file cannot be read, or has other content. The message names the cause.
+        UsageError: the file cannot be read, or has the wrong kind of content. The message names the cause.
     """
     data = _bytes(file)
     text = _cleaned(data, content)

@@ -1,7 +1,7 @@
 """Certificate revocation lists (CRLs), with etcd's semantics.
 
-Only serial numbers are checked. The list's signature and expiry are not, because an expired list must not
-lock out all clients.
+Only serial numbers are checked. The signature and expiry date of a revocation list are not enforced, because
+an expired list must not lock out all clients.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class RevocationList:
             raise UsageError(f"{file} does not hold {pem.REVOKED.what}: {error}") from None
         if ends and min(ends) < datetime.now(UTC):
             _log.warning(
-                "%s: a list has expired on %s. Certificates that were revoked later are accepted",
+                "%s: a revocation list expired on %s. Certificates that were revoked later are accepted",
                 *(file, f"{min(ends):%F}"),
             )
 

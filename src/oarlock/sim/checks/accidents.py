@@ -1,12 +1,12 @@
-"""Checks a cluster during a correlated failure, which may split the cluster into several histories.
+"""Checks a cluster during a correlated failure, which may cause a split brain with divergent logs.
 
-The simulator records which cluster each member's data really came from: the member's *history*. This record
-does not rely on the members' own history IDs, because those are being tested. The checker sends test requests
-(probes) that write unique keys through all members, and verifies that
+The simulator records which cluster each member's data really came from: the member's *history*. The simulator
+does not rely on the history IDs that the members store, because those IDs are under test. The checker sends
+test requests (probes) that write unique keys through all members, and verifies that
 
-- members of different histories exchange no messages;
-- a member that responds has every key acknowledged in its history, which rules out split brain;
-- each acknowledged key is still on some member's disk, at least in a quarantine directory.
+- members whose data came from different clusters exchange no messages;
+- a member that responds has every key that its cluster has acknowledged, which rules out split brain;
+- each acknowledged key is still on some member's disk, possibly among quarantined data.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _KEY = re.compile(rb"probe-\d+-")
 
 
 class InjectedBug(Exception):
-    """A software bug that makes an entry fail on every member."""
+    """A simulated software bug that makes every member fail to apply a log entry."""
 
 
 class _PoisonCommand(bytes):
@@ -61,14 +61,16 @@ class AccidentChecker(Checkers):
     """Checks the cluster during a correlated failure, when Raft's safety properties no longer apply.
 
     Attributes:
-        of: each member's history, by name; "" until a new member receives a message from its leader.
+        of: for each member, the cluster that its data came from (its history). The value is "" until a new
+            member receives a message from its leader.
         keys: for each history, the keys that all members with that history must have.
-        acknowledged: the acknowledged keys, which must be on some disk. Each maps to an upper bound for its
-            log index.
+        acknowledged: maps each acknowledged key to an upper bound for its log index. Each of these keys must
+            be on some disk.
         answered: for each member, the start time of the latest test request that the member responded to.
-        damaged: the members with a corrupt store, which may return wrong results until they detect it.
+        damaged: the members with a corrupt store, which may return wrong results until they detect the
+            corruption.
         buggy: whether members that start from now on have a bug that makes test writes fail.
-        may_fork: whether the accident can legitimately cause a fork.
+        may_fork: whether the injected failure can legitimately make the members' logs diverge (a fork).
         forked: whether a member has reported a fork.
     """
 
@@ -121,7 +123,7 @@ class AccidentChecker(Checkers):
             self._senders[_kind(message)][self.of[member.name]] = None
 
     def probe(self, member: SimMember, *, writes: bool) -> None:
-        """Send a member a write or a linearizable read, and check the member's keys if it succeeds."""
+        """Send a write or a linearizable read to a member, and check its keys if the request succeeds."""
         runtime, process, history = member.runtime, member.host.process, self.of[member.name]
         if runtime is None or process is None or not history:
             return
@@ -175,7 +177,7 @@ def _state(member: SimMember) -> Any:
 
 
 def _remove_compacted(store: Any) -> None:
-    """Delete compacted revisions from a store, because the consistency check waits until they are gone."""
+    """Delete compacted revisions from a store, because the consistency check waits for their removal."""
     if isinstance(store, Store):
         with suppress(StorageError):  # the store reports corruption itself
             store.remove_compacted()

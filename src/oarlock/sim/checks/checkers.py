@@ -5,10 +5,10 @@
 - `DurabilityChecker`: a member's votes and acknowledged entries survive a restart.
 - `MachineChecker`: all state machines return equal results and reach equal states.
 - `ReadChecker`: reads are not stale, and there is no second leader during a read lease.
-- `ClockChecker`: the cluster clock stops while there is no leader.
+- `ClockChecker`: the cluster clock, which expires leases and sessions, stops while there is no leader.
 - `raft.invariants`: conditions on a single member's state and its transitions.
 
-A violation ends the run at the event that reveals it.
+The run ends as soon as an event reveals a violation.
 """
 
 from __future__ import annotations

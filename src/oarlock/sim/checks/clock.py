@@ -1,8 +1,8 @@
 """Checks that the cluster clock, which expires leases and sessions, stops while there is no leader.
 
 A leader timestamps each entry with the cluster clock. A new leader resumes the clock from the last timestamp
-that it knows. The time since its last contact with the previous leader must not count, because clients cannot
-renew their leases without a leader.
+that it knows. The clock must not include the time since the new leader last heard from the previous leader,
+because clients cannot renew their leases without a leader.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class ClockChecker:
         self._known: dict[str, _ClockReading] = {}
 
     def started(self, name: str, raft: Raft) -> None:
-        """Record the start of a new process, which remembers nothing of the previous one."""
+        """Record that a member has started a new process, which has none of the old process's memory."""
         self._known[name] = _ClockReading(raft.clock.time, raft.now, raft.now)
 
     def stepped(self, name: str, raft: Raft) -> None:

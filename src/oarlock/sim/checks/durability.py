@@ -9,8 +9,8 @@ A member makes these promises:
 
 A leader commits an entry once a quorum has acknowledged it. A member's term, vote and acknowledged entries
 must therefore survive a restart (dissertation 3.8), unless a later leader overwrote the entries. A lost vote
-or entry does harm only if an unlucky election follows, so the other checks rarely notice the loss. This
-checker detects the loss as soon as the member restarts.
+or entry violates safety only under rare election timings, so the other checkers seldom detect the loss.
+`DurabilityChecker` detects a lost vote or entry as soon as the member restarts.
 
 Only the index and term of the last acknowledged entry are checked here; `LogChecker` compares the entries
 themselves.
@@ -138,8 +138,8 @@ class DurabilityChecker:
     def configured(self, name: str, configuration: Configuration, index: Index) -> None:
         """Check that a leader makes new members voters only after they catch up (dissertation 4.2.1).
 
-        A member counts as caught up once it has the configuration entry that added it, and therefore all
-        earlier entries.
+        A member counts as caught up once its log includes the configuration entry that added the member to
+        the cluster.
         """
         for node_id in configuration.ids:
             self._added.setdefault(node_id, index)

@@ -3,9 +3,9 @@
 There are two ways to check linearizability (Herlihy and Wing 1990):
 
 - `judge_history` searches for an order of the requests that explains every response.
-- If the log gives the order in which the requests took effect, no search is needed. A reference model checks
-  the responses in log order. `find_reversed` then checks that the log order respects real time: a request
-  that completed before another was sent must come first.
+- If the Raft log shows the order in which the requests took effect, no search is needed. A reference model
+  checks the responses in log order. `find_reversed` then checks that the log order respects real time: a
+  request that completed before another was sent must come first.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from oarlock.linearizability import HistoryError, Model, Operation, Verdict, che
 from oarlock.linearizability.html_report import render_page
 
 STEPS_MAX = 400_000
-"""Step limit of the linearizability search: a second or two of work, 100 times what a typical run needs."""
+"""Step limit of the linearizability search.
+
+This many steps take a second or two, and a typical run needs one percent of them.
+"""
 
 
 class Call(msgspec.Struct):
@@ -47,7 +50,7 @@ class Recorder:
         self.answered = 0
         """Number of calls that were answered."""
         self.agreed = 0
-        """Number of responses to requests that could not be served without a leader and a quorum."""
+        """Number of responses to requests that required a leader and a quorum."""
         self._names: dict[str, int] = {}
 
     def call(
@@ -56,7 +59,8 @@ class Recorder:
         """Record a client's request.
 
         Args:
-            client: the client's number or, if it has several requests in flight, a distinct name for each.
+            client: the client's number. A client with several requests in flight uses a distinct name for
+                each request.
         """
         generation = self._names.get(str(client), 0)
         call = Call(f"c{client}" if generation == 0 else f"c{client}.{generation}", key, name, arguments, now)
@@ -90,7 +94,7 @@ class HistoryVerdict(msgspec.Struct, frozen=True):
     problem: str | None = None
     """Description of a problem in one line, or None."""
     undecided: bool = False
-    """Whether the search ran out of budget, which is not a pass."""
+    """Whether the linearizability search reached its step limit, which does not count as a pass."""
     page: str | None = None
     """An HTML page that visualizes the problem, if there is one."""
 
@@ -127,7 +131,7 @@ class LoggedOperation(msgspec.Struct, frozen=True):
 
     called: float
     returned: float | None
-    """None if the operation got no response."""
+    """When the operation completed, or None if the client received no response."""
     index: int
     """The log position of a write. For a read, the position of the last command that the read observed."""
     writes: bool
@@ -136,10 +140,10 @@ class LoggedOperation(msgspec.Struct, frozen=True):
 
 
 def find_reversed(operations: Sequence[LoggedOperation]) -> tuple[LoggedOperation, LoggedOperation] | None:
-    """Find two operations whose order in the log contradicts real time; None if there are none.
+    """Find two operations whose log order contradicts their real-time order, or return None.
 
     Returns:
-        The operation that was called later, and the one that had already completed.
+        A pair (later, earlier), where the earlier operation completed before the later one started.
     """
     events = [(each.called, 0, number) for number, each in enumerate(operations)]
     events += [

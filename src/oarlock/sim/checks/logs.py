@@ -36,10 +36,13 @@ class LogChecker:
         self._on_violation = on_violation
         self._leaders: dict[Term, NodeId] = {}
         self._entries: dict[tuple[Index, Term], tuple[Entry, Term, str]] = {}
-        """For each index and term: the first such entry seen, the previous entry's term, and the member."""
+        """The first entry seen for each (index, term).
+
+        Each entry is stored with the term of the preceding entry, and with the member that had the entry.
+        """
         self.committed: list[Entry] = [Entry(0, 0)]
         self._terms: list[Term] = [0]
-        """For each index, the term in which the entry was committed (possibly after the entry's term)."""
+        """For each index, the term in which the entry was committed, which may exceed `Entry.term`."""
         self._times: list[float] = [0.0]
         """For each index, the earliest time at which any member knew that the entry was committed."""
         self._checked: dict[str, Index] = {}

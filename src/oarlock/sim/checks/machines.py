@@ -1,9 +1,9 @@
 """Checks that state machines that apply the same commands reach the same state (dissertation, figure 3.2).
 
-`ObservedMachine` sits between a member's runtime and its state machine. `ObservedMachine` compares each
-command's result with the result on the first member that executed the command. The members' complete states
-are compared too. A `StateMachine` is compared after every command, and the key-value store after every
-`STORE_EVERY` entries.
+`ObservedMachine` sits between a member's runtime and its state machine. The first member to execute a command
+sets the expected result, and `ObservedMachine` checks that every other member returns the same result. The
+members' complete states are compared too. A `StateMachine` is compared after every command, and the key-value
+store after every `STORE_EVERY` entries.
 
 If two members diverge, the report names the first command after which they differ.
 """
@@ -35,11 +35,11 @@ _sorted = msgspec.msgpack.Encoder(order="deterministic", enc_hook=repr)
 
 
 _Parts = deque[tuple[Sequence[Command], int]]
-"""The unapplied pieces of a batch of commands, each with the applied index that follows the piece."""
+"""The unapplied sub-batches of a batch of commands, each with the log index at which it ends."""
 
 
 class _FirstResult(NamedTuple):
-    """The result or state of the first member to reach a log index, which all others must match."""
+    """The expected result or state at a log index, taken from the first member to apply that index."""
 
     member: str
     command: Command | None
@@ -153,7 +153,7 @@ class ObservedMachine:
         return self._apply(parts, [])
 
     def _apply(self, parts: _Parts, results: list[Any]) -> list[Any]:
-        """Apply the remaining pieces of a batch one at a time, appending to `results`."""
+        """Apply the remaining sub-batches one at a time, appending to `results`."""
         while parts:
             some, index = parts[0]
             try:
@@ -173,7 +173,7 @@ class ObservedMachine:
             return await another.beside(in_thread)
 
     def _note(self, parts: _Parts, results: list[Any], given: list[Any]) -> None:
-        """Check the results of the piece of the batch that was just applied."""
+        """Check the results of the sub-batch that was just applied."""
         some, index = parts.popleft()
         self._checker.applied(self._name, some, given)
         results += given

@@ -1,6 +1,6 @@
-"""Checks that a read sees everything that was committed before it was requested (dissertation 6.4).
+"""Checks that a read sees every entry that was committed before the read started (dissertation 6.4).
 
-When a member serves a read, its state must include every entry that any member knew to be committed when the
+The member that serves a read must have applied at least the highest commit index that any member had when the
 read was requested. Comparing indexes detects a stale read even if the returned value happens to be right.
 
 The module also checks **read leases** (dissertation 6.4.1). A leader with a lease serves reads without
@@ -36,10 +36,13 @@ class ReadChecker:
         self._on_violation = on_violation
         self._leader = ""
         self._term: Term = 0
-        """The latest term with a leader, and that leader."""
+        """The latest term in which a leader was elected; `_leader` is the name of that leader."""
 
     def least(self, now: float, max_staleness: float = 0.0) -> Index:
-        """Return the index that a read requested now must see; `max_staleness` is on the member's clock."""
+        """Return the lowest applied index at which a read that starts now may be served.
+
+        `max_staleness` is measured on the member's local clock.
+        """
         if max_staleness <= 0.0:
             return self._logs.commit_index
         return self._logs.commit_index_at(now - CLOCK_FACTOR * max_staleness)
@@ -56,14 +59,14 @@ class ReadChecker:
             )
 
     def elected(self, leader: SimMember, term: Term, members: Iterable[SimMember]) -> None:
-        """Check that no other member holds a lease when a leader is elected."""
+        """Check that no other member holds a read lease when a leader is elected."""
         if term > self._term:
             self._leader, self._term = leader.label, term
         for member in members:
             self.stepped(member)
 
     def stepped(self, member: SimMember) -> None:
-        """Check a member's read lease again: late responses may extend it after a new leader is elected."""
+        """Recheck a member's read lease, which late responses may extend after a new leader is elected."""
         if member.runtime is None or member.host.process is None:
             return
         raft = member.runtime.raft

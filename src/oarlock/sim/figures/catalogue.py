@@ -1,4 +1,4 @@
-"""The Raft dissertation's election figures: how to simulate them, and the published results.
+"""The simulation setup and the published results for each election figure of the Raft dissertation.
 
 For figures 9.5 and 9.7, the published results are formulas; for 9.8 and 9.9, they are measured curves.
 """
@@ -89,10 +89,13 @@ LAN = ElectionSetup(
     lengths=(0, 1, 2, 3),
     until_heard=True,
 )
-"""The cluster of figure 9.8, except for the timeouts. Two of the four live servers have outdated logs.
+"""The setup of figure 9.8, without the election timeouts, which differ between its curves.
 
-Latency, disk time and timer delay are not given separately in the dissertation. One set of values for these
-parameters was fitted to all published curves: see docs/internals/figures.md.
+Two of the four live servers have outdated logs.
+
+The dissertation does not state the network latency, disk latency and timer delay separately. A single set of
+values for the latencies and the timer delay was fitted to all published curves: see
+docs/internals/figures.md.
 """
 
 

@@ -2,12 +2,12 @@
 
 This reproduces the experiments of the Raft dissertation (chapter 9) on virtual time. Only the Raft cores run,
 without an event loop or sockets, and each message has a random latency. An election takes about a millisecond
-of real time, so ten thousand are practical.
+of real time, so simulating ten thousand elections is practical.
 
 The dissertation's servers did not use PreVote (9.6). Oarlock's core always uses PreVote, so each setup is
-simulated in two ways. In the variant called *as shipped*, PreVote takes a network round trip, as in a real
-cluster. In the variant called *like for like*, PreVote takes no time, so the core behaves like the
-dissertation's Raft without PreVote.
+simulated both with and without a delay for PreVote. In the variant called *as shipped*, PreVote takes a
+network round trip, as in a real cluster. In the variant called *like for like*, PreVote takes no time, so the
+core behaves like the dissertation's Raft without PreVote.
 
 Two differences remain:
 
@@ -35,7 +35,7 @@ from oarlock.raft.messages import AppendEntries, Message, PreVote, PreVoteReply
 OLD_LEADER: NodeId = 1
 """The ID of the crashed leader, in setups that have one."""
 SECONDS_MAX = 3_600.0
-"""An election that takes this long is assumed never to end."""
+"""Time limit of a simulated election, in seconds."""
 
 
 class NoLeader(OarlockError):
@@ -48,7 +48,7 @@ class ElectionSetup(msgspec.Struct, frozen=True, kw_only=True):
     servers: int
     """Size of the whole cluster."""
     down: int = 0
-    """Number of servers that are down. The servers with the lowest IDs are chosen."""
+    """Number of servers that are down. The simulation stops the servers with the lowest IDs."""
     timeout_min: float
     """Lower bound of the election timeouts, which are drawn uniformly."""
     timeout_max: float
@@ -164,8 +164,8 @@ class Election:
     def _leader_of_all(self) -> NodeId:
         """Return the leader that all servers follow in one term, or 0.
 
-        A leader that all servers follow is stable: a later election would require some server to be in a
-        later term already.
+        The election is over once all servers follow one leader in the same term, because no server is
+        campaigning in a later term.
         """
         leader = next(iter(self.servers.values())).raft.leader_id
         if leader not in self.servers or self.servers[leader].raft.role is not Role.LEADER:
@@ -211,7 +211,7 @@ class _Server:
         self.elected_at = 0.0
         self._wake_at = float("inf")
         self._planned = float("inf")
-        """The deadline for which `_wake_at` was scheduled."""
+        """The Raft core's deadline for which the wake-up at `_wake_at` was scheduled."""
         self._queue: deque[Ready] = deque()
         """The `Ready` batches that are not durable yet, in order."""
         self._syncing = 0
@@ -225,7 +225,7 @@ class _Server:
         self.arm()
 
     def due(self) -> None:
-        """Handle an expired core timer or a completed disk write."""
+        """Handle the expiry of the Raft core's timer, or the completion of a disk write."""
         now = self._election.now
         if self._syncing and now >= self._synced_at:
             self._sync_done()
@@ -288,7 +288,7 @@ class _Server:
             self._election.at(self._synced_at, self.raft.id)
 
     def _sync_done(self) -> None:
-        """Complete a write, which covers everything queued when it started (group commit)."""
+        """Complete a disk write, which persists all batches that were queued at its start (group commit)."""
         count, self._syncing = self._syncing, 0
         for _ in range(count):
             self._stored(self._queue.popleft())

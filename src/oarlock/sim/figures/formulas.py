@@ -1,7 +1,7 @@
 """The Raft dissertation's formulas for the duration of elections and the rate of split votes (chapter 9).
 
-All times are multiples of the shortest election timeout. The longest timeout is twice as long. If the
-timeouts are 150 to 300 ms, for example, a latency of 0.1 means 15 ms.
+All times are multiples of the shortest election timeout. The longest election timeout is twice the shortest.
+If the timeouts are 150 to 300 ms, for example, a latency of 0.1 means 15 ms.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ def earliest_timeout(servers_up: int, time: float) -> float:
 def time_without_split_vote(servers_up: int, latency: float, write: float = 0.0) -> float:
     """Mean time from the leader's crash to the next leader if the first candidate wins (section 9.1).
 
-    The mean is the sum of the earliest of the servers' randomized timeouts, one round trip, and the disk
-    write of the vote. A quarter timeout is subtracted, because the leader crashes on average half-way between
-    two heartbeats.
+    The mean is the sum of three durations: the shortest randomized timeout among the servers, one round trip,
+    and the disk write of the vote. A quarter timeout is subtracted, because the leader crashes on average
+    half-way between two heartbeats.
     """
     return 1 + 1 / (servers_up + 1) + 2 * latency + write - 1 / 4
 
@@ -31,7 +31,7 @@ def split_vote_rate(servers: int, servers_up: int, latency: float) -> float:
 
     The first candidate gets the votes of all servers that do not time out before its request arrives. The
     vote is split if `c` or more servers, including the first candidate, time out within one network latency.
-    Too few servers are then left to give the first candidate a majority.
+    With that many candidates, too few voters remain to give the first candidate a majority.
     """
     invariant(
         0 < servers_up <= servers and 0 <= latency <= 1, "give the running servers, and a share of the range"

@@ -95,7 +95,7 @@ def _of_clusters(
     formula: Callable[[int, int, float], Point],
     ours: Callable[[float, MeasuredSeries], Point],
 ) -> list[Curve]:
-    """Return a curve for each of `CLUSTERS`. `played` has one series per cluster and latency."""
+    """Return a curve for each cluster in `CLUSTERS`. `played` has one series per cluster and latency."""
     curves = []
     for number, (servers, down) in enumerate(CLUSTERS):
         own = played[number * len(LATENCIES) : (number + 1) * len(LATENCIES)]

@@ -1,7 +1,7 @@
 """Simulates many elections for each figure of the Raft dissertation, in parallel and reproducibly.
 
-Each election's seed is derived from the user's seed, the setup's name and the election's number, so its
-outcome depends on neither the number of processes nor the choice of figures.
+The seed of each election is derived from the user's seed, the name of the setup and the number of the
+election. The results therefore do not depend on the number of processes or on the selected figures.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from oarlock.sim.figures.election import Election, ElectionSetup, Outcome
 from oarlock.sim.figures.summary import Summary
 
 _CHUNK = 100
-"""Number of elections per work item, which takes a fraction of a second."""
+"""Number of elections per work item, chosen so that an item takes a fraction of a second."""
 
 
 class MeasuredSeries(msgspec.Struct, frozen=True):
@@ -56,7 +56,7 @@ def play(
         progress: called with the number of completed elections and the total.
 
     Yields:
-        each figure, with its series in their order.
+        each figure, with the results of its series in order.
 
     Raises:
         NoLeader: an election did not end.

@@ -17,7 +17,7 @@ class Summary(msgspec.Struct, frozen=True):
     """The durations of many simulated elections with the same set-up, and how many had a split vote."""
 
     times: tuple[float, ...]
-    """Duration of each election, sorted, in the figure's unit."""
+    """The sorted durations of the elections, in the figure's time unit."""
     split: int
     """Number of elections that took more than one term."""
 

@@ -18,8 +18,8 @@ def text(figure: Figure, played: Sequence[MeasuredSeries]) -> str:
     Each series has three lines: the published results, the simulation with instantaneous PreVote ("like for
     like"), and the simulation with real PreVote ("as shipped").
 
-    Differences are given as a percentage of the published value, except that split vote rates differ by
-    percentage points.
+    Differences in time are given as a percentage of the published value. Differences in the split vote rate
+    are given in percentage points.
     """
     shown = [name for name in MEASURES if any(name in each.series.expected for each in played)]
     rows = [[f"in {figure.unit}", "", *shown]]

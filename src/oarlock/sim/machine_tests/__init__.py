@@ -1,10 +1,10 @@
-"""`storm`: tests a user's own state machine in the simulator, under crashes and other faults.
+"""Tests a user's own state machine in the simulator, under crashes and other faults.
 
-- `storm` is the entry point.
-- `workload` implements the simulated clients. `operations` and `values` generate their commands.
+- The function `storm` is the entry point.
+- `workload` implements the simulated clients. `operations` and `values` generate the clients' commands.
 - `replica_under_test` runs the machine as one replica, with the clock and random numbers that
   `fake_environment` provides.
-- `execution_history` compares the replicas with each other. `replay` re-executes their commands in fresh
-  processes. `canonical_form` normalizes values for these comparisons.
+- `execution_history` compares the replicas with each other. `replay` re-executes the logged commands in fresh
+  processes. `canonical_form` normalizes results and states so that they can be compared.
 - `call_order` checks the clients' responses for linearizability.
 """

@@ -4,13 +4,13 @@ Responses are linearizable if a single machine could have produced them by execu
 in an order consistent with real time (Herlihy and Wing 1990). The log fixes the order of the commands, so
 only the positions of the queries must be found. The conditions are that
 
-- each client received the result that its command had when the log was executed;
+- each client received the result that its command returns when the log is executed in order;
 - log order is consistent with real time: a command that completed before another started comes first;
-- each query can be given a log position at which the machine returns the response that the client received.
-  That position must respect the real-time order between the query and all other calls.
+- each query can be given a log position at which the machine returns the response that the client received. A
+  query's log position must respect the real-time order between the query and all other calls.
 
-Each query takes the earliest valid position. Choosing the earliest position leaves the most options for later
-queries, so a valid order is always found if one exists.
+Each query is assigned the earliest valid log position. Choosing the earliest position leaves the most options
+for later queries, so a valid order is always found if one exists.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Response(msgspec.Struct, frozen=True):
     tag: int = 0
     """For a command, its sequence number among the commands that the replicas have executed."""
     unfit: str = ""
-    """Why the result cannot be returned to the client; "" if it can."""
+    """The reason why the result cannot be returned to the client, or "" if there is no such problem."""
 
 
 class Request(msgspec.Struct, eq=False):
@@ -117,7 +117,10 @@ def _set_bounds(commands: Sequence[Request], queries: Sequence[Request], end: in
 
 
 def _place_queries(replica: ReplicaUnderTest, waiting: Sequence[Request], place: int) -> list[Request]:
-    """Linearize the queries that are valid at this log position, and return the rest in call order."""
+    """Linearize the queries that are valid at this log position, and return the remaining queries.
+
+    The remaining queries are in call order.
+    """
     left: list[Request] = []
     first_return = float("inf")
     for query in waiting:

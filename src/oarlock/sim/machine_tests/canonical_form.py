@@ -51,7 +51,7 @@ def _of_object(value: Any, depth: int) -> Canonical:
 
 
 def _names(kind: type) -> set[str]:
-    """Return the names that a class defines or inherits, except those from `object`."""
+    """Return the attribute names that a class defines or inherits, except those from `object`."""
     return {name for base in kind.__mro__[:-1] for name in vars(base)}
 
 

@@ -1,7 +1,7 @@
 """Checks that each command of a tested state machine has the same effect on all replicas.
 
-The first replica to execute a command sets the expected result and state. If another replica differs, a
-`Finding` reports the command, its log index, and the difference.
+The first replica to execute a command sets the expected result and state. If another replica diverges, the
+exception `Finding` reports the command, its log index, and the difference.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class ExecutedCommand(msgspec.Struct):
     data: bytes
     result: Canonical
     state: Canonical
-    """None if the state was not retained."""
+    """The state after the command, or None if the state was not retained."""
     digest: bytes
     """Digest of the result and the state."""
     replicas: list[str]
@@ -77,7 +77,7 @@ class ExecutionHistory:
         self._first: dict[bytes, int] = {}
         """For each command, the first log index at which it appears."""
         self._tags: dict[int, int] = {}
-        """For each client call, identified by its tag, the log index that produced the call's response."""
+        """Maps the tag of each client call to the index of the log entry that produced the response."""
 
     def commands(self) -> list[ExecutedCommand]:
         """Return the commands in the order of the log."""
@@ -92,7 +92,7 @@ class ExecutionHistory:
     def note(
         self, replica: str, command: Command, result: Canonical, state: Canonical, used: Iterable[str]
     ) -> None:
-        """Record a command's outcome on one replica. Raises `Finding` if other replicas disagree."""
+        """Record a command's outcome on one replica, and raise `Finding` if the replicas disagree."""
         index = command.index
         mark = digest((result, state))
         if command.request is not None:
@@ -172,7 +172,7 @@ def name_of(data: bytes) -> str:
 
 
 def describe(data: bytes) -> str:
-    """Describe a stored command as the call that made it."""
+    """Format a logged command as a method call."""
     call = _calls.decode(data)
     arguments: list[Any] = [msgspec.msgpack.decode(raw) for raw in call.arguments]
     return f"{call.name}({', '.join(show(argument) for argument in arguments)})"

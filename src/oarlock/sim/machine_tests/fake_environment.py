@@ -1,21 +1,22 @@
 """Gives each replica under test its own clock, random numbers and process ID, to expose nondeterminism.
 
-Simulated replicas share one process, so unlike real replicas they would see the same time, random numbers and
-process ID. While the user's state machine runs, this module gives each replica its own fake environment. A
-command that depends on the environment then diverges between replicas, and is detected.
+Simulated replicas share one process, so without this module they would all see the same time, random numbers
+and process ID. While the user's state machine runs, this module gives each replica its own fake environment.
+A command that depends on the environment therefore gives different results on different replicas, which fails
+the test.
 
 - The clock (`time`, `datetime.now` and the like) follows virtual time, so a seed always produces the same
   run. The replicas' clocks differ by more than a day.
 - The `random` module's generator has a separate state for each replica.
-- The process ID and the host name differ.
+- Each replica has its own process ID and host name.
 - `os.urandom`, `uuid`, `secrets` and `id()` keep their real results, which differ between replicas anyway.
 
 This module records which nondeterministic functions the user's code calls, so that a report of divergence can
-name the likely cause. Other threads see the real values.
+name the likely cause. Threads other than the simulation's thread see the real environment.
 
-The functions are patched in the standard library, and in the user's own modules that import them by name
-(``from time import time``). If any other module has imported such a function by name, that module keeps the
-real function.
+The nondeterministic functions are patched in the standard library, and in the user's own modules that import
+them by name (``from time import time``). Any other module that has imported a patched function by name keeps
+the real function.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class FakeEnvironment:
         self._random = random.Random(f"replica {number}").getstate()
         self._modules = modules
         self._thread = 0
-        """ID of the thread that is inside this environment."""
+        """ID of the thread that currently runs with this fake environment."""
         self._changes = self._plan(modules)
 
     def forget(self) -> None:

@@ -1,6 +1,6 @@
 """Draws random commands and queries to test a user's state machine.
 
-The user can provide functions that draw the arguments. Otherwise, the arguments are random values of the
+The user can provide functions that draw the arguments. By default, the arguments are random values of the
 annotated types.
 """
 
@@ -33,13 +33,14 @@ class Operations:
     """Draws random commands and queries to test a user's state machine.
 
     Args:
-        commands, queries: the machine's methods to call. None: all commands, or all queries.
+        commands, queries: the machine's methods to call. None selects all commands, or all queries.
         drawn: a function that generates a whole call as ``(method, argument, …)``, or as bytes for a
-            `Machine`. Mutually exclusive with `commands` and `queries`.
+            `Machine`. `drawn` is mutually exclusive with `commands` and `queries`.
         old: the pre-upgrade machine, whose commands are also called.
 
     Raises:
-        UsageError: the machine has no such command or query, or it does not take these arguments.
+        UsageError: the machine has no such command or query, or the method does not accept the generated
+            arguments.
     """
 
     def __init__(
@@ -73,7 +74,7 @@ class Operations:
         return [] if self._drawn is not None else self._queries
 
     def draw(self, rng: random.Random) -> tuple[Method, tuple[Any, ...]]:
-        """Draw a method of the machine, with its arguments; raises `UsageError`."""
+        """Pick a random method of the state machine, and generate its arguments; may raise `UsageError`."""
         if self._drawn is None:
             queries = self._queries and rng.random() < _QUERY_SHARE
             method, draw = rng.choice(self._queries if queries else self._commands)

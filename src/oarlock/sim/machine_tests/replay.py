@@ -5,8 +5,8 @@ same order. A command that depends on set order is therefore caught only by repl
 ``PYTHONHASHSEED``. The fresh process imports the class by module name, or from its test or script file. A
 class defined inside a function cannot be imported, so it is not replayed in fresh processes.
 
-In addition, the machine is replaced at random points by a new one restored from its snapshot. If `snapshot`
-omits part of the state, a later result differs.
+At random points of a replay, the state machine is snapshotted, and a new instance is restored from the
+snapshot. If `snapshot` omits part of the state, a later command returns a different result.
 """
 
 from __future__ import annotations
@@ -40,10 +40,13 @@ from oarlock.sim.machine_tests.execution_history import (
 from oarlock.sim.machine_tests.replica_under_test import ReplicaUnderTest, modules_of
 
 HASH_SEEDS = (1, 2, 3)
-"""Hash seeds of the fresh processes. Two strings in a set have the same order in half of all processes."""
+"""Hash seeds of the fresh processes.
+
+A different hash seed changes the order of two strings in a set only half of the time.
+"""
 _SECONDS = 120.0
 _FIRST_NUMBER = 100
-"""First `FakeEnvironment` number for replays, chosen so that it differs from every member's."""
+"""The first `FakeEnvironment` number for replays, so that no replay has the same environment as a member."""
 
 
 Make = Callable[[], StateMachine]
@@ -88,7 +91,7 @@ class Mismatch(msgspec.Struct, frozen=True):
 
 
 def origin_of(make: Any) -> ImportPath | None:
-    """Return where another process can import `make`; None if it cannot."""
+    """Return the path by which another process can import `make`, or None if `make` is not importable."""
     name, module = getattr(make, "__qualname__", ""), sys.modules.get(getattr(make, "__module__", ""))
     if not name or "<" in name or module is None:
         return None
@@ -166,8 +169,8 @@ def elsewhere(origin: ImportPath, ledgers: Sequence[ExecutionHistory]) -> tuple[
     """Execute the commands of all runs in fresh processes.
 
     Returns:
-        The first run whose replay had a different outcome, together with the difference. None if all replays
-        match.
+        The first run whose replay had a different outcome, together with the difference. The result is None
+        if all replays match.
 
     Raises:
         UsageError: a fresh process cannot import the class.
@@ -240,7 +243,7 @@ def _finding(ledger: ExecutionHistory, found: Mismatch, seed: int) -> Finding:
 
 
 def main() -> None:
-    """Entry point of a fresh process: reads `ReplayJob`, and writes a `Mismatch` or nil."""
+    """Entry point of a fresh process: read the commands to replay, and write the first mismatch or nil."""
     work = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=ReplayJob)
     answer = sys.stdout.buffer
     sys.stdout = sys.stderr  # keep the user's output out of the result

@@ -1,7 +1,7 @@
-"""Runs a user's state machine as one simulated replica, and compares it with the others.
+"""Runs a user's state machine as one simulated replica, and compares it with the other replicas.
 
-Each replica sees its own clock, random numbers and process ID, so commands that depend on them diverge. Apart
-from this fake environment, the machine runs in a `MachineAdapter`, as in a real member.
+Each replica sees its own clock, random numbers and process ID, so a nondeterministic command makes the
+replicas diverge. The state machine is wrapped in the same `MachineAdapter` as in a real member.
 """
 
 from __future__ import annotations
@@ -51,9 +51,10 @@ class ReplicaUnderTest:
         make: returns a new instance of the user's state machine.
         replica: the replica's name, for messages.
         number: determines the clock, the random numbers and the process ID that the replica sees.
-        modules: the user's own modules, in which the clock and the like are replaced.
+        modules: the user's own modules, in which imported nondeterministic functions are patched.
         clock: returns the virtual seconds since the start of the simulation.
-        ledger: the results of all replicas, with which this one is compared. If None, nothing is compared.
+        ledger: the recorded results of all replicas, with which this replica is compared. If `ledger` is
+            None, nothing is compared.
         check: the user's own check, called with the machine after every command.
         overlap: during a rolling upgrade, restricts the comparison to what the old and new classes have in
             common.
@@ -167,7 +168,10 @@ class ReplicaUnderTest:
                 raise Finding(f"{self.name}.snapshot raised {type(error).__name__}: {error}") from error
 
     def _snapshot(self) -> Any:
-        """Return the result of `snapshot` or, for a `Machine`, the results of its parameterless queries."""
+        """Return the result of the state machine's `snapshot` method.
+
+        For a low-level `Machine`, return the results of its parameterless queries instead.
+        """
         if not isinstance(self.adapter, BytesAdapter):
             return self.adapter.ask(self.machine.snapshot)
         queries = [
@@ -245,7 +249,7 @@ class ReplicaUnderTest:
             self._ledger.restored(self._replica, applied_index)
 
     def take_over(self, other: ReplicaUnderTest) -> None:
-        """Restore this replica from another one's snapshot; raises `Finding`."""
+        """Restore this replica from a snapshot of another replica; may raise `Finding`."""
         before = other.state()
         with closing(other.capture()) as capture:
             self.install(self.prepare(capture.chunks()), other.applied_index)

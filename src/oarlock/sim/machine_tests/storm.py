@@ -1,4 +1,4 @@
-"""`storm`: tests a user's state machine under crashes, power cuts, partitions and other faults.
+"""Tests a user's state machine under crashes, power cuts, partitions and other faults.
 
 For each seed, a simulated cluster replicates the machine, first while faults are injected and then while the
 cluster recovers. The storm checks that
@@ -9,7 +9,7 @@ cluster recovers. The storm checks that
 - the clients' history is linearizable;
 - your own `check` holds after every command.
 
-The storm also checks Oarlock's own consensus code; a failure of those checks is a bug in Oarlock.
+The simulation also checks Raft's safety properties; a violation of those properties is a bug in Oarlock.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from oarlock.sim.simulation import Report, Simulation
 _LINES = 15
 _MEMBERS_MAX = 7
 _UPGRADE_CHANGES = 2
-"""Extra membership changes during an upgrade, because the version switch depends on the membership."""
+"""Extra membership changes in an upgrade test: the cluster's switch to new code depends on its membership."""
 
 
 class StormFailed(OarlockError, AssertionError):
@@ -45,7 +45,7 @@ class StormFailed(OarlockError, AssertionError):
 
 
 class Storm(msgspec.Struct, frozen=True):
-    """The summary of a successful `storm` run, which shows how thoroughly the state machine was tested."""
+    """Statistics of a successful `storm()` call, which show how thoroughly the state machine was tested."""
 
     machine: str
     seeds: tuple[int, ...]
@@ -95,9 +95,9 @@ def storm(
         machine: the class, or a factory function.
         upgrade_to: a new class to deploy in a rolling upgrade, with rollbacks. Clients call the commands of
             both the old and the new class, but queries and `check` run only on the new class.
-        commands: the commands to call, or None for all. If an item is a method, its arguments are generated
-            from its annotations. An item can also be a (method, function) pair, where the function takes a
-            `random.Random` and returns an argument tuple.
+        commands: the commands to call, or None for all. If an item of `commands` is a method, its arguments
+            are generated from its annotations. An item can also be a (method, function) pair, where the
+            function takes a `random.Random` and returns an argument tuple.
         queries: which queries to call, in the same form.
         operations: an alternative to `commands` and `queries`: a function that takes a `random.Random` and
             returns a call such as ``(Counter.add, 5)``, or bytes for a `Machine`.
@@ -111,8 +111,8 @@ def storm(
             each command once, and may not learn its outcome.
         faults: the kinds of faults to allow (see `oarlock.sim.engine.faults`), or None for all.
         fresh_processes: whether to replay all commands in processes with different hash seeds. By default,
-            commands are replayed if the class is importable (not defined inside a function), except in an
-            upgrade.
+            commands are replayed if the class is importable (not defined inside a function). Upgrade tests
+            skip the replay by default.
         atomic: whether a command that raises must leave the state unchanged.
 
     Raises:
@@ -165,7 +165,8 @@ def storm(
 def _example(make: Any) -> Any:
     """Return an instance of the class under test.
 
-    Raises `UsageError` if the class cannot be tested, for example because its types are not serializable.
+    Raises `UsageError` if the class cannot be tested, for example because its annotated types are not
+    serializable.
     """
     made: Any = make() if callable(make) else None
     if not isinstance(made, StateMachine) and not hasattr(made, "apply"):
@@ -221,7 +222,7 @@ def _plan(
 
 
 def _run(name: str, plan: Plan, workload: MachineWorkload) -> Report:
-    """Run one plan; raises `StormFailed` or `UsageError`."""
+    """Run one simulation; may raise `StormFailed` or `UsageError`."""
     log = EventLog()
     logger = logging.getLogger("oarlock")
     level = logger.level

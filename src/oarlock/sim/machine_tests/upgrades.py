@@ -1,8 +1,9 @@
-"""`Upgrade`: a simulated rolling upgrade to a new class, with occasional rollbacks.
+"""Simulates a rolling upgrade to a new state machine class, with occasional rollbacks.
 
 A newly added member may run either the old or the new class. A member that runs the old class must reject the
-version switch and newer snapshots. The simulator then upgrades that member, as an operator would. All members
-are upgraded by the end of the fault injection phase.
+log entry that activates the new version, and any snapshot of the new version. The simulator upgrades a member
+that halts for this reason, as an operator would. All members are upgraded by the end of the fault injection
+phase.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _DOWN_SECONDS = 0.1
 
 
 class CommonState:
-    """The results and state shared by an old and a new class, which must match during an upgrade.
+    """The results and state that the old and new classes have in common, and that must match in an upgrade.
 
     A command's result or a nested state machine is compared only if it has the same annotated type in both
     classes.
@@ -63,7 +64,7 @@ class Upgrade:
     """The deployment of a new class in one simulation.
 
     Attributes:
-        ran_new: The members that have ever participated with the new class.
+        ran_new: the members that have ever participated in the cluster while running the new class.
     """
 
     def __init__(self, old: Make, new: Make) -> None:
@@ -93,7 +94,7 @@ class Upgrade:
         return self._new if self._upgraded.get(name) else self.old
 
     def refused(self, name: str) -> None:
-        """Upgrade a member whose old code has halted."""
+        """Upgrade a member that has halted because it runs the old code."""
         if self._cluster is not None:
             self._cluster.world.soon(self._deploy, self._cluster.members[name], True, True)
 

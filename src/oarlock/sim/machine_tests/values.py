@@ -1,4 +1,4 @@
-"""Draws random arguments for the methods of a tested state machine, by the types in their annotations.
+"""Draws random arguments for the methods of a tested state machine, based on their type annotations.
 
 Values come from a deliberately small set, because clients that contend for the same keys find more bugs. Some
 arguments are boundary values of their type.

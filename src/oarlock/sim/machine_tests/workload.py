@@ -48,7 +48,7 @@ _SESSION_MS = 24 * 60 * 60 * 1000
 """A session timeout so long that no session expires: `storm` tests exactly-once execution, not expiry."""
 _PAUSE = 0.05
 _NOT_ADMITTED = "NotAdmitted"
-"""The error kind for a call that the member's class, or the cluster's version, does not support."""
+"""The error kind for a call that is unsupported by the member's code or by the cluster's active version."""
 
 
 class Submit(msgspec.Struct, frozen=True):
@@ -110,7 +110,7 @@ class MachineWorkload:
         self._seed = seed
         self._started = 0
         self._replicas: dict[str, _Replica] = {}
-        """The replicas of the members' latest processes."""
+        """For each member, the replica in its most recent process."""
         self._tag = 0
         self._commands: list[Request] = []
         self._queries: list[Request] = []
@@ -138,7 +138,7 @@ class MachineWorkload:
         return replica
 
     def member_started(self, member: SimMember) -> None:
-        """Set the member up as `Replica` does: negotiate version upgrades, and snapshot at shutdown."""
+        """Configure the member like a production `Replica`: negotiate upgrades, and snapshot at shutdown."""
         replica = self._replicas[member.name]
         if member.runtime is not None and (self.upgrade is not None or replica.adapter.code_version > 1):
             member.spawn(Rollout(member.runtime, replica.adapter).run())
@@ -148,7 +148,7 @@ class MachineWorkload:
             self.upgrade.ran_new.add(member.id)
 
     def _report(self, found: Finding | UsageError) -> None:
-        """Fail the run, from whichever process detected the problem."""
+        """Fail the run; any simulated process that detects a problem may call this method."""
         if self.found is None:
             self.found = found
         loop = asyncio.get_running_loop()
@@ -242,7 +242,7 @@ class MachineWorkload:
     ) -> None:
         """Send and record a request.
 
-        With `again`, retry the request until it succeeds. Retries are safe in a client session.
+        If `again` is true, retry the request until it succeeds. Retries are safe in a client session.
         """
         text = f"{method.__name__}({', '.join(show(argument) for argument in arguments)})"
         unknown = False
@@ -296,7 +296,8 @@ class MachineWorkload:
 class _Replica(ReplicaUnderTest):
     """A replica under test that also reports the bugs that it detects to the `MachineWorkload`.
 
-    Without this report, a bug in the user's state machine would look like a failure of the member.
+    If the replica only raised an exception, a bug in the user's state machine would look like a failure of
+    the member.
     """
 
     def __init__(

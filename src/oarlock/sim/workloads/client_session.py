@@ -1,7 +1,7 @@
-"""A simulated client's session: each command is executed once, whichever members it is sent to.
+"""A simulated client's session: each command is executed once, even if it is sent to several members.
 
-This is the client side of a session (dissertation 6.3). `ClientSession` follows the same rules as
-`oarlock.library.session.Session`, but can use any member, and can send one command to two members
+This module implements the client side of a session (dissertation 6.3). `ClientSession` follows the same rules
+as `oarlock.library.session.Session`, but can use any member, and can send one command to two members
 concurrently.
 """
 
@@ -28,7 +28,7 @@ class Submit(msgspec.Struct, frozen=True):
 
 
 class ConflictingResults(Exception):
-    """A command in a client session returned two different results, although it is executed only once."""
+    """A client got two different results for one command, which its session must execute only once."""
 
 
 class ClientSession:
@@ -38,7 +38,7 @@ class ClientSession:
         timeout: the idle time in seconds after which the session expires.
 
     Attributes:
-        ended: why the session cannot be used any more; "" if it can.
+        ended: the reason why the session has ended, or "" while the session is usable.
     """
 
     def __init__(self, client: Client, timeout: float) -> None:
@@ -76,8 +76,8 @@ class ClientSession:
             timeout: seconds after which the client stops retrying.
 
         Raises:
-            RequestFailed: if its `unknown` attribute is set, the command was executed at most once. Otherwise
-                the command was not executed.
+            RequestFailed: no attempt succeeded. If the exception's `unknown` attribute is set, the command
+                may have been executed once. If `unknown` is false, the command was not executed.
             ConflictingResults: the command got two responses with different results.
         """
         serial = self._next_serial

@@ -1,18 +1,20 @@
 """Simulates clients that put, get, delete and swap a few keys in the production store, `oarlock.server.kv`.
 
-Values are unique, so a read shows which write it saw. A swap (compare-and-swap) puts a key if the key is
-unchanged since the client last saw it. A failed swap reads the key instead. There are three kinds of gets:
+Values are unique, so the result of a read identifies the write that stored the value. A swap
+(compare-and-swap) puts a key if the key is unchanged since the client last saw it. If the comparison fails,
+the swap reads the key instead. There are three kinds of gets:
 
 - A *linearizable* get returns the latest value.
-- A *serializable* get returns the member's local value, however stale.
-- A get with *bounded staleness* may return an old value, but only for a limited time after it was replaced.
+- A *serializable* get returns the member's local value, which may be arbitrarily stale.
+- A get with *bounded staleness* may return an old value, but only for a limited time after the value was
+  overwritten.
 
 After the run, the workload checks that
 
 - the clients' history is linearizable, except for reads that may be stale;
 - every committed command and every read has the same result as in the reference model, `model_kv`;
 - serializable reads at one process never go back to an older revision;
-- the members' whole stores are equal in the end.
+- all members have equal stores at the end of the run.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ from oarlock.sim.workloads.model_kv import KeyValuePair, KvModel
 from oarlock.sim.workloads.workload import Client, MemberResponse, failed, read
 
 MAP_BYTES = 256 << 10
-"""Initial map size of a store: small, so that startup is fast and the map has to grow."""
+"""Initial LMDB map size of a store: small, so that startup is fast and map growth is tested."""
 
 Target = Literal["value", "version", "mod_revision", "create_revision"]
 _TARGETS: dict[Target, rpc_pb2.Compare.CompareTarget.ValueType] = {
@@ -85,7 +87,10 @@ class Response(msgspec.Struct, frozen=True):
     revision: int
     """The store's revision after the operation."""
     pair: KeyValuePair | None = None
-    """The key-value pair that a get or a failed swap read. For a write, the previous pair, if requested."""
+    """The key-value pair that a get or a failed swap read.
+
+    For a write, this field holds the previous key-value pair, if the client requested it.
+    """
     done: int = 1
     """Number of keys that a delete or a compare-and-swap has changed."""
 
@@ -99,7 +104,7 @@ class ServedRead(msgspec.Struct, frozen=True):
 
 
 class KvWorkload:
-    """Simulated clients that put, get, delete and swap keys, and the checks of their responses.
+    """Simulates clients that put, get, delete and swap keys, and checks their responses.
 
     Implements `oarlock.sim.workloads.workload.Workload`.
     """
@@ -108,7 +113,7 @@ class KvWorkload:
         self.reads: list[ServedRead] = []
         self._serial = 0
         self._asked: dict[bytes, Change] = {}
-        """The request behind each encoded command."""
+        """Maps each encoded command to the client request from which it was created."""
         self._seen: dict[tuple[int, str], KeyValuePair] = {}
         """For each client and key, the key-value pair that the client last saw."""
         self._latest: dict[str, int] = {}

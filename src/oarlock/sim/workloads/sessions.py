@@ -1,20 +1,20 @@
 """Simulates clients that use a `StateMachine` through client sessions, and checks their responses.
 
 Each client has several commands in flight in one session. A client retries each command at other members
-until it gets a response, and sometimes sends it to two members concurrently. Some sessions expire, and some
-are closed.
+until it gets a response, and sometimes sends it to two members concurrently. Clients let some sessions
+expire, and close others.
 
 The state machine is `Vault`. `Vault` has registers, a list of notes, and accounts with money. After the run,
 the workload checks that
 
 - the registers' history is linearizable (`oarlock.linearizability` checks this);
-- each appended note is in the list once if the request succeeded, not at all if the request definitely
-  failed, and at most once if the outcome is unknown;
+- an appended note is in the list exactly once after a success, never after a definite failure, and at most
+  once after an unknown outcome;
 - the list contains only notes that clients have sent;
 - if one append completed before another started, the notes are in that order in the list;
 - money is neither created nor lost;
 - a command always has the same result, even if several members answer it;
-- the members' states and sessions are equal in the end.
+- all members have equal states and sessions at the end of the run.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class CommandError(msgspec.Struct, frozen=True):
 
 
 class SessionsWorkload:
-    """Simulated clients that use a `StateMachine` through sessions, and the checks of their responses.
+    """Simulates clients that use a `StateMachine` through sessions, and checks their responses.
 
     Implements `oarlock.sim.workloads.workload.Workload`.
     """
@@ -123,7 +123,7 @@ class SessionsWorkload:
         return f"r{client.random.randrange(client.parameters.keys)}"
 
     def _draw(self, client: Client) -> tuple[Callable[..., Any], str | None, tuple[Any, ...]]:
-        """Draw a command, the register that it concerns, and its arguments."""
+        """Generate a random command, and return it with the register that it accesses and its arguments."""
         rng = client.random
         kind = rng.randrange(4)
         self._number += 1
@@ -198,7 +198,7 @@ class SessionsWorkload:
 
 
 def judge_notes(calls: list[Call], notes: list[int]) -> str | None:
-    """Describe how the list of notes contradicts these calls, or return None."""
+    """Describe how the final list of appended values contradicts the clients' calls, or return None."""
     places: dict[int, int] = {}
     for place, number in enumerate(notes, 1):
         if number in places:

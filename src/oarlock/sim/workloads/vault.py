@@ -3,9 +3,10 @@
 The state has three parts, each of which exposes a different kind of bug.
 
 - *Accounts*: money is moved but never created or lost, so the total never changes.
-- *Registers* support read, write and compare-and-swap. A stale read or a lost write shows in the results.
-- *Notes*: a list in which each note must appear once. A command that is executed twice leaves two notes, and
-  a lost one leaves none. The notes are in the order in which the commands were executed.
+- *Registers* support read, write and compare-and-swap. The results of register operations reveal stale reads
+  and lost writes.
+- *Notes*: a list in which each note must appear once. A command that is executed twice appends its note
+  twice, and a lost command appends nothing. The notes are in the order in which the commands were executed.
 """
 
 from __future__ import annotations

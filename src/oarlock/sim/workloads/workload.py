@@ -2,7 +2,7 @@
 
 A workload has a server side and a client side. `Workload.serve` handles one request at one member, using
 production code. `Workload.client` is a coroutine that sends requests sequentially and records each call and
-its outcome. After the run, `Workload.judge` checks these records.
+its outcome. After the run, `Workload.judge` checks the recorded calls.
 
 A request has one of three outcomes:
 
@@ -40,7 +40,7 @@ class MemberResponse(msgspec.Struct, frozen=True):
     result: Any = None
     error: str = ""
     unknown: bool = False
-    """For an error, whether the request may have been executed, or still may be."""
+    """For an error, whether the request may have been executed, or may be executed later."""
     kind: str = ""
     """For an error from `oarlock.errors`, the name of its type."""
 
@@ -60,7 +60,7 @@ class RequestFailed(Exception):
 
 
 class Workload(Protocol):
-    """A state machine for a simulated cluster, its clients, and the checks of their responses."""
+    """Defines a simulated cluster's state machine and clients, and checks the clients' responses."""
 
     def make_machine(self, directory: Path) -> Machine:
         """Create or open a member's state machine, for a new process."""
@@ -77,7 +77,7 @@ class Workload(Protocol):
         """Read everything after the cluster has recovered, so that lost data is noticed."""
 
     def judge(self, recorder: Recorder, cluster: Cluster) -> HistoryVerdict:
-        """Check the history and the members' final data."""
+        """Check the clients' history and the members' final data."""
 
 
 class Client:
@@ -125,7 +125,7 @@ class Client:
         Args:
             text: describes the call in the event log.
             lane: a name that distinguishes this request from the client's other concurrent requests.
-            reads: the request changes nothing, so its outcome is never unknown.
+            reads: whether the request is read-only, in which case its outcome is never unknown.
         """
         who = lane or self.number
         call = self.recorder.call(who, key, name, arguments, self.now)
@@ -152,7 +152,7 @@ class Client:
                 break
 
     async def ask(self, request: Any, *, target: str | None = None) -> Any:
-        """Send a request to `target`; by default, to the previous member or a random one.
+        """Send a request to `target`, which defaults to the member used last or to a random member.
 
         Raises:
             RequestFailed: the request timed out or failed.

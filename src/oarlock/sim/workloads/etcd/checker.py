@@ -31,7 +31,7 @@ Logged = dict[Change, list[tuple[int, Response]]]
 
 
 def problem_of(evidence: ServiceRecord, recorder: Recorder, cluster: Cluster) -> str | None:
-    """Describe the first problem in one line, or return None."""
+    """Describe the first failed check in one line, or return None if all checks pass."""
     logged: Logged = {}
     return _replay(evidence, cluster, logged) or _compare_answers(recorder, logged)
 
@@ -100,7 +100,7 @@ def _compare_answers(recorder: Recorder, logged: Logged) -> str | None:
 
 
 def _wrong(served: ServedRead, model: EtcdModel) -> str | None:
-    """Describe how a read differs from the model at its log index, or return None."""
+    """Describe how a read differs from the model's state at the same log index, or return None."""
     expected = model.read(served.read, served.user)
     if served.response != expected:
         return (

@@ -1,7 +1,7 @@
 """A reference model of etcd's store with transactions, leases and compaction, to check a simulation.
 
-The model was written from etcd's documentation, not from `oarlock.server.kv`, so that the two do not share
-bugs. `KvModel` models the keys and their versions.
+The model was written from etcd's documentation, not from `oarlock.server.kv`, so that the model does not
+share the store's bugs. `KvModel` models the keys and their versions.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from oarlock.sim.workloads.model_kv import KvModel
 
 
 class Lease(msgspec.Struct, frozen=True):
-    """A lease in the reference model. Its keys are deleted when it expires."""
+    """A lease in the reference model. The attached keys are deleted when the lease expires."""
 
     id: int
     ttl: int
-    """Seconds from each renewal to the expiry."""
+    """The number of seconds for which the lease stays alive after each renewal."""
     deadline: int
     """Expiry time on the cluster clock, in milliseconds."""
 
@@ -39,9 +39,9 @@ class EtcdModel(KvModel):
     """The expected contents of an etcd store after the commands that the model has executed.
 
     Attributes:
-        compacted: the oldest revision that can be read. 0: nothing was compacted.
+        compacted: the oldest revision that can be read, or 0 if nothing was compacted.
         leases: all leases, by their ID.
-        alarms: all active alarms, as pairs of a kind, such as NOSPACE, and a member's ID.
+        alarms: all active alarms, as (alarm type, member ID) pairs.
         users: the model of the users, roles and permissions.
     """
 
@@ -53,7 +53,7 @@ class EtcdModel(KvModel):
         self.users = UserModel()
 
     def change(self, change: Change, time: int, who: AuthInfo = NOBODY) -> Response:
-        """Execute a command that was appended at `time` on the cluster clock."""
+        """Execute a command; `time` is the timestamp of its log entry."""
         if problem := self._alarmed(change) or self._forbidden(change, who):
             return Response(error=problem)
         match change:
@@ -110,7 +110,7 @@ class EtcdModel(KvModel):
         return put + [(key, "") for key in before if key not in after]
 
     def kept(self) -> set[tuple[int, str]]:
-        """Return revision and key of each change that compaction keeps.
+        """Return the revision and key of each change that survives compaction.
 
         Compaction keeps the latest change of each key that exists at the compacted revision, and all later
         changes.
@@ -120,16 +120,16 @@ class EtcdModel(KvModel):
         return made | {(revision, key) for revision in since for key, _ in self.changes(revision)}
 
     def _alarmed(self, change: Change) -> str:
-        """Return the alarm that forbids the change, or ""."""
+        """Return the error with which an active alarm rejects the change, or "" if no alarm applies."""
         kinds = {kind for kind, _ in self.alarms}
         if "CORRUPT" in kinds and isinstance(change, Txn | Grant | Revoke | ExpireLeases | Compact):
             return "Corrupt"
         return "NoSpace" if "NOSPACE" in kinds and isinstance(change, Txn | Grant) else ""
 
     def _forbidden(self, change: Change, who: AuthInfo) -> str:
-        """Return why the user may not make the change, or "".
+        """Return the reason why the user may not make the change, or "" if the change is permitted.
 
-        To attach a key to a lease or revoke the lease, the user needs write permission for all its keys.
+        To revoke a lease or attach a key to it, the user needs write permission for all keys of that lease.
         """
         match change:
             case Txn():

@@ -26,7 +26,7 @@ from oarlock.sim.workloads.etcd.users import (
 USERS = ("u0", "u1")
 ROLES = ("r0", "r1")
 RANGES = (("k0", ""), ("k0", "k2"), ("k1", "k3"), ("k2", "k9"), ("k", "l"))
-"""Some ranges touch or overlap, so that two roles together may permit what neither permits alone."""
+"""Some ranges touch or overlap, so that some requests need the combined permissions of two roles."""
 STRANGERS = range(100, 103)
 """Nonexistent member IDs, for fake CORRUPT alarms. A CORRUPT alarm for a real member indicates a bug."""
 
@@ -40,7 +40,7 @@ SETUP: tuple[UserChange, ...] = (
     *(GrantRole(user, role) for user, role in zip(USERS, ROLES, strict=True)),
     SetAuthEnabled(True),
 )
-"""Changes that the first client makes at the beginning, in this order."""
+"""The access control changes that the first client makes at the start of a run, in this order."""
 
 
 def who_asks(rng: Random) -> str:

@@ -24,7 +24,7 @@ class Renewal(msgspec.Struct, frozen=True):
 
 
 class LeaseLifetimes:
-    """When each lease was granted and ended, according to the log."""
+    """When each lease was granted, and when it was revoked or expired, according to the Raft log."""
 
     def __init__(self) -> None:
         self._stamps: list[tuple[int, int]] = []
@@ -51,7 +51,7 @@ class LeaseLifetimes:
                 self._revoked.add(lease)
 
     def wrong(self, renewal: Renewal) -> str | None:
-        """Describe what is wrong with a renewal in one line, or return None."""
+        """Check a lease renewal, and return a one-line description of any violation, or None."""
         lease, response = renewal.lease, renewal.response
         ended, ended_at = self._ended.get(lease, (_NEVER, _NEVER))
         existed = self._begun.get(lease, _NEVER) <= renewal.index < ended

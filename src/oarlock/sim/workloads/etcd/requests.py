@@ -1,4 +1,4 @@
-"""Defines simulated etcd clients' requests and responses, and converts the requests to store commands."""
+"""Defines the requests and responses of simulated etcd clients, and converts requests to store commands."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from oarlock.sim.workloads.etcd.users import request_of as user_request_of
 from oarlock.sim.workloads.model_kv import KeyValuePair
 
 VALUE_BYTES = 1500
-"""Size of a large value. Large values exhaust the quota, until a compaction frees space."""
+"""Size of a large value. Clients write large values to exhaust the storage quota."""
 
 
 class Txn(msgspec.Struct, frozen=True):
@@ -47,7 +47,7 @@ class Renew(msgspec.Struct, frozen=True):
 
 
 class RenewAll(msgspec.Struct, frozen=True):
-    """A command that writes the leader's in-memory lease renewals to the log, or just advances the clock."""
+    """A command that writes the leader's in-memory lease renewals to the log, or only advances the clock."""
 
     leases: tuple[int, ...]
 
@@ -59,7 +59,7 @@ class Revoke(msgspec.Struct, frozen=True):
 
 
 class ExpireLeases(msgspec.Struct, frozen=True):
-    """A command that revokes each of the given leases if it has expired."""
+    """A command that revokes the expired leases among the given ones."""
 
     leases: tuple[int, ...]
 
@@ -81,7 +81,7 @@ class Alarm(msgspec.Struct, frozen=True):
 
 
 Change = Txn | Grant | Renew | RenewAll | Revoke | ExpireLeases | Compact | Alarm | UserChange
-"""Commands that go through the log."""
+"""The commands that are replicated through the Raft log."""
 
 
 class Read(msgspec.Struct, frozen=True):
@@ -95,14 +95,14 @@ class Read(msgspec.Struct, frozen=True):
 
 
 class ExpireDueLeases(msgspec.Struct, frozen=True):
-    """A client's request that a member revoke the expired leases."""
+    """A client's request that makes a member revoke the expired leases."""
 
     early: bool = False
     """Whether the member proposes to expire all leases, as if its clock were wrong."""
 
 
 class WatchAll(msgspec.Struct, frozen=True):
-    """A client's request to watch all keys from a revision on."""
+    """A client's request to watch all keys, starting at a given revision."""
 
     revision: int
     pause: float
@@ -115,7 +115,7 @@ class Response(msgspec.Struct, frozen=True):
     revision: int = 0
     """The store's revision after the operation."""
     succeeded: bool = True
-    """Whether a transaction's comparisons held."""
+    """Whether a transaction's comparisons succeeded."""
     pairs: tuple[tuple[str, KeyValuePair], ...] = ()
     """The key-value pairs that were read, omitting missing keys."""
     time: int = 0

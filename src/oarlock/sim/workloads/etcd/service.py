@@ -1,12 +1,12 @@
 """Serves simulated etcd clients at one member, using production code.
 
-These parts of `oarlock.server.api` do most of the work:
+These classes from `oarlock.server.api` do most of the work:
 
 - `WatchHub` notifies the watchers.
 - `Quota` raises NOSPACE when the store has reached its quota, and clears the alarm when there is space again.
 - `CorruptionCheck` compares the members' data, and must never find a difference.
-- `UnloggedRenewals` renews and expires leases in half of the runs. In the other runs, clients trigger lease
-  expiry.
+- `UnloggedRenewals` renews and expires leases in half of the runs. In runs without `UnloggedRenewals`,
+  clients trigger lease expiry.
 
 Like the real gRPC services, this module attaches the user's name to each command, checks permissions on
 reads, and removes compacted data.
@@ -57,7 +57,7 @@ from oarlock.sim.workloads.workload import MemberResponse, failed, read
 STEP, STEP_SECONDS = 3, 0.2
 """Number of records that a member examines in each step of a compaction, and the seconds between steps."""
 QUOTA_BYTES = 140 << 10
-"""The storage quota, which about 40 large values exhaust. A compacted store takes 20 to 60 KiB."""
+"""The storage quota, which is enough for about 40 large values. A compacted store takes 20 to 60 KiB."""
 COMPARE_SECONDS = TIMEOUT_SECONDS = 1.0
 
 _KINDS: dict[int, str] = {number: kind for kind, number in rpc_pb2.AlarmType.items()}
@@ -88,7 +88,7 @@ class ServedRead(msgspec.Struct, frozen=True):
 
 
 class ServiceRecord:
-    """A record of everything that simulated members did for clients, checked at the end of the run.
+    """A record of the requests that simulated members served, which is checked at the end of the run.
 
     Attributes:
         asked: for each command that a member proposed for a client, the client's request and its user.
@@ -193,7 +193,7 @@ class Service:
         unlogged.renew((request.lease,), renewed, TIMEOUT_SECONDS)
 
     async def _sweep(self) -> None:
-        """Remove compacted data, as `SpaceReclaimer` does. The removal is faster when space is low."""
+        """Remove compacted data, as `SpaceReclaimer` does. Removal speeds up when space is low."""
         place: ResumePoint | None = None
         while True:
             await asyncio.sleep(STEP_SECONDS)
@@ -227,7 +227,7 @@ class Service:
 
 
 def name_of(member: SimMember) -> str:
-    """Return a name for the member that changes each time that it is opened."""
+    """Return a name that identifies the member and how many times it has opened its data."""
     return f"opening {member.openings} of {member.name}"
 
 

@@ -1,8 +1,8 @@
 """Access control in a simulation: changes of users and roles, and a reference model of their effect.
 
-The model was written from etcd's documentation, not from `oarlock.server.kv`, so that the two do not share
-bugs. A user is a set of roles, and a role is a dict of permissions. Nothing is cached: each permission is
-computed from the current users and roles.
+The model was written from etcd's documentation, not from `oarlock.server.kv`, so that the model does not
+share the store's bugs. The model represents a user as a set of roles, and a role as a dict of permissions.
+Nothing is cached: each permission is computed from the current users and roles.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class RevokeRole(msgspec.Struct, frozen=True):
 class GrantPermission(msgspec.Struct, frozen=True):
     """An operator's request to let a role read or write keys.
 
-    The keys are those from `key` up to `end`, or only `key` if `end` is empty.
+    The permission covers the keys from `key` up to `end`, or only `key` if `end` is empty.
     """
 
     role: str
@@ -66,7 +66,7 @@ class GrantPermission(msgspec.Struct, frozen=True):
 class RevokePermission(msgspec.Struct, frozen=True):
     """An operator's request to revoke a role's permission to read or write keys.
 
-    The request fails unless the permission was granted for exactly the same `key` and `end`.
+    `key` and `end` must exactly match those of a granted permission.
     """
 
     role: str
@@ -155,7 +155,7 @@ class UserModel:
         return self._forbidden_to(who) or self._problem(change) or self._do(change)
 
     def refuses(self, who: AuthInfo, read: Iterable[Keys] = (), write: Iterable[Keys] = ()) -> str:
-        """Return why the user may not read or write these keys, or ""."""
+        """Return the reason why the user may not access these keys, or "" if access is permitted."""
         if not self.on:
             return ""
         if not who.revision:
@@ -171,7 +171,7 @@ class UserModel:
         return "" if allowed or ROOT in roles else "DENIED"
 
     def _forbidden_to(self, who: AuthInfo) -> str:
-        """Return why the user may not change access control, which only root may do."""
+        """Return "" if the user may change access control, or else the reason for the rejection."""
         if not self.on:
             return ""
         if not who.user:
@@ -181,7 +181,7 @@ class UserModel:
         return "" if ROOT in self._users[who.user] else "DENIED"
 
     def _problem(self, change: UserChange) -> str:
-        """Return why the change is impossible, or ""."""
+        """Return the reason why the change is invalid, or "" if the change is valid."""
         users, roles = self._users, self._roles
         match change:
             case SetAuthEnabled(on=True) if not self.on and ROOT not in users:
@@ -239,7 +239,7 @@ class UserModel:
 
 
 def _covers(granted: Iterable[Keys], keys: Keys) -> bool:
-    """Whether the granted ranges together cover a range.
+    """Whether the granted key ranges together cover the requested range.
 
     A gap can begin only at the start of the requested range or at the end of a granted range, so only those
     keys are checked.

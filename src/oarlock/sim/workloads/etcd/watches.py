@@ -27,8 +27,8 @@ class Watch(Watcher):
 
     Attributes:
         delivered: the revision that the client has reached.
-        history_begins: normally None. If a compaction deleted events that this watch still needed, the oldest
-            remaining revision.
+        history_begins: the oldest remaining revision if a compaction deleted events that this watch still
+            needed; otherwise None.
         writable: whether the client accepts more events now.
     """
 

@@ -1,10 +1,10 @@
 """Simulates clients that use etcd's transactions, leases, compaction, watches and access control.
 
-- *Transactions* compare one key with the revision that the client last saw, and change several keys
-  atomically if it matches.
-- *Leases.* Clients grant leases and attach keys to them. They then renew, revoke or abandon the leases.
-  Members propose the revocation of expired leases. Sometimes a member proposes expiring all leases, as if its
-  clock were wrong; even then, only overdue leases may expire.
+- *Transactions* change several keys atomically, provided that one key still has the revision that the client
+  last saw.
+- *Leases.* Clients grant leases and attach keys to them. The clients then renew, revoke or abandon the
+  leases. Members propose the revocation of expired leases. Sometimes a member proposes to expire all leases,
+  as if its clock were wrong. The store must still revoke only the leases whose TTL has elapsed.
 - *Compaction* deletes old revisions, while clients read old and current ones.
 - *Watches* deliver all changes from a start revision. When the member's process dies, the client resumes at
   another member: see `watches`.
@@ -12,8 +12,8 @@
   `operators`.
 - *Alarms.* Members raise NOSPACE themselves; now and then, operators report a member as CORRUPT.
 
-`service` handles these requests at the members. After the run, `checker` replays the log on the reference
-model in `model`, and verifies
+The module `service` handles the clients' requests at the members. After the run, `checker` replays the log on
+the reference model in `model`, and verifies
 
 - that every committed command and every read has the same result as in the model. For example, no lease may
   end early, and users may only do what their permissions allow;
@@ -90,7 +90,7 @@ _SHARES_UNLOGGED = {**_SHARES, "lease": 60, "end": 0}
 
 
 class EtcdWorkload:
-    """Simulated clients that use etcd's transactions, leases and more, and the checks of their responses.
+    """Simulates clients that use etcd's transactions, leases and more, and checks their responses.
 
     Implements `oarlock.sim.workloads.workload.Workload`.
     """
@@ -175,7 +175,7 @@ class EtcdWorkload:
         return EVERYTHING
 
     def _change(self, client: Client) -> Txn:
-        """Put two keys and delete a third, if the first key is unchanged since this client saw it."""
+        """Put two keys and delete a third, if the first key is unchanged since this client last saw it."""
         first, second, third = client.random.sample([f"k{n}" for n in range(client.parameters.keys + 2)], 3)
         lease = self._held.get(client.number, 0) if client.random.random() < 0.7 else 0
         puts = ((first, self._value()), (second, self._value()))
@@ -194,7 +194,7 @@ class EtcdWorkload:
         return Revoke(lease) if dice < 0.3 else Renew(lease)
 
     def _leader(self, client: Client) -> str | None:
-        """If lease renewals bypass the Raft log, return a member that believes it is the leader."""
+        """Return a member in the leader role if lease renewals bypass the Raft log; otherwise None."""
         leaders = [
             member.name
             for member in client.cluster.running()
@@ -217,7 +217,7 @@ class EtcdWorkload:
         return f"v{self._serial}"
 
     async def final(self, client: Client) -> None:
-        """Wait for leases and alarms to end, read all keys at every member, and let the watches catch up.
+        """Wait until no lease or alarm is left, read all keys at every member, and let watches catch up.
 
         Leases expire because no client renews them, and alarms clear because compaction frees space. Only an
         operator can clear the alarm of a member that has stopped permanently.
